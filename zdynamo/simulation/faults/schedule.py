@@ -9,7 +9,8 @@ from random import Random
 
 from msgspec import Struct
 
-from zdynamo.protocol.cluster import NodeId
+from zdynamo.core.ring.ring import ring_of
+from zdynamo.protocol.cluster import Layout, NodeId
 from zdynamo.simulation.checks.cluster_invariants import all_own
 from zdynamo.simulation.checks.history import ClockError
 from zdynamo.simulation.disk import Disk
@@ -78,6 +79,7 @@ class FaultSchedule:
         self.joined = 0  # The number of nodes added so far.
         self.leaving: set[str] = set()  # Nodes that are being decommissioned.
         self.gone: dict[str, NodeId] = {}  # Removed nodes whose replicas may not have been rebuilt yet.
+        self._incarnations: dict[NodeId, int] = {}  # Those that the layout names, or that an activation may name.
         self._claimed: set[str] = set()  # Resources claimed by active faults.
         self._new_claims: list[str] = []  # The claims of the fault that is starting.
         self._pending: list[End] = []  # Scheduled callbacks that continue or end faults.
@@ -146,8 +148,8 @@ class FaultSchedule:
         return at_ms, disk.copy(snapshot=snapshot)
 
     def is_known(self, name: str) -> bool:
-        """Return True if another running node has learned of the named node's latest start."""
-        views = {node.name: node.view for node in self.simulation.nodes.values() if node.view is not None}
+        """Return True if another node, running and not paused, has learned of the named node's latest start."""
+        views = {node.name: node.view for node in self.simulation.nodes.values() if node.view and not node.paused}
         if name not in views:
             return False
         me = views.pop(name).me
@@ -182,7 +184,22 @@ class FaultSchedule:
         if len({node.view.cluster for node in nodes.values() if node.view}) > 1:
             return 0  # A node in a second cluster appears intact, but has none of the data.
         lost = {name for name in names if name not in nodes or name in self.losing or not _is_recovered(nodes[name])}
-        return max(0, self._losses - len(lost | self.gone.keys() | _awaiting_readmission(self.simulation)))
+        lost |= self.gone.keys()
+        layouts = [node.view.layout for node in nodes.values() if node.view]
+        layout = max(layouts, key=lambda each: each.number, default=None)
+        if layout is None or not layout.has_linearizable("creating", "active"):
+            return max(0, self._losses - len(lost))
+        owners = min(map(len, (*ring_of(layout).owners, *ring_of(layout).changing.values())))
+        return max(0, min(self._losses, (owners - 1) // 2) - len(lost | self._awaiting_readmission(layout)))
+
+    def _awaiting_readmission(self, layout: Layout) -> set[str]:
+        """Return the nodes that have lost their votes. A node that runs under an old layout may not know this yet."""
+        current = {
+            name: (node.disk.kept.node, node.node.replica.votes.incarnation)
+            for name, node in self.simulation.nodes.items()
+        }
+        self._incarnations = dict(layout.incarnations) or dict(current.values()) | self._incarnations
+        return {name for name, (node, number) in current.items() if self._incarnations.get(node, number) != number}
 
     def span(self, low_ms: int, high_ms: int) -> int:
         return int(self.random.randint(low_ms, high_ms) * self._pace)
@@ -216,17 +233,6 @@ class FaultSchedule:
         if self.simulation.time_ms < self._until_ms:
             self.revive()
             self.simulation.at(self.simulation.time_ms + POLL_MS, self._poll)
-
-
-def _awaiting_readmission(simulation: Simulation) -> set[str]:
-    """Return the nodes that have lost their votes. A node that runs under an old layout may not know this yet."""
-    layouts = [node.view.layout for node in simulation.nodes.values() if node.view]
-    named = dict(max(layouts, key=lambda layout: layout.number).incarnations) if layouts else {}
-    return {
-        name
-        for name, node in simulation.nodes.items()
-        if named.get(node.disk.kept.node) not in (None, node.node.replica.votes.incarnation)
-    }
 
 
 def _is_recovered(node: SimulatedNode) -> bool:
