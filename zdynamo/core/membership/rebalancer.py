@@ -285,6 +285,8 @@ class Rebalancer:
             return roll_back(cancelled, layout), set()
         members = {record.id for record in self._cluster.table.members}
         pending = receivers | (_relinquishing(ring) & members)  # Removed members cannot hand off data.
+        if layout.has_linearizable("active"):  # An owner that has lost its votes needs the leaving owner to catch up.
+            pending |= _remaining(ring, members) & members
         return self._unless_waiting(
             with_reads_moved(layout), {node for node in pending if not self._has_transferred(node)}
         )
@@ -368,3 +370,8 @@ def _relinquishing(ring: Ring) -> set[NodeId]:
         if len(new) < len(ring.owners[partition])
         for node in set(ring.owners[partition]).difference(new)
     }
+
+
+def _remaining(ring: Ring, members: set[NodeId]) -> set[NodeId]:
+    """Return the new owners of the partitions that one of `members` leaves without a successor."""
+    return {node for partition in _moves_involving(ring, set(), members) for node in ring.changing[partition]}

@@ -104,7 +104,7 @@ class LayoutProgress(Service):
 
     def _measure(self, placement: Placement, now: Now) -> LayoutStatusResponse:
         store, receiving = self._store, self._transfers.taking_over
-        receiving += sum(map(placement.takes_over, self._replica.votes.incomplete(placement)))
+        receiving += sum(_awaits_votes(partition, placement) for partition in self._replica.votes.incomplete(placement))
         pending, leftovers = receiving + len(self._cleanup.pending_handoffs(placement)), len(self._cleanup.leftovers())
         hints = sum(each.count for each in self._replica.hints.backlogs.values())
         lacks_space = self._space.update(
@@ -120,6 +120,12 @@ class LayoutProgress(Service):
         return LayoutStatusResponse(
             placement.layout, pending, leftovers, hints, lacks_space, is_stalled, placement.view.keeps_replicas
         )
+
+
+def _awaits_votes(partition: int, placement: Placement) -> bool:
+    """Return True if reads cannot move until this node has caught up, because it is new or an owner is dropped."""
+    new = placement.changing.get(partition, ()) if placement.step == "taking" else ()
+    return placement.takes_over(partition) or (placement.me in new and len(new) < len(placement.readers[partition]))
 
 
 def _leave_obstacle(placement: Placement) -> str:
