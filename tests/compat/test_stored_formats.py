@@ -46,7 +46,7 @@ STORED_FIELDS = {
     MemberRecord: "id version name generation process_id started_ms addresses zone weight status",
     Addresses: "client peer gossip http",
     Layout: "number digest step members places others buckets incarnations amendments",
-    ClusterBucket: "settings consistency state creator",
+    ClusterBucket: "settings consistency state creator revision",
     Bucket: "name r w pr pw expiry_ms conflict",
     LayoutMember: "id zone weight",
     Record: "clock siblings",

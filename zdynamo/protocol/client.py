@@ -161,6 +161,7 @@ class ChangeBucket(Struct, array_like=True, tag=16, frozen=True):
     pw: int | None = None
     expiry_ms: int | None = None
     conflict: str | None = None
+    revision: int = 0  # `set` is refused unless this is the bucket's revision, or 0 for a bucket not in the layout
     token: bytes = b""
 
 

@@ -88,6 +88,7 @@ class ClusterBucket(Struct, array_like=True, frozen=True):
     consistency: Consistency = "eventual"
     state: Literal["creating", "active"] = "active"  # a bucket refuses requests while it is being created
     creator: int = 0  # a hash of the ID of the request that created the bucket, by which a retry recognizes it
+    revision: int = 0  # the number of times that the settings have been changed
 
     @property
     def name(self) -> str:
@@ -130,6 +131,10 @@ class Layout(Struct, array_like=True, frozen=True):
     def voters(self) -> set[NodeId]:
         """The nodes that serve reads, and therefore vote on the next layout."""
         return {owner for owners in self.owners for owner in owners}
+
+    def revision_of(self, bucket: str) -> int:
+        """Return the `ClusterBucket.revision` of the named bucket, or 0 if the layout does not include it."""
+        return next((each.revision for each in self.buckets if each.name == bucket), 0)
 
     def has_linearizable(self, *states: str) -> bool:
         """Return True if a linearizable bucket is in one of these states."""

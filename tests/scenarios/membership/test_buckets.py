@@ -26,6 +26,7 @@ from zdynamo.protocol.client import (
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Layout
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.protocol.peer import ReplicaRefused
+from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.simulator import Simulation
 
 LOCKS = ClusterBucket(Bucket("locks"), "linearizable")
@@ -174,30 +175,45 @@ def test_concurrent_changes_all_take_effect_on_a_lossy_network(seed: int) -> Non
             node, request, lambda each: send(node, request) if getattr(each, "retry", False) else responses.append(each)
         )
 
-    for node, fields in zip(NAMES, ({"r": 1}, {"w": 3}, {"expiry_ms": 5}), strict=True):
-        for request in (change("carts", **fields), create(node), create_locks()):
+    for node in NAMES:
+        for request in (change("carts", r=1, w=3), create(node), create_locks()):
             send(node, request)
     simulation.run_until(lambda: len(responses) == 9)
 
     assert sum(each.created for each in responses if isinstance(each, BucketChanged)) == 4
     assert {type(each) for each in responses} == {BucketChanged}
-    assert settings(simulation, "b") == (*map(Bucket, NAMES), Bucket("carts", r=1, w=3, expiry_ms=5), Bucket("locks"))
+    assert settings(simulation, "b") == (*map(Bucket, NAMES), Bucket("carts", r=1, w=3), Bucket("locks"))
 
 
-@pytest.mark.parametrize(("later", "reason"), [(3, "at the same time"), (0, "missed changes")], ids=["new", "reverted"])
-def test_a_delayed_set_does_not_undo_a_later_one(later: int, reason: str) -> None:
+@pytest.mark.parametrize("later", [3, 0], ids=["new", "reverted"])
+@pytest.mark.parametrize("node", ["a", "c"], ids=["delayed in the network", "delayed in a node"])
+def test_a_delayed_set_does_not_undo_a_later_one(later: int, node: str) -> None:
     simulation, responses = cluster(), list[ClientAnswer]()
     apply(simulation, "a", create("carts"))
     simulation.network.isolate("c", NAMES)
-    simulation.request("c", first := change("carts", r=1), responses.append)
+    first = change("carts", r=1)
+    if node == "c":
+        simulation.request("c", first, responses.append)
 
     apply(simulation, "a", first)
-    apply(simulation, "a", change("carts", r=later))
+    apply(simulation, "a", change("carts", r=later, revision=1))
+    if node == "a":
+        simulation.request("a", first, responses.append)
     simulation.network.heal()
     simulation.run_until(lambda: bool(responses))
 
-    assert isinstance(responses[0], Refused) and reason in responses[0].reason
-    assert settings(simulation, "c") == (Bucket("carts", r=later),)
+    assert isinstance(responses[0], Refused) and "at the same time" in responses[0].reason
+    assert settings(simulation, node) == (Bucket("carts", r=later),)
+
+
+def test_a_node_that_missed_a_revision_sends_the_client_elsewhere() -> None:
+    simulation = cluster()
+    simulation.network.isolate("c", NAMES)
+    apply(simulation, "a", change("default", r=1))
+
+    response = send_request(simulation, "c", change("default", r=3, revision=1))
+
+    assert isinstance(response, Refused) and response.retry and "outdated settings" in response.reason
 
 
 def test_a_set_that_waited_during_a_pause_is_refused() -> None:
@@ -441,6 +457,20 @@ def test_concurrent_leaves_keep_the_majority_until_a_node_is_added() -> None:
     assert "cannot leave, because linearizable buckets need 2 owners: add a node" in notices(simulation, retained)
     simulation.start("d", "a")
     simulation.run_until(lambda: simulation.nodes.keys() == {"a", "d"} and are_admitted(simulation))
+
+
+def test_three_owners_become_two_only_when_both_remaining_owners_can_vote() -> None:
+    simulation = cluster()
+    apply(simulation, "a", create_locks())
+    simulation.kill("c")
+    simulation.lose_disk("c")
+    assert isinstance(send_request(simulation, "a", leave(simulation, "b")), MemberChanged)
+    simulation.run(5_000)
+
+    simulation.start("c", "a", replaces="c")
+    simulation.run_until(lambda: simulation.nodes.keys() == {"a", "c"}, 20_000)
+
+    assert not any(all_vote(simulation))
 
 
 def test_a_replaced_disk_is_readmitted_without_moving_partitions() -> None:

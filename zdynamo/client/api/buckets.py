@@ -3,13 +3,14 @@
 from typing import Literal, get_args
 
 from msgspec import Struct
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from zdynamo import errors
 from zdynamo.client.api.update import Steps
 from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_copies, check_key, check_ttl
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import Outcome, answer_of, raw_outcome
 from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, OutcomeUnknown, Topology
 from zdynamo.protocol.cluster import ClusterBucket, Consistency
@@ -96,7 +97,8 @@ def set_bucket(
         The `BucketInfo` with the new settings.
 
     Raises:
-        Refused: A setting is invalid, or the bucket has neither been created nor configured in a file.
+        Refused: A setting is invalid, the bucket has neither been created nor configured in a file, or another
+            request changed the bucket at the same time.
         RequestError: The request failed. `Client` lists the subclasses.
 
     Example:
@@ -104,7 +106,7 @@ def set_bucket(
     """
     settings = _check_settings(r, w, pr, pw, expiry_ms, conflict)
     request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "set", "eventual", *settings)
-    return _change(request, self._within_ms(deadline_ms))
+    return _change_current_revision(self._driver(), request, self._within_ms(deadline_ms))
 
 
 def buckets(self: BaseClient, *, deadline_ms: int | None = None) -> Call[list[BucketInfo]]:
@@ -123,12 +125,11 @@ def buckets(self: BaseClient, *, deadline_ms: int | None = None) -> Call[list[Bu
         names = [bucket.name for bucket in client.buckets()]
     """
     driver = self._driver()
-
-    def read(outcome: Outcome) -> list[BucketInfo]:
-        topology = answer_of(outcome, Topology)
-        return buckets_of(driver.newest_topology or topology)  # The responding node may lag behind a recent change.
-
-    return Call(DescribeCluster(UNSENT, ""), read=read, deadline_ms=self._within_ms(deadline_ms))
+    return Call(
+        DescribeCluster(UNSENT, ""),
+        read=lambda outcome: buckets_of(_newest_topology(driver, outcome)),
+        deadline_ms=self._within_ms(deadline_ms),
+    )
 
 
 def buckets_of(topology: Topology) -> list[BucketInfo]:
@@ -136,6 +137,17 @@ def buckets_of(topology: Topology) -> list[BucketInfo]:
     by_name = {settings.name: BucketInfo(source="file", **asdict(settings)) for settings in topology.buckets}
     by_name |= {bucket.settings.name: _describe(bucket) for bucket in topology.layout.buckets}
     return [by_name[name] for name in sorted(by_name)]
+
+
+def _newest_topology(driver: Driver, outcome: Outcome) -> Topology:
+    topology = answer_of(outcome, Topology)
+    return driver.newest_topology or topology  # The responding node may lag behind a recent change.
+
+
+def _change_current_revision(driver: Driver, request: ChangeBucket, deadline_ms: int) -> Steps:
+    outcome = yield Call(DescribeCluster(UNSENT, ""), read=raw_outcome, deadline_ms=deadline_ms)
+    revision = _newest_topology(driver, outcome).layout.revision_of(request.bucket)
+    return (yield from _change(replace(request, revision=revision), deadline_ms))
 
 
 def _change(request: ChangeBucket, deadline_ms: int) -> Steps:

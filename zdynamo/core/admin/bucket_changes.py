@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.core.admin.bucket_surveys import BucketReports, Survey, all_members
-from zdynamo.core.buckets.requests import creator_of, is_superseded, requested_entry
+from zdynamo.core.buckets.requests import creator_of, requested_entry
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import LATE, RETRY_AFTER_MS, WRITE_WAIT_MS_MAX
@@ -43,11 +43,9 @@ class Change(Struct):
     client: bytes | None  # None if the node itself creates the bucket.
     request: ChangeBucket
     due_ms: int
-    at_arrival: Bucket  # The bucket's settings when the request arrived.
     survey: Survey | None = None
     obstacle: str = ""  # What the change is waiting for.
     is_proposed: bool = False  # The change may take effect even if this node abandons it.
-    is_outdated: bool = False  # Another attempt may have been applied and changed back, in layouts that were missed.
     cancellation: str = ""  # The response if the `creating` entry that this request waits for disappears.
     result: ClusterBucket | None = None  # The active entry that satisfies the request.
 
@@ -87,14 +85,14 @@ class BucketChanges(Service):
         self, client: bytes, request: ChangeBucket, due_ms: int, placement: Placement, now: Now
     ) -> list[Effect]:
         """Start a change, or direct the response of a change in progress to its latest attempt."""
-        if request.deadline_ms - (due_ms - now.monotonic_ms) >= WRITE_WAIT_MS_MAX:  # It might undo a later change.
+        if request.deadline_ms - (due_ms - now.monotonic_ms) >= WRITE_WAIT_MS_MAX:  # Its client may have given up.
             return [Reply(client, Refused(request.request, LATE, retry=True))]
         if change := self._changes.get(request.request):
             change.client, change.due_ms = client, due_ms
         elif len(self._changes) >= CHANGES_MAX:
             return [Reply(client, Overloaded(request.request, RETRY_AFTER_MS))]
         else:
-            self._changes[request.request] = Change(client, request, due_ms, self._settings(request.bucket))
+            self._changes[request.request] = Change(client, request, due_ms)
         self._timer.by(now.monotonic_ms)
         return []
 
@@ -115,9 +113,6 @@ class BucketChanges(Service):
             name: due_ms.get(name, start_ms + TAKEOVER_MS * (name in entries)) for name in awaited
         }
         self._failures = {name: reason for name, reason in self._failures.items() if name in awaited}
-        if before and placement.layout > before.layout + 1:
-            for change in self._changes.values():
-                change.is_outdated = True
         if awaited or self._changes:
             self._timer.by(now_ms)
 
@@ -157,7 +152,7 @@ class BucketChanges(Service):
             if due_ms <= now_ms and len(self._changes) < CHANGES_MAX // 2:
                 settings, id = self._settings(name), xxhash.xxh3_128_digest(name.encode())
                 request = ChangeBucket(id, "", 0, name, "create", "linearizable", expiry_ms=settings.expiry_ms)
-                self._changes.setdefault(id, Change(None, request, NEVER, settings))
+                self._changes.setdefault(id, Change(None, request, NEVER))
                 self._unattended_due_ms[name] = now_ms + RETRY_MS
 
     def _next_step(self, change: Change, placement: Placement, now_ms: int) -> Step:
@@ -171,13 +166,8 @@ class BucketChanges(Service):
             return Refused(request.request, entry)
         if current and current.state == "creating":
             return self._activate(change, current, placement, now_ms)
-        if request.action == "set" and is_superseded(request, change.at_arrival, self._settings(request.bucket)):
-            reason = f"another request changed bucket {request.bucket!r} at the same time: check zdynamo bucket list"
-            return Refused(request.request, reason)
-        if request.action == "set" and change.is_outdated and entry != current:
-            return Refused(
-                request.request, "this node missed changes while the request waited: send it again", retry=True
-            )
+        if request.action == "set" and entry != current and (refusal := _revision_refusal(request, placement)):
+            return refusal
         change.result = entry if entry == current else None
         exists = entry == current and request.action == "create"
         if not (exists or change.is_proposed) and (reason := _cluster_obstacle(placement)):
@@ -257,6 +247,17 @@ class BucketChanges(Service):
         named = (edit.incarnations for edit in edits.values() if edit.incarnations)
         amendment = AmendLayout(placement.layout, buckets, next(named, placement.view.layout.incarnations))
         return ToRouter(placement.view.cluster, placement.me, amendment)
+
+
+def _revision_refusal(request: ChangeBucket, placement: Placement) -> Refused | None:
+    """Refuse a `set` that is based on another revision. A delayed attempt could otherwise undo a later change."""
+    revision = placement.view.layout.revision_of(request.bucket)
+    if request.revision > revision:
+        return Refused(request.request, f"this node has outdated settings of bucket {request.bucket!r}", retry=True)
+    if request.revision < revision:
+        reason = f"another request changed bucket {request.bucket!r} at the same time: check zdynamo bucket list"
+        return Refused(request.request, reason)
+    return None
 
 
 def _cluster_obstacle(placement: Placement) -> str:

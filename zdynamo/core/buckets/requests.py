@@ -28,7 +28,8 @@ def requested_entry(request: ChangeBucket, buckets: Buckets, n: int) -> ClusterB
         if current is None and request.bucket != DEFAULT_BUCKET:
             return f"bucket {request.bucket!r} has no settings to change: create it with zdynamo bucket create"
         current = current or ClusterBucket(Bucket(DEFAULT_BUCKET))
-        entry = replace(current, settings=replace(current.settings, **_changes(request)))
+        settings = replace(current.settings, **_changes(request))
+        entry = replace(current, settings=settings, revision=current.revision + (settings != current.settings))
         return settings_error(entry, n) or forbidden or entry
     settings, is_linearizable = Bucket(request.bucket, **_changes(request)), request.consistency == "linearizable"
     entry = ClusterBucket(
@@ -37,13 +38,6 @@ def requested_entry(request: ChangeBucket, buckets: Buckets, n: int) -> ClusterB
     if reason := settings_error(entry, n) or forbidden or (current and _creation_conflict(entry, current)):
         return reason
     return buckets.entries.get(request.bucket, entry)
-
-
-def is_superseded(request: ChangeBucket, at_arrival: Bucket, current: Bucket) -> bool:
-    """Return True if another request has changed one of the requested settings since this request arrived."""
-    return any(
-        getattr(current, name) not in (value, getattr(at_arrival, name)) for name, value in _changes(request).items()
-    )
 
 
 def _function_error(conflict: str, buckets: Buckets) -> str:

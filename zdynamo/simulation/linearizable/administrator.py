@@ -3,9 +3,11 @@
 from collections.abc import Iterator
 from random import Random
 
+from msgspec.structs import replace
+
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_put
-from zdynamo.protocol.client import BucketChanged, ChangeBucket, Done
+from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, Done, Topology
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.linearizable.workload import BUCKET, call
 from zdynamo.simulation.simulator import Simulation
@@ -39,6 +41,8 @@ class Administrator:
             yield Pause(self._random.random() * for_ms / 3)
             expiry_ms = number * 1_000
             request = ChangeBucket(UNSENT, "", 0, TUNED, "set" if number > 1 else "create", expiry_ms=expiry_ms)
+            if isinstance(topology := (yield call(DescribeCluster(UNSENT, ""), DEADLINE_MS)), Topology):
+                request = replace(request, revision=topology.layout.revision_of(TUNED))
             if (yield from self._change(request)):
                 self._expiry_ms = expiry_ms
             else:
