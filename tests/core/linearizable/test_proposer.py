@@ -227,6 +227,24 @@ def test_a_write_that_entered_a_proposal_fails_with_an_unknown_outcome():
     assert owners.read("ba") == b"new"
 
 
+@pytest.mark.parametrize("is_version_changed", [True, False])
+def test_a_new_version_rules_out_a_compare_and_set_with_an_unknown_outcome(is_version_changed):
+    owners = Owners()
+    version = owners.run(owners.put("a", b"old"), "abc").version
+    write = owners.put("a", b"pending", version=version)
+    delayed = owners.take("abc")
+    owners.advance(5_000, "a")
+    owners.in_flight.clear()
+    assert type(owners.response(write)) is OutcomeUnknown
+
+    if is_version_changed:
+        assert type(owners.run(owners.put("b", b"old", version=version), "bc")) is Mutated
+    owners.deliver(delayed)
+    owners.in_flight.clear()
+
+    assert [owners.read(among) for among in ("ca", "bc")] == [b"old" if is_version_changed else b"pending"] * 2
+
+
 def test_a_lost_message_is_sent_again():
     owners = Owners()
     write = owners.put("a", b"x")
