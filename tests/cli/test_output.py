@@ -22,6 +22,7 @@ from zdynamo.console import counted, format_table, one_line, show_table
         ("ü".encode(), "ü"),
         (b"\xff\x00", {"base64": "/wA="}),
         ({"a": [b"\xff", (1, 2)]}, {"a": [{"base64": "/w=="}, [1, 2]]}),
+        ({b"a": 1, b"\xff": 2}, {"a": 1, '{"base64": "/w=="}': 2}),
         ({1: "one"}, {"1": "one"}),
         ({1: "a", "1": "b"}, {"entries": [[1, "a"], ["1", "b"]]}),
         ([float("nan"), float("-inf")], [None, None]),

@@ -24,7 +24,7 @@ def json_value(value: Any) -> Any:
         except UnicodeDecodeError:
             return {"base64": base64.b64encode(value).decode()}
     if isinstance(value, dict):
-        names = list(map(json_text, value))
+        names = [json_text(json_value(key) if isinstance(key, bytes) else key) for key in value]
         if len(set(names)) < len(names):
             return {"entries": json_value(list(value.items()))}
         return {name: json_value(item) for name, item in zip(names, value.values(), strict=True)}
