@@ -3,16 +3,18 @@
 import asyncio
 import shlex
 import time
-from collections.abc import Callable, Iterable, Iterator, Set
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.backup.jsonl import Stored, parse_line
+from zdynamo.client.api.linearizable import make_compare_and_set
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import answer_of, context_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import Refused, ZdynamoError
-from zdynamo.protocol.client import Absent, Found, Put
+from zdynamo.protocol.client import ANY_VERSION, Absent, Found, Mutate, Mutated, Put
 
 BATCH_LINES = 200
 BATCH_BYTES = 16 * 2**20
@@ -98,7 +100,8 @@ async def _write(client: LoopClient, batch: list[Line], linearizable: Set[str]) 
     valid = [(line, line.stored) for line in batch if line.stored]
     to_read = [stored for _, stored in valid if stored.bucket not in linearizable]
     reads = iter(await client.ask_many([make_get(stored.key, stored.bucket) for stored in to_read]))
-    writes: list[tuple[Line, Put]] = []
+    writes: list[tuple[Line, Put | Mutate]] = []
+    puts: Sequence[Put | Mutate]
     for line, stored in valid:
         try:
             if stored.bucket in linearizable:
@@ -113,23 +116,36 @@ async def _write(client: LoopClient, batch: list[Line], linearizable: Set[str]) 
             writes += [(line, put) for put in puts]
     for (line, _), outcome in zip(writes, await client.ask_many([put for _, put in writes]), strict=True):
         try:
-            context_of(outcome)
+            if not isinstance(outcome, Mutated):
+                context_of(outcome)
         except ZdynamoError as error:
             line.error = str(error)
 
 
-def _single_put(stored: Stored) -> list[Put]:
-    """Return the put for a linearizable bucket, unless the value has expired. Raise Refused if there are siblings."""
-    puts = list(_puts(stored, None))
-    if len(puts) > 1:
-        raise Refused(f"the key has {len(puts)} siblings, but a linearizable bucket stores one value: keep only one")
-    return puts
+def _single_put(stored: Stored) -> list[Mutate]:
+    """Return the put for a linearizable bucket, unless the value has expired. Raise Refused if there are siblings.
+
+    The put carries the exact expiry time, which may be further away than the longest TTL.
+    """
+    siblings = _unexpired(stored, time.time_ns() // 1_000_000)
+    if len(siblings) > 1:
+        raise Refused(
+            f"the key has {len(siblings)} siblings, but a linearizable bucket stores one value: keep only one"
+        )
+    puts = [
+        make_compare_and_set(stored.key, (kind, value), stored.bucket, version=0, expires_ms=None if at < 0 else at)
+        for kind, value, at in siblings
+    ]
+    return [replace(put, version=ANY_VERSION) for put in puts]
 
 
-def _puts(stored: Stored, context: bytes | None) -> Iterator[Put]:
+def _puts(stored: Stored, context: bytes) -> Iterator[Put]:
     """Yield a put for each unexpired sibling. They share one context, so they become siblings again."""
-    for content_type, value, expires_ms in stored.siblings:
-        remaining_ms = expires_ms - time.time_ns() // 1_000_000
-        if expires_ms <= 0 or remaining_ms > 0:
-            ttl_ms = None if expires_ms < 0 else remaining_ms if expires_ms else 0
-            yield make_put(stored.key, (content_type, value), stored.bucket, context=context, ttl_ms=ttl_ms)
+    now_ms = time.time_ns() // 1_000_000
+    for content_type, value, expires_ms in _unexpired(stored, now_ms):
+        ttl_ms = None if expires_ms < 0 else expires_ms - now_ms if expires_ms else 0
+        yield make_put(stored.key, (content_type, value), stored.bucket, context=context, ttl_ms=ttl_ms)
+
+
+def _unexpired(stored: Stored, now_ms: int) -> list[tuple[str, bytes, int]]:
+    return [sibling for sibling in stored.siblings if not 0 < sibling[2] <= now_ms]
