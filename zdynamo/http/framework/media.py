@@ -1,7 +1,8 @@
 """Mapping between HTTP media types and stored content types, and conversion of values to JSON.
 
 Python clients store bytes with an empty type, str as `text/plain` and other data as `application/msgpack`. They decode
-HTTP bodies of these types the same way. Any other type is stored unchanged, and Python clients read it as bytes.
+HTTP bodies of these types the same way, and also the sets of the Redis gateway. Any other type is stored unchanged, and
+Python clients read it as bytes.
 """
 
 import functools
@@ -12,7 +13,7 @@ import msgpack
 import msgspec
 
 from zdynamo.admin.json_values import json_value
-from zdynamo.client.values import BIGGER, MSGPACK, OCTETS, TEXT, check_nesting, decode_value, encode_value
+from zdynamo.client.values import BIGGER, MSGPACK, OCTETS, REDIS_SET, TEXT, check_nesting, decode_value, encode_value
 from zdynamo.errors import Malformed
 from zdynamo.http.framework.documents import (
     TOO_MANY,
@@ -26,6 +27,7 @@ from zdynamo.http.framework.responses import JSON
 from zdynamo.protocol.client import SiblingValue
 
 OCTET_STREAM = "application/octet-stream"
+PACKED_TYPES = (MSGPACK, REDIS_SET)  # The types whose stored bytes are MessagePack.
 TYPE_BYTES_MAX = 255
 MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+([ \t]*;[\x20-\x7e]*)?", re.ASCII)
 QUALITY = re.compile(r"[01](\.[0-9]{0,3})?|\.[0-9]{1,3}")  # Java's HttpURLConnection omits the leading zero.
@@ -43,9 +45,9 @@ def stored_body(given: str | None, body: bytes) -> tuple[str, bytes]:
         return OCTETS, body
     if kind == JSON:
         body = prepare_json(body)
-    if kind == MSGPACK and is_msgpack_too_complex(body):
+    if kind in PACKED_TYPES and is_msgpack_too_complex(body):
         raise body_too_complex()
-    if kind in (JSON, MSGPACK) or (kind == TEXT and (not parameter or parameter in UTF_8)):
+    if kind in (JSON, *PACKED_TYPES) or (kind == TEXT and (not parameter or parameter in UTF_8)):
         _check(kind, body)
         return kind, body
     return given, body
@@ -63,12 +65,12 @@ def parse_accept(accept: str) -> dict[str, float]:
 
 
 def needs_json(value: SiblingValue, accept: str) -> bool:
-    """Return True if the value is MessagePack and the Accept header allows JSON but not MessagePack."""
-    if value.content_type != MSGPACK:
+    """Return True if the value is MessagePack and the Accept header allows JSON but not the stored type."""
+    if value.content_type not in PACKED_TYPES:
         return False
     qualities = parse_accept(accept)
     default = qualities.get("application/*", qualities.get("*/*", 0.0))
-    return qualities.get(JSON, default) > 0 and qualities.get(MSGPACK, default) == 0
+    return qualities.get(JSON, default) > 0 and qualities.get(value.content_type, default) == 0
 
 
 def response_type(stored: str) -> str:
@@ -81,7 +83,7 @@ def response_type(stored: str) -> str:
 def data_of(sibling: SiblingValue) -> Any:
     """Decode a stored value. Raises Malformed if it is invalid, and Problem if it is too complex."""
     kind, stored = sibling.content_type, sibling.value
-    if (kind == JSON and is_json_too_complex(stored)) or (kind == MSGPACK and is_msgpack_too_complex(stored)):
+    if (kind == JSON and is_json_too_complex(stored)) or (kind in PACKED_TYPES and is_msgpack_too_complex(stored)):
         remedy = "GET its bytes from /v1/buckets/BUCKET/keys/KEY with Accept: multipart/mixed, */*"
         raise Problem(406, "too_complex", f"the value {TOO_MANY}: {remedy}")
     return _decode(kind, stored)
