@@ -1,0 +1,117 @@
+"""SCAN, KEYS, DBSIZE, FLUSHDB and FLUSHALL."""
+
+from typing import Any
+
+import pytest
+from support.redis_database import Caller, Relay, caller_of, in_event_loop
+
+from zdynamo.client import Client
+from zdynamo.keyspace import partition_of
+from zdynamo.protocol.client import ListKeys, Mutate, Refused
+from zdynamo.redis.database.keyspace import PAGE_KEYS
+from zdynamo.redis.replies import OK, CommandError
+from zdynamo.testkit.cluster import InProcessCluster
+from zdynamo.testkit.shape import PARTITIONS
+
+
+async def scan(caller: Caller, cursor: bytes, options: str, number: int) -> tuple[bytes, set[bytes]]:
+    cursor, keys = await caller.keyspace(f"SCAN {cursor.decode()} {options}", number=number)
+    assert len(keys) == len(set(keys))
+    return cursor, set(keys)
+
+
+@in_event_loop
+async def test_a_small_database_is_listed_in_one_call(cluster: InProcessCluster) -> None:
+    async with caller_of(cluster) as caller:
+        await caller.pipeline("SET a1 v", "SET a2 v", "HSET ab f v", "SADD b v", "SET gone v", "DEL gone", number=1)
+
+        assert await scan(caller, b"0", "", 1) == (b"0", {b"a1", b"a2", b"ab", b"b"})
+        assert await scan(caller, b"0", "MATCH a[0-9]", 1) == (b"0", {b"a1", b"a2"})
+        assert await scan(caller, b"0", "TYPE HASH", 1) == (b"0", {b"ab"})
+        assert await scan(caller, b"99999", "", 1) == (b"0", set())
+        assert sorted(await caller.keyspace("KEYS *b", number=1)) == [b"ab", b"b"]
+        assert await caller.keyspace("DBSIZE", number=1) == 4
+
+
+@in_event_loop
+async def test_a_scan_skips_no_key_while_its_caller_deletes(cluster: InProcessCluster, native: Client) -> None:
+    keys = {b"key%d" % number for number in range(100)}
+    native.put_many(dict.fromkeys(keys, b"v"), bucket="redis2")
+    cursor, pages = b"0", []
+
+    async with caller_of(cluster) as caller:
+        while cursor != b"0" or not pages:
+            cursor, page = await scan(caller, cursor, "COUNT 3", 2)
+            native.delete_many(page, bucket="redis2")
+            pages.append(page)
+
+    assert len(pages) > 2
+    assert sorted(key for page in pages for key in page) == sorted(keys)
+
+
+@in_event_loop
+async def test_a_flush_deletes_every_page_of_only_its_database(cluster: InProcessCluster, native: Client) -> None:
+    candidates = (b"%d" % number for number in range(2 * PARTITIONS * PAGE_KEYS))
+    keys = [key for key in candidates if partition_of(b"redis3", key, PARTITIONS) == 0][: PAGE_KEYS + 1]
+    native.put_many(dict.fromkeys(keys, b"v"), bucket="redis3")
+    native.put("kept", b"v", bucket="redis4")
+
+    async with caller_of(cluster) as caller:
+        assert await caller.keyspace("DBSIZE", number=3) == PAGE_KEYS + 1
+        assert await caller.keyspace("FLUSHDB async", number=3) == OK
+        assert [await caller.keyspace("DBSIZE", number=number) for number in (3, 4)] == [0, 1]
+
+
+@pytest.mark.parametrize(("refused", "code"), [((b"k",), "UNKNOWN .* only some keys"), ((b"k", b"other"), "ERR no")])
+@in_event_loop
+async def test_a_failed_flush_reports_whether_it_deleted_keys(relay: Relay, refused: tuple[bytes], code: str) -> None:
+    def refuse(request: Any) -> Any:
+        is_refused = isinstance(request, Mutate) and request.key in refused
+        return Refused(request.request, "no") if is_refused else relay.forward(request)
+
+    async with caller_of(relay) as caller:
+        await caller.pipeline("SET k v", "SET other v")
+        relay.script = refuse
+
+        with pytest.raises(CommandError, match=code):
+            await caller.keyspace("FLUSHDB")
+
+
+@in_event_loop
+async def test_a_failed_page_fails_the_listing(relay: Relay) -> None:
+    def refuse(request: Any) -> Any:
+        is_refused = isinstance(request, ListKeys) and request.partition == 7
+        return Refused(request.request, "no") if is_refused else relay.forward(request)
+
+    relay.script = refuse
+    async with caller_of(relay) as caller:
+        with pytest.raises(CommandError, match="ERR no"):
+            await caller.keyspace("KEYS *")
+
+
+@pytest.mark.parametrize(
+    ("command", "error"),
+    [
+        ("SCAN x", "ERR invalid cursor"),
+        ("SCAN 0 COUNT 0", "ERR syntax error"),
+        ("FLUSHDB now", "ERR syntax error"),
+        ("FLUSHALL sync sync", "ERR syntax error"),
+        ("KEYS", "ERR wrong number of arguments for 'keys'"),
+        *(
+            (each, "ERR bucket redis5 is missing or not")
+            for each in ("SCAN 0", "KEYS *", "DBSIZE", "FLUSHDB", "FLUSHALL")
+        ),
+    ],
+)
+@in_event_loop
+async def test_a_refused_command_deletes_nothing(
+    cluster: InProcessCluster, native: Client, command: str, error: str
+) -> None:
+    for bucket in ("redis4", "redis5"):
+        native.put("kept", b"v", bucket=bucket)
+
+    async with caller_of(cluster) as caller:
+        with pytest.raises(CommandError, match=error):
+            await caller.keyspace(command, number=5)
+
+    assert native.get("kept", bucket="redis4") and native.get("kept", bucket="redis5")

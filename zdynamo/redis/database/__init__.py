@@ -1,0 +1,1 @@
+"""Executes Redis commands on linearizable buckets."""

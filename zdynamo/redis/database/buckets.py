@@ -1,0 +1,60 @@
+"""The names of the gateway's buckets, and their creation."""
+
+import asyncio
+
+from zdynamo.client.api.buckets import buckets_of
+from zdynamo.client.api.validation import UNSENT
+from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.errors import Refused
+from zdynamo.protocol.client import BucketChanged, ChangeBucket
+
+DATABASES = 16
+META_BUCKET = "redis-meta"  # Stores scripts.
+BUCKETS = (*(f"redis{number}" for number in range(DATABASES)), META_BUCKET)
+CREATION_MS = 10_000
+_NOT_EMPTY = "must start empty"  # In a node's refusal to create a bucket that has records.
+
+
+class BucketConflict(Refused):
+    """An eventually consistent bucket has a name that the gateway needs. Retrying does not help."""
+
+
+def bucket_of(number: int) -> str:
+    """Return the bucket of a database."""
+    return BUCKETS[number]
+
+
+async def create_buckets(client: LoopClient, *, deadline_ms: int = CREATION_MS) -> None:
+    """Create the missing buckets. Several processes may call this concurrently.
+
+    If all buckets exist, the client needs no rights. Existing buckets keep their settings.
+
+    Raises:
+        BucketConflict: A name is in use. All other buckets exist.
+        NotAllowed: The client may not write to all buckets.
+        RequestError: The cluster is not ready, for example because it is forming or a member is down.
+    """
+    topology = await client.topology(deadline_ms=deadline_ms)
+    existing = {bucket.name: bucket for bucket in buckets_of(topology) if bucket.name in BUCKETS}
+    conflicts = {name for name, bucket in existing.items() if bucket.consistency != "linearizable"}
+    requests = [
+        ChangeBucket(UNSENT, "", 0, name, "create", "linearizable", expiry_ms=bucket.expiry_ms if bucket else None)
+        for name in BUCKETS
+        if name not in conflicts and ((bucket := existing.get(name)) is None or bucket.state != "active")
+    ]
+    # A node combines concurrent requests into one layout change, whereas several nodes would compete for the layout.
+    node = next(member.record for member in topology.members if member.record.id == topology.answered_by)
+    outcomes = await asyncio.gather(*(client.ask(each, deadline_ms, at=node.addresses.client) for each in requests))
+    for request, outcome in zip(requests, outcomes, strict=True):
+        try:
+            answer_of(outcome, BucketChanged)
+        except Refused as refusal:
+            if _NOT_EMPTY not in str(refusal):
+                raise
+            conflicts.add(request.bucket)
+    if conflicts:
+        raise BucketConflict(
+            f"the Redis gateway cannot use {', '.join(sorted(conflicts))}, because eventually consistent buckets have "
+            "these names: select other databases, or use another cluster"
+        )

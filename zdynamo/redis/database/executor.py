@@ -1,0 +1,87 @@
+"""The entry point for commands that access data."""
+
+import asyncio
+from collections.abc import Sequence
+
+from zdynamo.client.engine.outcomes import Outcome
+from zdynamo.client.io.completions import complete
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.redis.commands import Arguments, Operation
+from zdynamo.redis.database.buckets import bucket_of
+from zdynamo.redis.database.clock import ClusterClock
+from zdynamo.redis.database.failures import check_write_right
+from zdynamo.redis.database.hot_keys import HotKeys
+from zdynamo.redis.database.key_queue import Context, Job, KeyQueue, RunBatch
+from zdynamo.redis.database.keyspace import Keyspace
+from zdynamo.redis.database.requests import Target
+from zdynamo.redis.metrics import Metrics
+from zdynamo.redis.replies import CommandError, Reply
+from zdynamo.system import monotonic
+
+QUEUED_MAX = 20_000  # Jobs that wait for one key. Further jobs fail with TRYAGAIN.
+QUEUE_FULL = f"TRYAGAIN {QUEUED_MAX} commands are waiting for this key: send fewer concurrent commands"
+
+
+class Database:
+    """The 16 databases of a cluster. Use an instance from one event loop.
+
+    `token` is the caller's token, or empty if the caller has none, and `number` selects a database. Failures are
+    reported as `CommandError`.
+    """
+
+    def __init__(
+        self, client: LoopClient, *, timeout_ms: int, metrics: Metrics, run_batch: RunBatch | None = None
+    ) -> None:
+        """Create the databases. `run_batch` applies the batches that contain scripts."""
+        self._context = Context(client, timeout_ms, metrics, run_batch, ClusterClock(client), HotKeys(), {})
+
+    def execute(
+        self, token: bytes, number: int, operations: Sequence[Operation], *, version: int | None = None
+    ) -> "asyncio.Future[list[Reply] | None]":
+        """Apply operations on one key atomically, after those that this token has already submitted for the key.
+
+        The future completes within the timeout. Its result is one reply per operation, or None if the key does not
+        have the required `version`. Cancelling the future does not withdraw the operations.
+        """
+        context, now_ms = self._context, monotonic.now_ms()
+        job = Job(operations, version, asyncio.get_running_loop().create_future(), now_ms + context.timeout_ms)
+        for operation in operations:
+            job.writes |= operation.writes
+            job.scripts += type(operation) is not Operation
+        target = Target(token, bucket_of(number), operations[0].key)
+        try:
+            if job.writes:
+                check_write_right(context.client, token, target.bucket)
+        except CommandError as failure:
+            job.finish(failure)
+            return job.future
+        context.clock.refresh(now_ms)
+        queue = context.queues.get(target)
+        if queue is None:
+            queue = context.queues[target] = KeyQueue(context, target, job)
+            queue.resume()
+        elif len(queue.jobs) < QUEUED_MAX:
+            queue.jobs.append(job)
+        else:
+            job.finish(CommandError(QUEUE_FULL))
+        return job.future
+
+    def version(self, token: bytes, number: int, key: bytes) -> "asyncio.Future[int]":
+        """Read a key's version, without waiting for queued operations. An absent key always has version 0."""
+        target = Target(token, bucket_of(number), key)
+        future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+        def on_read(outcome: Outcome) -> None:
+            complete(future, target.version_in, outcome)
+
+        self._context.client.send(target.read(), self._context.timeout_ms, on_read)
+        return future
+
+    async def keyspace(self, token: bytes, number: int, arguments: Arguments) -> Reply:
+        """Run SCAN, KEYS, DBSIZE, FLUSHDB or FLUSHALL. The timeout applies to each page of keys."""
+        return await Keyspace(self._context.client, token, self._context.timeout_ms).run(number, arguments)
+
+    def now_ms(self) -> int:
+        """Return the cluster's Unix time."""
+        self._context.clock.refresh(monotonic.now_ms())
+        return self._context.clock.now_ms()

@@ -1,0 +1,61 @@
+"""Converts failed requests to Redis errors. Every code except UNKNOWN guarantees that nothing was written."""
+
+import re
+
+from zdynamo.client.engine.outcomes import Outcome, fail
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.errors import NotAllowed, Refused, RequestError
+from zdynamo.redis.replies import CommandError
+from zdynamo.security.tokens import claimed_grant
+
+# Nodes distinguish these refusals only by their text.
+_NOT_LINEARIZABLE = re.compile(r"bucket '([\w-]+)' is not linearizable")
+_DISK_FULL = "(storage.disk_free_min)"
+
+
+def failure_of(error: RequestError) -> CommandError:
+    """Return the Redis error for a failed request."""
+    return unknown(str(error).removeprefix("outcome unknown: ")) if error.may_be_applied else read_failure_of(error)
+
+
+def read_failure_of(error: RequestError) -> CommandError:
+    """Return the Redis error for a request that cannot have written anything."""
+    reason = str(error)
+    if isinstance(error, NotAllowed):
+        return CommandError(f"{'WRONGPASS' if error.unknown else 'NOPERM'} {reason}")
+    if _DISK_FULL in reason:
+        return CommandError(f"OOM {reason}")
+    if match := _NOT_LINEARIZABLE.match(reason):
+        return unusable_bucket(match[1])
+    return CommandError(f"{'ERR' if is_invalid(error) else 'TRYAGAIN'} {reason}")
+
+
+def is_invalid(error: RequestError) -> bool:
+    """Return True if the cluster refused the request itself, for example because of the size of its value."""
+    return type(error) is Refused and not error.retry
+
+
+def error_in(outcome: Outcome) -> RequestError:
+    """Return the exception for a failed request. Raises: Malformed for an unexpected response."""
+    try:
+        fail(outcome)
+    except RequestError as error:
+        return error
+
+
+def unknown(reason: str) -> CommandError:
+    return CommandError(f"UNKNOWN the command may have taken effect: {reason}", may_be_applied=True)
+
+
+def unusable_bucket(bucket: str) -> CommandError:
+    return CommandError(
+        f"ERR bucket {bucket} is missing or not linearizable: run zdynamo bucket create {bucket} "
+        "--consistency linearizable, or select another database if the name is in use"
+    )
+
+
+def check_write_right(client: LoopClient, token: bytes, bucket: str) -> None:
+    """Raise NOPERM if the token does not claim the right to write to a bucket. Only the nodes can grant that right."""
+    grant = claimed_grant(token) if token and client.has_token else None
+    if grant and not grant.may_write(bucket):
+        raise CommandError(f"NOPERM the token {grant.name} may not write to the bucket {bucket}")

@@ -1,0 +1,249 @@
+"""The queue of one key, which executes its jobs in order and in batches.
+
+An *attempt* takes a batch from the queue, reads the key, applies the operations and stores the result with a
+compare-and-set. The batch takes effect at that write, or at the read if nothing was written. Both are sent after the
+batch is complete, so every job takes effect between its arrival and its reply.
+
+A job that may write returns to the queue only if its write has certainly not been applied.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from typing import Any
+
+from msgspec import Struct
+
+from zdynamo.client.engine.outcomes import Outcome
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.protocol.client import ConditionFailed, Get, Mutate, Mutated, WrongType
+from zdynamo.redis.commands import Operation, State
+from zdynamo.redis.database.clock import ClusterClock
+from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, unknown
+from zdynamo.redis.database.hot_keys import HotKeys
+from zdynamo.redis.database.native import apply_all, native_write
+from zdynamo.redis.database.requests import Target, state_in
+from zdynamo.redis.metrics import Metrics
+from zdynamo.redis.replies import CommandError, Reply
+from zdynamo.system import monotonic
+
+BATCH_OPERATIONS_MAX = 256  # Further jobs wait for the next batch. A job is never divided.
+BATCH_SCRIPTS_MAX = 32  # Scripts are slow, and a slow batch is likely to have a conflict.
+WRITE_RESERVE = 0.1  # With less than this fraction of its time left, a write fails rather than risk an unknown outcome.
+TIMED_OUT = "TRYAGAIN the command timed out before it could be written: the key is contended or the cluster is slow"
+
+RunBatch = Callable[[State, Sequence[Any], int], Awaitable[tuple[State, Sequence[Reply]]]]
+# Yields a request, a delay in milliseconds or an awaitable. Receives the outcome, None or the finished task.
+Steps = Generator[Get | Mutate | int | Awaitable[Any], Any, None]
+
+
+class Job(Struct, eq=False):
+    """Operations that take effect atomically: one command, or the commands of a MULTI block for one key."""
+
+    operations: Sequence[Operation]
+    version: int | None  # If set, the job runs only if the key has this version.
+    future: "asyncio.Future[list[Reply] | None]"
+    due_ms: int
+    writes: bool = False
+    scripts: int = 0  # The number of operations that `RunBatch` must apply.
+    is_isolated: bool = False  # The job shared a write that was refused, and now runs alone.
+    is_finished: bool = False  # Unlike `future.done()`, this ignores cancellation.
+
+    def finish(self, result: list[Reply] | CommandError | None) -> None:
+        self.is_finished = True
+        if self.future.done():
+            return
+        if isinstance(result, CommandError):
+            self.future.set_exception(result)
+        else:
+            self.future.set_result(result)
+
+
+class Context(Struct):
+    """The state that all queues of a gateway share."""
+
+    client: LoopClient
+    timeout_ms: int
+    metrics: Metrics
+    run_batch: RunBatch | None
+    clock: ClusterClock
+    hot_keys: HotKeys
+    queues: "dict[Target, KeyQueue]"  # Only keys that have work. The client's limit on requests in flight bounds them.
+
+
+class KeyQueue:
+    """Serves one key until its queue is empty.
+
+    Jobs are ordered by deadline, and each step ends by the deadline of the first, so waiting jobs need no timers. The
+    steps form a generator, which costs less than a task.
+    """
+
+    __slots__ = ("_batch", "_conflicts", "_context", "_steps", "_target", "_task", "jobs")
+
+    def __init__(self, context: Context, target: Target, job: Job) -> None:
+        self._context = context
+        self._target = target
+        self.jobs = deque((job,))
+        self._batch: list[Job] = []  # The jobs of the current attempt.
+        self._conflicts = 0  # Since the last successful write.
+        self._steps = self._serve()
+        self._task: asyncio.Future[Any] | None = None  # The event loop keeps only a weak reference.
+
+    def resume(self, result: object = None) -> None:
+        """Pass the result of the previous step to the generator, and start the next step."""
+        try:
+            step = self._steps.send(result)
+        except Exception as error:
+            del self._context.queues[self._target]
+            if not isinstance(error, StopIteration):
+                self._abort(error)
+            return
+        left_ms = self._batch[0].due_ms - monotonic.now_ms()
+        if isinstance(step, Get | Mutate):
+            self._context.client.send(step, left_ms, self.resume)
+        elif isinstance(step, int):
+            asyncio.get_running_loop().call_later(min(step, left_ms) / 1000, self.resume)
+        else:
+            self._task = asyncio.ensure_future(asyncio.wait_for(step, left_ms / 1000))
+            self._task.add_done_callback(self.resume)
+
+    def _abort(self, error: Exception) -> None:
+        """Fail all jobs after an internal error, so that no client waits forever."""
+        for job in (*self._batch, *self.jobs):
+            job.finish(unknown(f"the gateway failed with {type(error).__name__}: see its log"))
+        asyncio.get_running_loop().call_exception_handler({"message": "a Redis command failed", "exception": error})
+
+    def _serve(self) -> Steps:
+        while self._take_batch():
+            try:
+                yield from self._attempt()
+            except CommandError as failure:
+                for job in self._batch:
+                    job.finish(failure)
+            self.jobs.extendleft([job for job in reversed(self._batch) if not job.is_finished])
+
+    def _take_batch(self) -> bool:
+        """Move jobs from the queue to a new batch, and fail those that are overdue. Return False if none is left."""
+        jobs, now_ms = self.jobs, monotonic.now_ms()
+        batch = self._batch = []
+        operations = scripts = 0
+        while jobs and operations < BATCH_OPERATIONS_MAX and scripts < BATCH_SCRIPTS_MAX:
+            job = jobs[0]
+            if job.due_ms - now_ms <= job.writes * WRITE_RESERVE * self._context.timeout_ms:
+                jobs.popleft().finish(CommandError(TIMED_OUT))
+                continue
+            # A batch has the deadline of its first job, which must not cost another job more than half of its time.
+            if batch and (batch[0].is_isolated or job.due_ms - now_ms > 2 * (batch[0].due_ms - now_ms)):
+                break
+            batch.append(jobs.popleft())
+            operations += len(job.operations)
+            scripts += job.scripts
+        return bool(batch)
+
+    def _attempt(self) -> Steps:
+        """Try to execute the batch. Jobs that remain unfinished return to the queue."""
+        context, batch = self._context, self._batch
+        if not context.clock.measured.is_set():
+            _result_of((yield context.clock.measured.wait()))
+        if any([job.writes for job in batch]):  # noqa: C419 - faster
+            now_ms = context.clock.now_ms()
+            if not self._conflicts and (delay_ms := context.hot_keys.delay_ms(self._hash(), now_ms)):
+                yield delay_ms
+                return
+            is_plain = all([job.version is None and not job.scripts for job in batch])  # noqa: C419 - faster
+            if is_plain and (native := native_write(self._target, _operations_of(batch), now_ms)):
+                outcome = yield from self._write(native.request)
+                if isinstance(outcome, Mutated | ConditionFailed):
+                    return _finish(batch, native.replies(outcome))
+                if not isinstance(outcome, WrongType):
+                    return _fail_writes(batch, outcome)
+        yield from self._read_and_write()
+
+    def _read_and_write(self) -> Steps:
+        outcome = yield self._target.read()
+        version, state = self._target.version_in(outcome), state_in(outcome)
+        now_ms = self._context.clock.now_ms()
+        if state is not None and state.expires_ms:  # Only nodes expire a key, so that all gateways agree.
+            now_ms = min(now_ms, state.expires_ms - 1)
+        jobs = _finish_reads(self._batch, state, version, now_ms)
+        if not jobs:
+            return
+        if any(job.scripts for job in jobs):
+            assert self._context.run_batch, "a script requires run_batch"
+            try:
+                after, replies = _result_of((yield self._context.run_batch(state, _operations_of(jobs), now_ms)))
+            except CommandError as failure:
+                return _fail_scripts(jobs, failure)
+        else:
+            after, replies = apply_all(state, _operations_of(jobs), now_ms)
+        if after is not state:
+            outcome = yield from self._write(self._target.write(after, version))
+            if isinstance(outcome, ConditionFailed):
+                self._context.metrics.conflicts += 1
+                self._conflicts += 1
+                return None
+            if not isinstance(outcome, Mutated):
+                return _fail_writes(jobs, outcome)
+        self._conflicts = 0
+        return _finish(jobs, replies)
+
+    def _write(self, request: Mutate) -> Generator[Mutate, Outcome, Outcome]:
+        sent_at_ms = monotonic.now_ms()
+        outcome = yield request
+        if isinstance(outcome, Mutated):
+            self._conflicts = 0
+            self._context.hot_keys.record(self._hash(), monotonic.now_ms() - sent_at_ms, self._context.clock.now_ms())
+        return outcome
+
+    def _hash(self) -> int:
+        return hash((self._target.bucket, self._target.key))
+
+
+def _operations_of(jobs: list[Job]) -> list[Operation]:
+    return [operation for job in jobs for operation in job.operations]
+
+
+def _result_of(task: "asyncio.Future[Any]") -> Any:
+    """Return the result of a step that was awaited. Raises: CommandError if it did not complete."""
+    if task.cancelled() or isinstance(task.exception(), TimeoutError):
+        raise CommandError(TIMED_OUT)
+    return task.result()
+
+
+def _finish_reads(batch: list[Job], state: State, version: int, now_ms: int) -> list[Job]:
+    """Finish the leading jobs that need no write. Return the following jobs that can share one write."""
+    jobs: list[Job] = []
+    for job in batch:
+        if jobs and job.version is not None:  # Its condition depends on whether the earlier jobs write.
+            break
+        if job.version not in (None, version):
+            job.finish(None)
+        elif jobs or job.writes or job.scripts:
+            jobs.append(job)
+        else:
+            job.finish(apply_all(state, job.operations, now_ms)[1])
+    return jobs
+
+
+def _finish(jobs: list[Job], replies: Sequence[Reply]) -> None:
+    start = 0
+    for job in jobs:
+        end = start + len(job.operations)
+        job.finish(list(replies[start:end]))
+        start = end
+
+
+def _fail_scripts(jobs: list[Job], failure: CommandError) -> None:
+    for job in jobs:
+        if job.scripts:
+            job.finish(failure)
+
+
+def _fail_writes(jobs: list[Job], outcome: Outcome) -> None:
+    """Fail the jobs that a failed write was to store. If one of several may be to blame, run each alone instead."""
+    error = error_in(outcome)
+    for job in jobs:
+        if is_invalid(error) and len(jobs) > 1:
+            job.is_isolated = True
+        elif job.writes:
+            job.finish(failure_of(error))

@@ -1,0 +1,157 @@
+"""SCAN, KEYS, DBSIZE, FLUSHDB and FLUSHALL, which list partitions and are not atomic.
+
+A SCAN cursor is the number of the next partition, so it needs no state and is valid on every gateway.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
+
+from zdynamo.client.api.validation import UNSENT
+from zdynamo.client.engine.outcomes import Outcome
+from zdynamo.client.io.completions import complete
+from zdynamo.client.io.connection import ANONYMOUS
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.protocol.client import ANY_VERSION, ClientRequest, DescribeCluster, KeysListed, ListKeys, Mutated, Topology
+from zdynamo.redis.commands import Arguments, type_name
+from zdynamo.redis.commands.patterns import literal_prefix, matches, parse_cursor, parse_scan_options
+from zdynamo.redis.database.buckets import DATABASES, bucket_of
+from zdynamo.redis.database.failures import (
+    check_write_right,
+    error_in,
+    failure_of,
+    read_failure_of,
+    unknown,
+    unusable_bucket,
+)
+from zdynamo.redis.database.requests import Target, state_in
+from zdynamo.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, check_arity
+
+ARITIES = {b"scan": -2, b"keys": 2, b"dbsize": 1, b"flushdb": -1, b"flushall": -1}
+REPLY_KEYS_MAX = 200_000  # A KEYS or SCAN that would return more keys fails.
+SCAN_KEYS_MAX = 10_000  # After examining this many keys, SCAN starts no further partition.
+SCAN_GROWTH = 4  # Each step of a SCAN lists this many times more partitions, so that an empty database needs few steps.
+PAGES_IN_FLIGHT = 32
+PAGE_KEYS = 250  # A node may have to read each key of a page, for example after a flush.
+KEYS_IN_FLIGHT = 128  # Concurrent reads for the TYPE option, or deletes for a flush.
+
+
+class Keyspace:
+    """The execution of one command."""
+
+    def __init__(self, client: LoopClient, token: bytes, timeout_ms: int) -> None:
+        self._client = client
+        self._token = token or ANONYMOUS
+        self._timeout_ms = timeout_ms
+        self._has_deleted = False
+
+    async def run(self, number: int, arguments: Arguments) -> Reply:
+        """Run a command whose name is in `ARITIES`. Raises: CommandError."""
+        name, bucket = arguments[0].lower(), bucket_of(number)
+        check_arity(name.decode(), ARITIES[name], len(arguments))
+        if name == b"scan":
+            return await self._scan(bucket, arguments)
+        if name == b"keys":
+            return await self._keys(bucket, arguments[1])
+        if name == b"dbsize":
+            return sum([len(page) async for page in self._list(bucket, await self._partitions([bucket]))])
+        if [word.lower() for word in arguments[1:]] not in ([], [b"sync"], [b"async"]):
+            raise CommandError(SYNTAX_ERROR)
+        return await self._flush([bucket] if name == b"flushdb" else [bucket_of(each) for each in range(DATABASES)])
+
+    async def _scan(self, bucket: str, arguments: Arguments) -> Reply:
+        """Return whole partitions, because an offset within one would skip keys if the caller deletes others."""
+        cursor, options = parse_cursor(arguments[1]), parse_scan_options(arguments[2:], allows_type=True)
+        prefix = literal_prefix(options.pattern)
+        remaining = (await self._partitions([bucket]))[cursor:]
+        found: list[Reply] = []
+        examined, width = 0, 1
+        while remaining and len(found) < options.count and examined < SCAN_KEYS_MAX:
+            async for page in self._list(bucket, remaining[:width], prefix):
+                examined += len(page)
+                keys = [key for key in page if matches(options.pattern, key)]
+                found += keys if options.type_name is None else await self._of_type(bucket, keys, options.type_name)
+                _check_size(found, "use a MATCH pattern that selects fewer keys")
+            remaining, width = remaining[width:], width * SCAN_GROWTH
+        return [b"%d" % (remaining[0] if remaining else 0), found]
+
+    async def _keys(self, bucket: str, pattern: bytes) -> Reply:
+        prefix = literal_prefix(pattern)
+        found: list[Reply] = []
+        async for page in self._list(bucket, await self._partitions([bucket]), prefix):
+            found += [key for key in page if matches(pattern, key)]
+            _check_size(found, "use SCAN")
+        return found
+
+    async def _flush(self, buckets: list[str]) -> Reply:
+        for bucket in buckets:
+            check_write_right(self._client, self._token, bucket)
+        partitions = await self._partitions(buckets)
+        try:
+            for bucket in buckets:
+                async for page in self._list(bucket, partitions):
+                    for start in range(0, len(page), KEYS_IN_FLIGHT):
+                        await self._delete(bucket, page[start : start + KEYS_IN_FLIGHT])
+        except CommandError as failure:
+            if not self._has_deleted or failure.may_be_applied:
+                raise
+            reason = failure.reply.text.partition(b" ")[2].decode()
+            raise unknown(f"only some keys were deleted: {reason}") from None
+        return OK
+
+    async def _delete(self, bucket: str, keys: list[bytes]) -> None:
+        outcomes = await self._ask([Target(self._token, bucket, key).write(None, ANY_VERSION) for key in keys])
+        errors = [error_in(outcome) for outcome in outcomes if not isinstance(outcome, Mutated)]
+        self._has_deleted |= len(errors) < len(outcomes)
+        if errors:
+            raise failure_of(max(errors, key=lambda error: error.may_be_applied))
+
+    async def _of_type(self, bucket: str, keys: list[bytes], name: bytes) -> list[bytes]:
+        found = []
+        for start in range(0, len(keys), KEYS_IN_FLIGHT):
+            targets = [Target(self._token, bucket, key) for key in keys[start : start + KEYS_IN_FLIGHT]]
+            for target, outcome in zip(targets, await self._ask([each.read() for each in targets]), strict=True):
+                if target.version_in(outcome) and type_name(state_in(outcome)) == name:
+                    found.append(target.key)
+        return found
+
+    async def _partitions(self, buckets: list[str]) -> range:
+        """Return all partitions, after checking the buckets: nodes would also list an eventually consistent one."""
+        (topology,) = await self._ask([DescribeCluster(UNSENT, "", self._token)])
+        if not isinstance(topology, Topology):
+            raise read_failure_of(error_in(topology))
+        linearizable = {each.name for each in topology.layout.buckets if each.consistency == "linearizable"}
+        for bucket in buckets:
+            if bucket not in linearizable:
+                raise unusable_bucket(bucket)
+        return range(topology.constants.partitions)
+
+    async def _list(self, bucket: str, partitions: range, prefix: bytes = b"") -> AsyncIterator[list[bytes]]:
+        """Yield the keys of these partitions that start with the prefix, several pages at a time."""
+        pending = [(partition, b"") for partition in partitions]  # The partition and the last key listed.
+        while pending:
+            started, pending = pending[:PAGES_IN_FLIGHT], pending[PAGES_IN_FLIGHT:]
+            requests = [
+                ListKeys(UNSENT, "", 0, bucket, partition, prefix, after, PAGE_KEYS, token=self._token)
+                for partition, after in started
+            ]
+            keys: list[bytes] = []
+            for request, page in zip(requests, await self._ask(requests), strict=True):
+                if not isinstance(page, KeysListed):
+                    raise read_failure_of(error_in(page))
+                keys += page.keys
+                if page.more:
+                    pending.append((request.partition, page.last))
+            yield keys
+
+    async def _ask(self, requests: Sequence[ClientRequest]) -> list[Outcome]:
+        """Send requests concurrently, and return their outcomes in order."""
+        futures = [asyncio.get_running_loop().create_future() for _ in requests]
+        for request, future in zip(requests, futures, strict=True):
+            self._client.send(request, self._timeout_ms, partial(complete, future, lambda outcome: outcome))
+        return [await future for future in futures]
+
+
+def _check_size(found: list[Reply], remedy: str) -> None:
+    if len(found) > REPLY_KEYS_MAX:
+        raise CommandError(f"ERR the reply would have more than {REPLY_KEYS_MAX} keys: {remedy}")

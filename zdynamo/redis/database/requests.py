@@ -1,0 +1,59 @@
+"""Builds the requests that read and write the state of one key."""
+
+from msgspec import Struct
+
+from zdynamo.client.api.validation import BY_BUCKET, UNSENT
+from zdynamo.client.engine.outcomes import Outcome
+from zdynamo.client.io.connection import ANONYMOUS
+from zdynamo.protocol.client import Absent, Found, Get, Mutate
+from zdynamo.protocol.linearizable import version_in
+from zdynamo.redis.commands import State
+from zdynamo.redis.database.failures import error_in, read_failure_of, unusable_bucket
+from zdynamo.redis.values import entry_of, stored_form
+
+NO_EXPIRY = 0  # As in Redis, a key expires only if a command says so. The bucket's default TTL does not apply.
+
+
+class Target(Struct, frozen=True):
+    """A key, and the token with which to access it."""
+
+    token: bytes  # Empty if the caller has none. The gateway's own token never takes its place.
+    bucket: str
+    key: bytes
+
+    def read(self) -> Get:
+        return Get(UNSENT, "", 0, self.bucket, self.key, token=self.token or ANONYMOUS)
+
+    def write(self, state: State, version: int) -> Mutate:
+        """Build the request that stores a state if the key has this version, which may be `ANY_VERSION`."""
+        token = self.token or ANONYMOUS
+        if state is None:
+            return Mutate(UNSENT, "", 0, self.bucket, self.key, "delete", 0, version, token=token)
+        content_type, value = stored_form(state)
+        expires_ms = state.expires_ms
+        ttl_ms = BY_BUCKET if expires_ms else NO_EXPIRY  # Nodes refuse a TTL together with an expiry time.
+        return Mutate(
+            UNSENT, "", 0, self.bucket, self.key, "put", 0, version, value, content_type, 0, ttl_ms, expires_ms,
+            token=token,
+        )  # fmt: skip
+
+    def increment(self, by: int) -> Mutate:
+        token = self.token or ANONYMOUS
+        return Mutate(UNSENT, "", 0, self.bucket, self.key, "increment", by=by, ttl_ms=NO_EXPIRY, token=token)
+
+    def version_in(self, outcome: Outcome) -> int:
+        """Return the version that a read found. Raises: CommandError if it failed or was not linearizable."""
+        if not isinstance(outcome, Found | Absent):
+            raise read_failure_of(error_in(outcome))
+        version = version_in(outcome.context)
+        if version is None:
+            raise unusable_bucket(self.bucket)
+        return version
+
+
+def state_in(outcome: Outcome) -> State:
+    """Return the state that a successful read found."""
+    if not isinstance(outcome, Found):
+        return None
+    (stored,) = outcome.siblings
+    return entry_of(stored.content_type, stored.value, stored.expires_ms)
