@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-FOLDERS = ("core", "server", "cli", "http", "gateway")
+FOLDERS = ("core", "server", "cli", "http", "gateway", "redis")
 SOURCES = [path for folder in FOLDERS for path in sorted((ROOT / "zdynamo" / folder).rglob("*.py"))]
 ROW = re.compile(r"^\| `([a-z.\d_]+)` \| (\w+) \| [^|]+ \|$", re.MULTILINE)
 NAME = re.compile(r"[a-z\d*]+\.[a-z\d_]+")

@@ -1,0 +1,163 @@
+"""MULTI, EXEC, DISCARD, WATCH and strict mode."""
+
+import hashlib
+
+import pytest
+from structlog.testing import capture_logs
+from support.redis_gateway import RedisClient, RunningGateway, code_of, redis_gateway
+from support.redis_peers import Peer, in_event_loop, unbound_server
+
+from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, Error
+from zdynamo.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
+from zdynamo.redis.session.keyless import PONG
+from zdynamo.testkit.cluster import InProcessCluster
+
+ABORTED = Error(b"EXECABORT Transaction discarded because of previous errors.")
+
+
+@pytest.fixture
+def key(request: pytest.FixtureRequest) -> str:
+    return hashlib.sha1(request.node.name.encode()).hexdigest()
+
+
+def run_block(client: RedisClient, *lines: str) -> object:
+    *queued, reply = client.pipeline("MULTI", *lines, "EXEC")
+    assert queued == [OK, *[QUEUED] * len(lines)]
+    return reply
+
+
+def test_a_block_returns_its_replies_in_order(client: RedisClient) -> None:
+    reply = run_block(client, "MSET a 1 b 2", "INCR b", "PING", "MGET b a b", "DEL a a", "GET a")
+
+    assert reply == [OK, 3, PONG, [b"3", b"1", b"3"], 1, None]
+    assert run_block(client) == []
+
+
+def test_a_run_time_error_is_one_element_of_the_reply(client: RedisClient, key: str) -> None:
+    reply = run_block(client, f"SET {key} x", f"INCR {key}", "PING a b", "MSET a b c", "GET ''", f"APPEND {key} y")
+
+    assert [reply[0], *map(code_of, reply[1:-1]), reply[-1]] == [OK, "ERR", "ERR", "ERR", "ERR", 2]
+
+
+@pytest.mark.parametrize(
+    "line", ["NOTHING", "GET", "CLIENT KILL", "DISCARD x", "SELECT 1", "SCAN 0", "KEYS *", "DBSIZE", "FLUSHDB", "HELLO"]
+)
+def test_a_rejected_command_aborts_the_block(client: RedisClient, key: str, line: str) -> None:
+    replies = client.pipeline("MULTI", f"SET {key} 1", line, f"SET {key} 2", "EXEC", f"GET {key}")
+
+    assert code_of(replies.pop(2)) == "ERR"
+    assert replies == [OK, QUEUED, QUEUED, ABORTED, None]
+
+
+def test_misplaced_transaction_commands_do_not_abort_the_block(client: RedisClient) -> None:
+    assert client.pipeline("EXEC", "DISCARD", "MULTI", "MULTI", "WATCH a", "PING", "EXEC") == [
+        Error(b"ERR EXEC without MULTI"),
+        Error(b"ERR DISCARD without MULTI"),
+        OK,
+        Error(b"ERR MULTI calls can not be nested"),
+        Error(b"ERR WATCH inside MULTI is not allowed"),
+        QUEUED,
+        [PONG],
+    ]
+
+
+@pytest.mark.parametrize(
+    ("line", "reply"),
+    [
+        ("DISCARD", OK),
+        ("EXEC x", Error(b"EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command")),
+    ],
+)
+def test_a_discarded_block_writes_nothing(client: RedisClient, key: str, line: str, reply: object) -> None:
+    assert client.pipeline("MULTI", f"SET {key} 1", line, f"GET {key}") == [OK, QUEUED, reply, None]
+
+
+@pytest.mark.parametrize(("count", "size"), [(ARGUMENTS_MAX // 2, 1), (1, REQUEST_BYTES_MAX // 2)])
+def test_a_block_has_the_limits_of_a_request(client: RedisClient, key: str, count: int, size: int) -> None:
+    command = ("RPUSH", key, *[bytes(size)] * count)
+
+    replies = [client.call("MULTI"), client.call(*command), client.call(*command), client.call("EXEC")]
+
+    assert b"split it" in replies.pop(2).text
+    assert replies == [OK, QUEUED, ABORTED]
+
+
+@pytest.mark.parametrize("block", [["SET {} mine"], ["SET {} mine", "CLIENT SETNAME a"], ["GET {}"], []])
+@pytest.mark.parametrize("change", ["SET {} old", "DEL {}"])
+def test_exec_does_nothing_if_the_watched_key_was_written(
+    gateway: RunningGateway, client: RedisClient, key: str, block: list[str], change: str
+) -> None:
+    client.pipeline(f"SET {key} old", f"WATCH {key}")
+    with gateway.connect() as other:
+        other.pipeline(change.format(key))
+    client.call("WATCH", key, key)
+
+    assert run_block(client, *(line.format(key) for line in block)) == NULL_ARRAY
+    assert client.call("GET", key) != b"mine"
+    assert client.call("CLIENT", "GETNAME") is None
+
+
+def test_watch_sees_the_earlier_and_later_writes_of_its_own_pipeline(client: RedisClient, key: str) -> None:
+    block = ["MULTI", f"INCR {key}", "EXEC"]
+
+    assert client.pipeline(f"SET {key} 1", f"WATCH {key}", *block)[-1] == [2]
+    assert client.pipeline(f"WATCH {key}", f"SET {key} 1", *block)[-1] == NULL_ARRAY
+
+
+@pytest.mark.parametrize("lines", [["UNWATCH"], ["MULTI", "DISCARD"], ["MULTI", "EXEC"], ["MULTI", "GET", "EXEC"]])
+def test_the_watch_ends_with_unwatch_or_the_block(client: RedisClient, key: str, lines: list[str]) -> None:
+    client.pipeline(f"WATCH {key}", f"SET {key} 1", *lines)
+
+    assert run_block(client, f"INCR {key}") == [2]
+
+
+def test_a_connection_can_watch_only_one_key(client: RedisClient) -> None:
+    replies = client.pipeline("WATCH a b", "WATCH a", "WATCH b", "SELECT 1", "WATCH a", "UNWATCH", "WATCH ''")
+
+    assert [code_of(each) for each in replies if each != OK] == ["CROSSSLOT", "CROSSSLOT", "CROSSSLOT", "ERR"]
+
+
+@pytest.mark.parametrize(
+    ("before", "line"), [("PING", "MSET {0} 1 {0}2 1"), ("PING", "SET {}2 1"), ("SELECT 1", "SET {} 1")]
+)
+def test_a_block_after_watch_may_use_only_the_watched_key(
+    client: RedisClient, key: str, before: str, line: str
+) -> None:
+    client.pipeline(f"WATCH {key}", before)
+
+    assert code_of(run_block(client, line.format(key))) == "CROSSSLOT"
+    assert client.call("EXISTS", key, f"{key}2") == 0
+
+
+@in_event_loop
+async def test_a_failed_watch_aborts_only_a_block_that_was_already_sent(cluster: InProcessCluster, key: str) -> None:
+    block = ("MULTI", f"INCR {key}", "EXEC")
+    async with unbound_server(cluster) as server:
+        peer = Peer(server)
+
+        peer.send(f"WATCH {key} other", *block)
+        assert code_of((await peer.replies())[-1]) == "EXECABORT"
+
+        peer.send(f"WATCH {key} other")
+        await peer.replies()
+        peer.send(*block)
+        assert await peer.replies() == [OK, QUEUED, [1]]
+
+
+def test_multi_key_blocks_are_counted_and_the_first_is_logged(cluster: InProcessCluster) -> None:
+    with capture_logs() as logs, redis_gateway(cluster) as gateway, gateway.connect() as client:
+        run_block(client, "GET secret", "GET secret")
+        run_block(client, "GET secret", "GET b", "GET c")
+        run_block(client, "MGET secret b")
+
+    assert gateway.metrics.multi_key_blocks == 2
+    assert [each["keys"] for each in logs if each["event"] == "redis.multi_key_block"] == [3]
+    assert "secret" not in str(logs)
+
+
+def test_strict_mode_refuses_blocks_and_mset_with_several_keys(cluster: InProcessCluster, key: str) -> None:
+    with redis_gateway(cluster, strict=True) as gateway, gateway.connect() as client:
+        assert code_of(client.call("MSET", key, 1, f"{key}2", 1)) == "CROSSSLOT"
+        assert code_of(run_block(client, f"SET {key} 1", f"SET {key}2 1")) == "CROSSSLOT"
+        assert client.call("MGET", key, f"{key}2") == [None, None]
+        assert run_block(client, f"MSET {key} 1 {key} 2", f"INCR {key}") == [OK, 3]

@@ -1,0 +1,1 @@
+"""Client connections: buffers, pipelining, transactions and the commands that use no key."""

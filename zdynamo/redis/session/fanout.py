@@ -1,0 +1,118 @@
+"""Runs a plan as one atomic group of operations per key, and reports any failure as a single error."""
+
+import asyncio
+from collections.abc import Sequence
+
+from zdynamo.redis.commands import Operation, Plan
+from zdynamo.redis.replies import NULL_ARRAY, CommandError, Error, Reply
+from zdynamo.redis.resp import REPLY_BYTES_MAX, ReplyTooLarge, encode
+from zdynamo.redis.session.state import Session
+
+TOO_LARGE = Error(b"ERR the reply exceeds %d bytes: read less data per command" % REPLY_BYTES_MAX)
+
+Group = list[int]  # The positions in a plan of the operations on one key.
+
+
+def as_unknown(error: Error) -> Error:
+    """Return the error for a command that failed like this, but may have written."""
+    code, _, reason = error.text.partition(b" ")
+    return error if code == b"UNKNOWN" else Error(b"UNKNOWN the command may be partly or fully applied; " + reason)
+
+
+class Fanout:
+    """The progress of one plan.
+
+    Invariant: the reply is an error other than UNKNOWN only if no group can have written.
+    """
+
+    __slots__ = (
+        "_failure", "_operations", "_plan", "_replies", "_session", "_version", "_writers", "reply_bytes",
+        "running", "unsent",
+    )  # fmt: skip
+
+    def __init__(self, session: Session, plan: Plan, version: int | None) -> None:
+        """Group the operations. Raises: CommandError if a key is so long that only other keys would be written."""
+        self._session = session
+        self._plan = plan
+        self._operations = operations = plan.operations
+        self._version = version
+        self._replies: list[Reply] | None = [None] * len(operations)  # None if the version differed.
+        self._failure: Error | None = None
+        self._writers = 0  # The groups that may have written.
+        self.reply_bytes = 0  # The size of the replies so far, if there are several groups.
+        self.running = 0
+        self.unsent = [[0]] if len(operations) == 1 else _group_by_key(operations)  # The last is sent first.
+        if len(self.unsent) > 1:
+            _check_key_sizes(session, operations)
+
+    @property
+    def may_have_written(self) -> bool:
+        return self._writers > 0
+
+    @property
+    def writes(self) -> bool:
+        return any(operation.writes for operation in self._operations)
+
+    def send_next(self) -> "tuple[Group, asyncio.Future[list[Reply] | None]]":
+        """Submit the next group. The caller passes both results to `on_result` when the future is done."""
+        session, group = self._session, self.unsent.pop()
+        operations = [self._operations[position] for position in group]
+        future = session.gateway.database.execute(session.token, session.number, operations, version=self._version)
+        self.running += 1
+        self._writers += self._group_writes(group)
+        return group, future
+
+    def on_result(self, group: Group, future: "asyncio.Future[list[Reply] | None]") -> None:
+        self.running -= 1
+        try:
+            replies = future.result()
+        except CommandError as error:
+            if not error.may_be_applied:
+                self._writers -= self._group_writes(group)
+            self.fail(error.reply)
+            return
+        if len(group) == len(self._operations):
+            self._replies = replies
+        elif self._failure is None:
+            assert replies is not None and self._replies is not None
+            for position, reply in zip(group, replies, strict=True):
+                self._replies[position] = reply
+            self._count_bytes(replies)
+
+    def fail(self, error: Error) -> None:
+        """Send no further groups. During an outage, each batch of groups would delay the error by another timeout."""
+        self._failure = self._failure or error
+        self.unsent.clear()
+
+    def reply(self) -> Reply:
+        """Return the command's reply. Call this when all groups have finished, or after `fail`."""
+        if self._failure is not None:
+            return as_unknown(self._failure) if self._writers else self._failure
+        return NULL_ARRAY if self._replies is None else self._plan.combine(self._replies)
+
+    def _group_writes(self, group: Group) -> bool:
+        if len(group) == 1:
+            return self._operations[group[0]].writes
+        return any(self._operations[position].writes for position in group)
+
+    def _count_bytes(self, replies: list[Reply]) -> None:
+        try:
+            self.reply_bytes += len(encode(replies, 2))
+        except ReplyTooLarge:
+            self.fail(TOO_LARGE)
+        if self.reply_bytes > REPLY_BYTES_MAX:
+            self.fail(TOO_LARGE)
+
+
+def _group_by_key(operations: Sequence[Operation]) -> list[Group]:
+    groups: dict[bytes, Group] = {}
+    for position, operation in enumerate(operations):
+        groups.setdefault(operation.key, []).append(position)
+    return list(reversed(groups.values()))
+
+
+def _check_key_sizes(session: Session, operations: Sequence[Operation]) -> None:
+    topology = session.gateway.client.topology_known
+    size = max(len(operation.key) for operation in operations)
+    if topology and topology.limits and size > topology.limits.key_bytes_max:
+        raise CommandError(f"ERR the key has {size} bytes: use 1 to {topology.limits.key_bytes_max}")

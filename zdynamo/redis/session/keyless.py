@@ -1,0 +1,204 @@
+"""The commands that describe the gateway or configure a connection."""
+
+import os
+import re
+import time
+from collections.abc import Callable
+
+from zdynamo import __version__
+from zdynamo.errors import NotAllowed, RequestError
+from zdynamo.redis.commands import Arguments
+from zdynamo.redis.commands.integers import parse_integer
+from zdynamo.redis.commands.patterns import matches
+from zdynamo.redis.database.buckets import DATABASES
+from zdynamo.redis.database.failures import failure_of
+from zdynamo.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, Status, Verbatim, arity_error
+from zdynamo.redis.session.state import Gateway, Session
+from zdynamo.security.tokens import credentials_of
+
+REDIS_VERSION = "7.0.15"
+NAME_BYTES_MAX = 1_024  # A longer client name is refused.
+PATTERNS_MAX = 100  # CONFIG GET with more patterns is refused.
+PONG = Status(b"PONG")
+CONFIGURATION = {
+    b"save": b"",
+    b"appendonly": b"yes",
+    b"databases": b"%d" % DATABASES,
+    b"maxmemory-policy": b"noeviction",
+}
+ALL_SECTIONS = {b"all", b"default", b"everything"}
+
+_is_printable = re.compile(rb"[!-~]*").fullmatch
+
+
+def ping(session: Session, arguments: Arguments) -> Reply:
+    if len(arguments) > 2:
+        raise arity_error("ping")
+    return arguments[1] if len(arguments) == 2 else PONG
+
+
+def echo(session: Session, arguments: Arguments) -> Reply:
+    return arguments[1]
+
+
+def current_time(session: Session, arguments: Arguments) -> Reply:
+    """Return the cluster's time, which decides when keys expire."""
+    seconds, milliseconds = divmod(session.gateway.database.now_ms(), 1000)
+    return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
+
+
+def select(session: Session, arguments: Arguments) -> Reply:
+    number = parse_integer(arguments[1])
+    if not -(2**31) <= number < 2**31:
+        raise CommandError(f"ERR value is out of range, value must between {-(2**31)} and {2**31 - 1}")
+    if not 0 <= number < DATABASES:
+        raise CommandError("ERR DB index is out of range")
+    session.number = number
+    return OK
+
+
+async def auth(session: Session, arguments: Arguments) -> Reply:
+    if len(arguments) > 3:
+        raise CommandError(SYNTAX_ERROR)
+    await _authenticate(session, arguments[-1])
+    return OK
+
+
+async def hello(session: Session, arguments: Arguments) -> Reply:
+    protocol = session.protocol
+    if len(arguments) > 1:
+        protocol = parse_integer(arguments[1], "ERR Protocol version is not an integer or out of range")
+        if protocol not in (2, 3):
+            raise CommandError("NOPROTO unsupported protocol version")
+    password, name = _parse_hello_options(arguments[2:], session.name)
+    if password is not None:
+        await _authenticate(session, password)
+    if not session.is_authenticated:
+        raise CommandError("NOAUTH HELLO must be called with the client already authenticated, or with the AUTH option")
+    session.protocol, session.name = protocol, name
+    return {
+        b"server": b"redis",
+        b"version": REDIS_VERSION.encode(),
+        b"proto": protocol,
+        b"id": session.id,
+        b"mode": b"standalone",
+        b"role": b"master",
+        b"modules": [],
+    }
+
+
+def _parse_hello_options(words: Arguments, name: bytes) -> tuple[bytes | None, bytes]:
+    """Return the password, if any, and the client name, which defaults to `name`."""
+    password, index = None, 0
+    while index < len(words):
+        option, remaining = words[index].lower(), len(words) - index - 1
+        if option == b"auth" and remaining >= 2:
+            password, index = words[index + 2], index + 3
+        elif option == b"setname" and remaining >= 1:
+            name, index = _checked_name(words[index + 1]), index + 2
+        else:
+            raise CommandError(b"ERR Syntax error in HELLO option '%b'" % words[index][:128])
+    return password, name
+
+
+async def _authenticate(session: Session, password: bytes) -> None:
+    """Use the password as the session's token. If the cluster rejects the token, keep the previous one."""
+    tokens = session.gateway.tokens
+    if not tokens.is_required:
+        return
+    try:
+        token = credentials_of(password.decode())[0].token
+    except ValueError:  # Includes Unicode errors.
+        token = b""
+    if not token:
+        raise CommandError("WRONGPASS the password is not a token: create one with zdynamo token")
+    try:
+        await tokens.use(token)
+    except NotAllowed as error:
+        raise CommandError(f"WRONGPASS {error}") from None
+    except RequestError as error:
+        raise failure_of(error) from None
+    session.token, session.is_authenticated = token, True
+
+
+def client_id(session: Session, arguments: Arguments) -> Reply:
+    return session.id
+
+
+def client_getname(session: Session, arguments: Arguments) -> Reply:
+    return session.name or None
+
+
+def client_setname(session: Session, arguments: Arguments) -> Reply:
+    session.name = _checked_name(arguments[2])
+    return OK
+
+
+def _checked_name(name: bytes) -> bytes:
+    if len(name) > NAME_BYTES_MAX:
+        raise CommandError(f"ERR the client name has {len(name)} bytes: use at most {NAME_BYTES_MAX}")
+    if not _is_printable(name):
+        raise CommandError("ERR Client names cannot contain spaces, newlines or special characters.")
+    return name
+
+
+def client_setinfo(session: Session, arguments: Arguments) -> Reply:
+    """Validate a library's name or version as Redis 7.2 does. No command reports them, so they are not stored."""
+    attribute = arguments[2]
+    if attribute.lower() not in (b"lib-name", b"lib-ver"):
+        raise CommandError(b"ERR Unrecognized option '%b'" % attribute[:128])
+    if not _is_printable(arguments[3]):
+        raise CommandError(b"ERR %b cannot contain spaces, newlines or special characters." % attribute)
+    return OK
+
+
+def command_docs(session: Session, arguments: Arguments) -> Reply:
+    return {}
+
+
+def config_get(session: Session, arguments: Arguments) -> Reply:
+    """Return the matching parameters. As in Redis, a name without wildcards keeps the client's spelling."""
+    patterns = arguments[2:]
+    if len(patterns) > PATTERNS_MAX:
+        raise CommandError(f"ERR CONFIG GET has {len(patterns)} patterns: use at most {PATTERNS_MAX}")
+    spellings: dict[bytes, bytes] = {}
+    for pattern in patterns:
+        for name in CONFIGURATION:
+            if matches(pattern.lower(), name):
+                spellings.setdefault(name, pattern if pattern.lower() == name else name)
+    return {spelling: CONFIGURATION[name] for name, spelling in spellings.items()}
+
+
+def info(session: Session, arguments: Arguments) -> Reply:
+    wanted = {word.lower() for word in arguments[1:]} or ALL_SECTIONS
+    sections = [
+        f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
+        for title, fields in _info_sections(session.gateway).items()
+        if title.lower().encode() in wanted or wanted & ALL_SECTIONS
+    ]
+    return Verbatim("\r\n".join(sections).encode())
+
+
+def _info_sections(gateway: Gateway) -> dict[str, dict[str, object]]:
+    uptime_s = int(time.monotonic() - gateway.started_at_s)
+    return {
+        "Server": {
+            "redis_version": REDIS_VERSION,
+            "zdynamo_version": __version__,
+            "redis_mode": "standalone",
+            "arch_bits": 64,
+            "process_id": os.getpid(),
+            "uptime_in_seconds": uptime_s,
+            "uptime_in_days": uptime_s // 86_400,
+        },
+        "Clients": {"connected_clients": gateway.metrics.connections, "maxclients": gateway.connections_max},
+        "Memory": {"maxmemory": 0, "maxmemory_policy": CONFIGURATION[b"maxmemory-policy"].decode()},
+        "Persistence": {"loading": 0},
+        "Replication": {"role": "master", "connected_slaves": 0},
+        "Cluster": {"cluster_enabled": 0},
+    }
+
+
+def help_listing(*usages: bytes) -> Callable[[Session, Arguments], Reply]:
+    """Return the handler of a HELP subcommand, to which the error for an unknown subcommand refers."""
+    return lambda session, arguments: [Status(b"Supported subcommands:"), *map(Status, (*usages, b"HELP"))]

@@ -1,0 +1,310 @@
+"""The ordering of one client's commands, from received bytes to reply bytes, without sockets.
+
+Replies keep the order of the requests. Commands reach the database in that order too, so commands on one key execute in
+order, while commands on different keys run concurrently.
+"""
+
+import asyncio
+import traceback
+from collections import deque
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from zdynamo.redis.commands import Plan
+from zdynamo.redis.metrics import outcome_of
+from zdynamo.redis.replies import CommandError, Error, Reply
+from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
+from zdynamo.redis.session.buffers import SMALL_BYTES_MAX
+from zdynamo.redis.session.dispatch import dispatch
+from zdynamo.redis.session.fanout import TOO_LARGE, Fanout, Group, as_unknown
+from zdynamo.redis.session.state import Gateway, Session
+from zdynamo.redis.session.steps import Barrier, Conditional, Hangup, Step
+
+WINDOW = 256  # Unanswered commands, and also key operations in progress. Later ones wait.
+UNSENT_BYTES_MAX = 8 * 2**20  # While this many bytes of replies are unsent, no command starts.
+TURN_REQUESTS_MAX = 512  # After this many requests, other connections get a turn.
+
+STALE = Error(b"TRYAGAIN the gateway was paused, so the command may be stale: send it again")
+SHUTTING_DOWN = Error(b"TRYAGAIN the gateway is shutting down: reconnect")
+NO_MEMORY = Error(b"TRYAGAIN too many large requests and replies are in progress: try again later")
+UNWATCHED = Error(b"EXECABORT Transaction discarded because the preceding WATCH failed.")
+INTERNAL_ERROR = Error(b"UNKNOWN internal error: see the gateway's log")
+
+
+class Job:
+    """A request whose reply has not reached the output."""
+
+    __slots__ = ("barrier", "fanout", "name", "offset", "reply", "size", "task", "writes")
+
+    def __init__(self, offset: int, size: int) -> None:
+        self.name = b""  # Empty unless the request was dispatched.
+        self.offset = offset  # The position of the request in the input.
+        self.size = size  # The memory that the job occupies.
+        self.barrier: Barrier | None = None  # Set while the job waits for earlier ones.
+        self.task: asyncio.Task[Step] | None = None
+        self.writes = False  # The task may write.
+        self.fanout: Fanout | None = None
+        self.reply: bytes | None = None
+
+    @property
+    def may_have_written(self) -> bool:
+        return self.writes or (self.fanout is not None and self.fanout.may_have_written)
+
+
+class Pipeline:
+    """Executes the requests in `parser`, and appends their replies to `output`.
+
+    Invariant: each request that is taken from the parser gets exactly one reply.
+    """
+
+    def __init__(self, gateway: Gateway, on_progress: Callable[[bool], None]) -> None:
+        """Create the pipeline of a new client.
+
+        `on_progress` must arrange a call to `advance`. If its argument is true, that call should not be deferred.
+        """
+        self.session = Session(gateway, next(gateway.client_ids), is_authenticated=not gateway.tokens.is_required)
+        self.parser = RequestParser()
+        self.output = bytearray()
+        self.running = 0  # The key operations in progress.
+        self.needs_input = True  # The parser has no complete request.
+        self.is_stopped = False  # No further request will be taken from the parser.
+        self.final_error: Error | None = None  # The reason for stopping, unless the client asked for it.
+        self._gateway = gateway
+        self._on_progress = on_progress
+        self._jobs: deque[Job] = deque()
+        self._jobs_bytes = 0
+        self._blocker: Job | None = None  # Later requests wait until this job has finished.
+        self._sending: Job | None = None  # Later requests wait until all groups of this job are submitted.
+        self._is_draining = False
+        self._stale_until = 0  # Requests before this input offset may have waited through a pause of the process.
+        self._unwatched_until = 0  # Requests before this offset were sent before the client saw a WATCH fail.
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._jobs
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The approximate memory used by requests and replies."""
+        size, block = self.parser.buffered_bytes + self._jobs_bytes + len(self.output), self.session.block
+        return size if block is None else size + block.size_bytes + ARGUMENT_OVERHEAD_BYTES * block.argument_count
+
+    @property
+    def can_start(self) -> bool:
+        """True if the parser may have a request, and nothing makes that request wait."""
+        if self.is_stopped or self._blocker or self._sending or len(self._jobs) >= WINDOW:
+            return False
+        unsent = len(self.output)
+        return unsent < SMALL_BYTES_MAX or (
+            unsent < UNSENT_BYTES_MAX and self.session.is_authenticated and not self._gateway.buffers.is_exhausted
+        )
+
+    def feed(self, data: bytes) -> None:
+        if not self.is_stopped:
+            self.parser.feed(data)
+            self.needs_input = False
+
+    def advance(self) -> None:
+        """Start the commands that may start, and move finished replies to `output`."""
+        has_unsent_commands = not self.needs_input or self._blocker or self._sending
+        if has_unsent_commands and self._gateway.stalls.waited_ms() >= self._gateway.settings.timeout_ms:
+            self._stale_until = self.parser.received_bytes
+        self._resume()
+        for _ in range(TURN_REQUESTS_MAX):
+            if self.needs_input or not self.can_start:
+                break
+            self._start_next()
+            self._resume()
+
+    def stop(self, error: Error | None = None) -> None:
+        """Drop the input. Commands in progress finish, and `error` follows their replies."""
+        if self.is_stopped:
+            return
+        self.is_stopped = self.needs_input = True
+        self.final_error = error
+        self.parser.discard()
+        self.session.block = None
+        if error is not None:
+            job = Job(0, 0)
+            self._jobs.append(job)
+            self._finish(job, error)
+
+    def drain(self) -> None:
+        """Refuse all commands that have not been dispatched, because the process is about to exit."""
+        self._is_draining = True
+
+    def interrupt(self) -> None:
+        """Answer the commands in progress with errors, without waiting for their results."""
+        self._sending = None
+        for job in self._jobs:
+            if job.reply is None:
+                if job.task is not None:
+                    job.task.cancel()
+                self._fail(job, SHUTTING_DOWN)
+
+    def _start_next(self) -> None:
+        parser = self.parser
+        offset = parser.parsed_bytes
+        try:
+            arguments = parser.next_request(is_authenticated=self.session.is_authenticated)
+        except ProtocolError as error:
+            self.stop(error.reply)
+            return
+        self.needs_input = arguments is None or parser.parsed_bytes == parser.received_bytes
+        if not arguments:
+            return
+        job = Job(offset, parser.parsed_bytes - offset + ARGUMENT_OVERHEAD_BYTES * len(arguments))
+        self._jobs.append(job)
+        self._jobs_bytes += job.size
+        if self._is_draining:
+            self._finish(job, SHUTTING_DOWN)
+            return
+        if self._gateway.settings.strict:
+            self._blocker = job
+        block = self.session.block
+        try:
+            job.name, step = dispatch(self.session, arguments)
+            if block is not None and job.name == b"exec":
+                self._resize(job, block.size_bytes + ARGUMENT_OVERHEAD_BYTES * block.argument_count)
+                if offset < self._unwatched_until:
+                    step, self._unwatched_until = UNWATCHED, 0
+            self._take(job, step)
+        except Exception as error:
+            self._on_exception(job, error)
+
+    def _take(self, job: Job, step: Step) -> None:
+        """Begin the step that leads to a job's reply."""
+        if isinstance(step, Plan):
+            self._fan_out(job, Fanout(self.session, step, None))
+        elif isinstance(step, Conditional):
+            self._fan_out(job, Fanout(self.session, step.plan, step.version))
+        elif isinstance(step, Barrier):
+            job.barrier, self._blocker = step, job
+        elif isinstance(step, Hangup):
+            self._finish(job, step.reply)
+            self.stop()
+            self.final_error = step.reply if isinstance(step.reply, Error) else None
+        else:
+            self._finish(job, step)
+
+    def _fan_out(self, job: Job, fanout: Fanout) -> None:
+        job.fanout, self._sending = fanout, job
+
+    def _resume(self) -> None:
+        """Collect the finished replies, and continue the job that later requests wait for."""
+        jobs = self._jobs
+        while True:
+            if self._sending is not None:
+                self._send(self._sending)
+            while jobs and (reply := jobs[0].reply) is not None:
+                self._jobs_bytes -= jobs.popleft().size
+                self.output += reply
+            if not jobs or jobs[0].barrier is None:
+                return
+            self._run_barrier(jobs[0], jobs[0].barrier)
+
+    def _send(self, job: Job) -> None:
+        fanout = job.fanout
+        assert fanout is not None
+        if job.offset < self._stale_until and fanout.unsent and fanout.writes:
+            fanout.fail(STALE)
+        try:
+            while fanout.unsent and self.running < WINDOW:
+                group, future = fanout.send_next()
+                self.running += 1
+                future.add_done_callback(partial(self._on_result, job, group))
+            if not fanout.unsent:
+                self._sending = None
+                if not fanout.running:
+                    self._finish(job, fanout.reply())
+        except Exception as error:
+            self._on_exception(job, error)
+
+    def _on_result(self, job: Job, group: Group, future: "asyncio.Future[list[Reply] | None]") -> None:
+        self.running -= 1
+        size, fanout = job.size, job.fanout
+        if fanout is None:  # The job was answered early.
+            _ignore_result(future)
+        else:
+            try:
+                counted = fanout.reply_bytes
+                fanout.on_result(group, future)
+                if not fanout.running and not fanout.unsent:
+                    self._finish(job, fanout.reply())
+                else:
+                    self._resize(job, job.size + fanout.reply_bytes - counted)
+                    if job.size > size + SMALL_BYTES_MAX and self._gateway.buffers.is_exhausted:
+                        fanout.fail(NO_MEMORY)
+            except Exception as error:
+                self._on_exception(job, error)
+        self._on_progress(not self.running or job.size > SMALL_BYTES_MAX)
+
+    def _run_barrier(self, job: Job, barrier: Barrier) -> None:
+        job.barrier = None
+        if barrier.writes and job.offset < self._stale_until:
+            self._finish(job, STALE)
+            return
+        try:
+            step = barrier.run()
+            if isinstance(step, Coroutine):
+                job.task, job.writes = asyncio.create_task(step), barrier.writes
+                job.task.add_done_callback(partial(self._on_task_done, job))
+            else:
+                self._take(job, step)
+        except Exception as error:
+            self._on_exception(job, error)
+
+    def _on_task_done(self, job: Job, task: "asyncio.Task[Step]") -> None:
+        if job.reply is not None or task.cancelled():
+            _ignore_result(task)
+            return
+        try:
+            self._take(job, task.result())
+        except Exception as error:
+            self._on_exception(job, error)
+        self._on_progress(True)
+
+    def _on_exception(self, job: Job, error: Exception) -> None:
+        """Answer a job that raised an exception. Even after a bug, the client gets a reply and stays connected."""
+        if isinstance(error, CommandError):
+            self._finish(job, error.reply)
+            return
+        trace = "".join(traceback.format_tb(error.__traceback__))  # The message could contain a key or a value.
+        self._gateway.log.note("error", "redis.internal_error", {"error": type(error).__name__, "traceback": trace})
+        self._finish(job, INTERNAL_ERROR)
+
+    def _fail(self, job: Job, error: Error) -> None:
+        self._finish(job, as_unknown(error) if job.may_have_written else error)
+
+    def _finish(self, job: Job, reply: Reply) -> None:
+        try:
+            encoded = encode(reply, self.session.protocol)
+        except ReplyTooLarge:
+            self._fail(job, TOO_LARGE)
+            return
+        if len(encoded) > SMALL_BYTES_MAX and self._gateway.buffers.is_exhausted and self._has_large_backlog(job):
+            self._fail(job, NO_MEMORY)
+            return
+        job.reply, job.barrier, job.task, job.fanout = encoded, None, None, None
+        self._resize(job, len(encoded))
+        if self._blocker is job:
+            self._blocker = None
+        if self._sending is job:
+            self._sending = None
+        if job.name:
+            self._gateway.metrics.command(job.name, outcome_of(reply.text) if isinstance(reply, Error) else "ok")
+        if job.name == b"watch" and isinstance(reply, Error) and self.session.block is None:
+            self._unwatched_until = self.parser.received_bytes
+
+    def _has_large_backlog(self, job: Job) -> bool:
+        return len(self.output) + self._jobs_bytes - job.size >= SMALL_BYTES_MAX
+
+    def _resize(self, job: Job, size: int) -> None:
+        self._jobs_bytes += size - job.size
+        job.size = size
+
+
+def _ignore_result(future: "asyncio.Future[Any]") -> None:
+    if not future.cancelled():
+        future.exception()  # Otherwise asyncio logs the exception.

@@ -1,0 +1,74 @@
+"""The state of one client, and the state that all clients of a process share."""
+
+import itertools
+import time
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.config.options import RedisSettings
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.stall_guard import StallDetector
+from zdynamo.gateway.tokens import TokenVerifier
+from zdynamo.redis.commands import Arguments
+from zdynamo.redis.database.executor import Database
+from zdynamo.redis.metrics import Metrics
+from zdynamo.redis.session.buffers import BufferBudget
+from zdynamo.system.processes import files_max
+
+CONNECTIONS_MAX = 10_000  # A further connection gets an error and is closed.
+
+
+class Gateway:
+    """The services and limits that all connections in one event loop share."""
+
+    def __init__(self, client: LoopClient, settings: RedisSettings, metrics: Metrics, log: ProcessLog) -> None:
+        self.client = client
+        self.settings = settings
+        self.metrics = metrics
+        self.log = log
+        self.tokens = TokenVerifier(client)
+        self.database = Database(client, timeout_ms=settings.timeout_ms, metrics=metrics)
+        self.stalls = StallDetector()
+        self.buffers = BufferBudget()
+        self.connections_max = min(CONNECTIONS_MAX, files_max() // 2)  # Other descriptors are for the nodes.
+        self.client_ids = itertools.count(1)
+        self.started_at_s = time.monotonic()
+        self.unsupported_logged_at_s: dict[bytes, float] = {}
+        self.has_logged_multi_key_block = False
+
+    async def close(self) -> None:
+        await self.client.close()
+
+
+@dataclass(slots=True)
+class Block:
+    """The commands queued since MULTI."""
+
+    commands: list[Arguments] = field(default_factory=list)
+    argument_count: int = 0
+    size_bytes: int = 0
+    is_aborted: bool = False  # A command was rejected, so EXEC fails.
+
+
+class Watch(NamedTuple):
+    """A watched key, and its version at the time of WATCH."""
+
+    number: int
+    key: bytes
+    version: int
+
+
+@dataclass(slots=True)
+class Session:
+    """The state that one client's commands read and change."""
+
+    gateway: Gateway
+    id: int
+    is_authenticated: bool
+    token: bytes = field(default=b"", repr=False)  # Empty in a cluster without a key.
+    protocol: int = 2
+    number: int = 0  # The selected database.
+    name: bytes = b""
+    block: Block | None = None
+    watch: Watch | None = None

@@ -1,0 +1,120 @@
+"""The table of supported commands, with the rules that apply before each one runs."""
+
+import re
+import time
+from collections.abc import Callable, Coroutine
+from enum import Enum, auto
+from typing import Any
+
+from msgspec import Struct
+
+from zdynamo.redis.commands import COMMANDS, Arguments
+from zdynamo.redis.database.keyspace import ARITIES
+from zdynamo.redis.replies import OK, CommandError, Reply
+from zdynamo.redis.session import keyless
+from zdynamo.redis.session.state import Gateway, Session
+
+QUOTED_BYTES_MAX = 128  # An error quotes this much of an unknown command's name, and of its arguments.
+LOG_REPEAT_S = 600  # An unsupported name is logged at most this often, because some clients send one at each connect.
+LOGGED_NAMES_MAX = 256  # The table of logged names is cleared when it has this many.
+
+Handler = Callable[[Session, Arguments], "Reply | Coroutine[Any, Any, Reply]"]
+
+_looks_like_a_command = re.compile(rb"[a-z._|-]{1,32}").fullmatch
+
+
+class Kind(Enum):
+    DATA = auto()  # Runs concurrently with commands on other keys.
+    KEYLESS = auto()  # A barrier.
+    CONTROL = auto()  # Runs immediately, even in a block.
+
+
+class Row(Struct, frozen=True):
+    """The description of a command or subcommand."""
+
+    name: bytes  # In lower case. A subcommand is named like `client|id`.
+    arity: int  # The number of arguments, including the name. A negative arity is a minimum.
+    kind: Kind = Kind.KEYLESS
+    handler: Handler | None = None  # Only for keyless commands.
+    writes: bool = False  # The handler may change data.
+    is_allowed_in_block: bool = True
+    needs_authentication: bool = True
+
+
+async def _keyspace(session: Session, arguments: Arguments) -> Reply:
+    return await session.gateway.database.keyspace(session.token, session.number, arguments)
+
+
+def _unwatch(session: Session, arguments: Arguments) -> Reply:
+    session.watch = None
+    return OK
+
+
+_ROWS = (
+    *(Row(name, command.arity, Kind.DATA) for name, command in COMMANDS.items()),
+    *(
+        Row(name, arity, handler=_keyspace, writes=name.startswith(b"flush"), is_allowed_in_block=False)
+        for name, arity in ARITIES.items()
+    ),
+    Row(b"multi", 1, Kind.CONTROL),
+    Row(b"exec", 1, Kind.CONTROL),
+    Row(b"discard", 1, Kind.CONTROL),
+    Row(b"watch", -2, Kind.CONTROL),
+    Row(b"unwatch", 1, handler=_unwatch),
+    Row(b"quit", -1, Kind.CONTROL, needs_authentication=False),
+    Row(b"auth", -2, handler=keyless.auth, is_allowed_in_block=False, needs_authentication=False),
+    Row(b"hello", -1, handler=keyless.hello, is_allowed_in_block=False, needs_authentication=False),
+    Row(b"select", 2, handler=keyless.select, is_allowed_in_block=False),
+    Row(b"ping", -1, handler=keyless.ping),
+    Row(b"echo", 2, handler=keyless.echo),
+    Row(b"time", 1, handler=keyless.current_time),
+    Row(b"info", -1, handler=keyless.info),
+    Row(b"client|id", 2, handler=keyless.client_id),
+    Row(b"client|getname", 2, handler=keyless.client_getname),
+    Row(b"client|setname", 3, handler=keyless.client_setname),
+    Row(b"client|setinfo", 4, handler=keyless.client_setinfo),
+    Row(b"client|help", 2, handler=keyless.help_listing(b"ID", b"GETNAME", b"SETNAME name", b"SETINFO option value")),
+    Row(b"command|docs", -2, handler=keyless.command_docs),
+    Row(b"command|help", 2, handler=keyless.help_listing(b"DOCS [name ...]")),
+    Row(b"config|get", -3, handler=keyless.config_get),
+    Row(b"config|help", 2, handler=keyless.help_listing(b"GET pattern ...")),
+)
+_COMMANDS = {row.name: row for row in _ROWS if b"|" not in row.name}
+_SUBCOMMANDS = {row.name: row for row in _ROWS if b"|" in row.name}
+# These commands need a subcommand, so their rows only produce an arity error. A bare COMMAND is unsupported instead.
+_CONTAINERS = {name: Row(name, -2) for name in (b"client", b"config")}
+
+
+def find_row(arguments: Arguments) -> Row | None:
+    """Return the row of a request, or None if the command is unsupported."""
+    name = arguments[0].lower()
+    if row := _COMMANDS.get(name):
+        return row
+    return _SUBCOMMANDS.get(name + b"|" + arguments[1].lower()) if len(arguments) > 1 else _CONTAINERS.get(name)
+
+
+def report_unsupported(gateway: Gateway, arguments: Arguments) -> CommandError:
+    """Log the name of an unsupported command, and return the error for the client."""
+    name = arguments[0][:QUOTED_BYTES_MAX]
+    if len(arguments) > 1 and name.lower() + b"|help" in _SUBCOMMANDS:
+        subcommand = arguments[1][:QUOTED_BYTES_MAX]
+        _log_unsupported(gateway, (name + b"|" + subcommand).lower())
+        return CommandError(b"ERR unknown subcommand '%b'. Try %b HELP." % (subcommand, name.upper()))
+    _log_unsupported(gateway, name.lower())
+    quoted = b""
+    for argument in arguments[1:]:
+        if len(quoted) >= QUOTED_BYTES_MAX:
+            break
+        quoted += b"'%b' " % argument[: QUOTED_BYTES_MAX - len(quoted)]
+    return CommandError(b"ERR unknown command '%b', with args beginning with: %b" % (name, quoted))
+
+
+def _log_unsupported(gateway: Gateway, name: bytes) -> None:
+    if not _looks_like_a_command(name):  # The text may be a value or a password that a client sent by mistake.
+        name = b"(not a command name)"
+    logged_at_s, now_s = gateway.unsupported_logged_at_s, time.monotonic()
+    if name not in logged_at_s or now_s - logged_at_s[name] >= LOG_REPEAT_S:
+        if len(logged_at_s) >= LOGGED_NAMES_MAX:
+            logged_at_s.clear()
+        logged_at_s[name] = now_s
+        gateway.log.note("warning", "redis.unsupported_command", {"command": name.decode()})

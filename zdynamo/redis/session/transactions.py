@@ -1,0 +1,150 @@
+"""MULTI blocks and WATCH. A block is atomic for each key, and can be conditional on the version of one key."""
+
+from collections.abc import Coroutine, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
+from zdynamo.redis.commands.operations import EMPTY_KEY
+from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, CommandError, Error, Reply
+from zdynamo.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
+from zdynamo.redis.session.state import Block, Gateway, Session, Watch
+from zdynamo.redis.session.steps import Barrier, Conditional, Step
+from zdynamo.redis.session.table import Row, find_row
+
+STRICT = "CROSSSLOT redis.strict forbids {} with several keys, which is not atomic: use one key at a time"
+
+
+def multi(session: Session, arguments: Arguments) -> Step:
+    if session.block is not None:
+        return Error(b"ERR MULTI calls can not be nested")
+    session.block = Block()
+    return OK
+
+
+def discard(session: Session, arguments: Arguments) -> Step:
+    if session.block is None:
+        return Error(b"ERR DISCARD without MULTI")
+    session.block = session.watch = None
+    return OK
+
+
+def watch(session: Session, arguments: Arguments) -> Step:
+    if session.block is not None:
+        return Error(b"ERR WATCH inside MULTI is not allowed")
+    return Barrier(partial(_watch, session, set(arguments[1:])))
+
+
+async def _watch(session: Session, keys: set[bytes]) -> Reply:
+    key, number, watched = keys.pop(), session.number, session.watch
+    if keys or (watched and (watched.number, watched.key) != (number, key)):
+        raise CommandError("CROSSSLOT a connection can watch only one key: keep related data in one hash")
+    if not key:
+        raise CommandError(EMPTY_KEY)
+    if watched is None:  # Watching the key again must not hide a change since the first WATCH.
+        session.watch = Watch(number, key, await session.gateway.database.version(session.token, number, key))
+    return OK
+
+
+def enqueue(block: Block, row: Row, arguments: Arguments) -> Reply:
+    """Add a command to the block. Raises: CommandError, after which the caller must abort the block."""
+    if not row.is_allowed_in_block:
+        raise CommandError(b"ERR %b is not allowed in a MULTI block: send it outside the block" % row.name.upper())
+    if not block.is_aborted:
+        block.argument_count += len(arguments)
+        block.size_bytes += sum(map(len, arguments))
+        if block.argument_count > ARGUMENTS_MAX or block.size_bytes > REQUEST_BYTES_MAX:
+            limits = f"{ARGUMENTS_MAX} arguments or {REQUEST_BYTES_MAX} bytes"
+            raise CommandError(f"ERR the MULTI block has over {limits}: split it")
+        block.commands.append(arguments)
+    return QUEUED
+
+
+def reject(session: Session, row: Row | None, error: Error) -> Error:
+    """Apply the effect of a rejected command to the session's block, and return the reply."""
+    if row is not None and row.name == b"exec":
+        session.block = session.watch = None
+        return Error(b"EXECABORT Transaction discarded because of: " + error.text.removeprefix(b"ERR "))
+    if session.block is not None:
+        session.block = Block(is_aborted=True)
+    return error
+
+
+def execute(session: Session, arguments: Arguments) -> Step:
+    """End the block, and return the step that runs it."""
+    block, watched = session.block, session.watch
+    if block is None:
+        return Error(b"ERR EXEC without MULTI")
+    session.block = session.watch = None
+    if block.is_aborted:
+        return Error(b"EXECABORT Transaction discarded because of previous errors.")
+    plans = [_plan_without_io(session, command) for command in block.commands]
+    ready = [each for each in plans if each is not None]
+    if len(ready) == len(plans) and (watched is None or any(each.operations for each in ready)):
+        return _merge(session, ready, watched)
+    return Barrier(partial(_plan_with_io, session, block.commands, watched))
+
+
+def _plan_without_io(session: Session, arguments: Arguments) -> Plan | None:
+    """Return the plan of a data command or a cached script. Return None for other commands."""
+    name = arguments[0].lower()
+    try:
+        if name in COMMANDS:
+            return plan(arguments)
+    except CommandError as error:
+        return _constant(error.reply)
+    return None
+
+
+async def _plan_with_io(session: Session, commands: list[Arguments], watched: Watch | None) -> Step:
+    """Run the keyless commands and load the scripts, in order, and then return the step for the keys."""
+    database = session.gateway.database
+    if watched and await database.version(session.token, watched.number, watched.key) != watched.version:
+        return NULL_ARRAY  # Checked first, so that no keyless command runs. The commit checks the version again.
+    plans = []
+    for arguments in commands:
+        try:
+            plans.append(_plan_without_io(session, arguments) or await _plan_slowly(session, arguments))
+        except CommandError as error:
+            if error.reply.text.startswith((b"TRYAGAIN", b"UNKNOWN")):
+                raise  # An outage must not make the block run without one of its commands.
+            plans.append(_constant(error.reply))
+    return _merge(session, plans, watched)
+
+
+async def _plan_slowly(session: Session, arguments: Arguments) -> Plan:
+    row = find_row(arguments)
+    assert row is not None
+    assert row.handler is not None
+    reply: Reply | Coroutine[Any, Any, Reply] = row.handler(session, arguments)
+    return _constant(await reply if isinstance(reply, Coroutine) else reply)
+
+
+def _constant(reply: Reply) -> Plan:
+    return Plan((), lambda replies: reply)
+
+
+def _merge(session: Session, plans: list[Plan], watched: Watch | None) -> Step:
+    """Return one plan whose reply is the list of the plans' replies, or an error if the keys are not allowed."""
+    operations = [operation for each in plans for operation in each.operations]
+    keys = {operation.key for operation in operations}
+    if watched and keys and (keys != {watched.key} or session.number != watched.number):
+        return Error(b"CROSSSLOT a block after WATCH may use only the watched key: keep related data in one hash")
+    if len(keys) > 1:
+        _count_multi_key_block(session.gateway, len(keys))
+        if session.gateway.settings.strict:
+            return Error(STRICT.format("a MULTI block").encode())
+
+    def combine(replies: Sequence[Reply]) -> Reply:
+        remaining = iter(replies)
+        return [each.combine(list(islice(remaining, len(each.operations)))) for each in plans]
+
+    return Conditional(Plan(operations, combine), watched.version) if watched else Plan(operations, combine)
+
+
+def _count_multi_key_block(gateway: Gateway, key_count: int) -> None:
+    gateway.metrics.multi_key_blocks += 1
+    if not gateway.has_logged_multi_key_block:
+        gateway.has_logged_multi_key_block = True
+        gateway.log.note("warning", "redis.multi_key_block", {"keys": key_count, "refused": gateway.settings.strict})
