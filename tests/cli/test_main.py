@@ -254,6 +254,7 @@ def test_an_unknown_host_is_reported_immediately(verb: list[str], host: str) -> 
         (start.PeerPort, "node", "peer_port"),
         (start.GossipPort, "node", "gossip_port"),
         (start.HttpPort, "node", "http_port"),
+        (start.RedisPort, "node", "redis_port"),
         (start.MinMembers, "cluster", "min_members"),
     ],
 )

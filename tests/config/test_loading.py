@@ -248,6 +248,28 @@ def test_tokens_over_non_loopback_http_require_a_certificate() -> None:
     assert load(None, {}, {**flags, "security.http_certificate": "a.pem"})
 
 
+def test_tokens_over_a_non_loopback_redis_port_require_a_certificate():
+    flags = {"node.host": "10.0.0.1", "security.keys": ["cluster.key"], "node.http": "off", "node.redis_port": 6379}
+
+    with pytest.raises(ConfigError, match=r"^node\.redis_port would send tokens unencrypted: set security"):
+        load(None, {}, flags)
+    assert load(None, {}, {**flags, "security.http_certificate": "a.pem"})
+    assert load(None, {}, {**flags, "node.insecure": True})
+
+
+@pytest.mark.parametrize(
+    ("flags", "problem"),
+    [
+        ({"node.redis_port": 7400}, "is 7400, the same as node.port"),
+        ({"node.redis_port": 7403}, "is 7403, the same as node.http_port"),
+        ({"node.redis_port": 6379, "node.host": "ipc://a"}, "is 6379, but node.host ipc://a has no ports"),
+    ],
+)
+def test_the_redis_port_must_be_a_separate_tcp_port(flags, problem):
+    with pytest.raises(ConfigError, match=f"^node.redis_port {problem}"):
+        load(None, {}, flags)
+
+
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.1.2.3", "::1", "[::1]", "inproc://a"])
 def test_loopback_needs_no_permission(host: str) -> None:
     assert load(None, {}, {"node.host": host}).node.host == host

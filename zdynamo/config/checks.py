@@ -54,10 +54,12 @@ def _security_problems(config: Config) -> Iterator[str]:
                 f"{key} is {host}, which is not a loopback address: run zdynamo keygen and set security.keys (--key), "
                 "or set node.insecure = true (--insecure) on a trusted network"
             )
-    elif node.http != "off" and not security.http_certificate:
-        yield (
-            'node.http would send tokens unencrypted: set security.http_certificate, or node.http = "off" (--http=off)'
-        )
+    elif not security.http_certificate:
+        problem = "would send tokens unencrypted: set security.http_certificate"
+        if node.http != "off":
+            yield f'node.http {problem}, or node.http = "off" (--http=off)'
+        if node.redis_port:
+            yield f"node.redis_port {problem}, or node.insecure = true (--insecure) on a trusted network"
 
 
 def is_loopback(host: str) -> bool:
@@ -93,6 +95,10 @@ def _port_problems(node: NodeSettings) -> Iterator[str]:
         if port in used:
             yield f"node.{key} is {port}, the same as node.{used[port]}: use different ports"
         used[port] = key
+    if node.redis_port and "://" in node.host:
+        yield f"node.redis_port is {node.redis_port}, but node.host {node.host} has no ports: use a TCP host"
+    elif node.redis_port in used:
+        yield f"node.redis_port is {node.redis_port}, the same as node.{used[node.redis_port]}: use different ports"
 
 
 def _bucket_problems(table: str, name: str, rules: BucketSettings, n: int) -> Iterator[str]:

@@ -12,17 +12,18 @@ import string
 import subprocess
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
-from contextlib import closing, suppress
-from http.client import HTTPConnection, HTTPException
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
 import msgspec
 
 from zdynamo.admin.rpc import topology_of
-from zdynamo.errors import RequestError, ZdynamoError
+from zdynamo.errors import ConfigError, RequestError, ZdynamoError
+from zdynamo.gateway.tls import unverified_context
 from zdynamo.protocol.cluster import MemberRecord
+from zdynamo.system.addresses import PORT_MAX
 from zdynamo.system.processes import command
 
 HOST = "127.0.0.1"
@@ -47,7 +48,8 @@ class Child:
         self.name = name
         self.port = port
         self.address = f"{HOST}:{port}"
-        self.http = f"http://{HOST}:{port + 3}"
+        self.redis_port = 0  # If zero, the node has no Redis port.
+        self.tls = False  # Whether the sidecars have a certificate.
         self.data = folder / name
         self.log = folder / f"{name}.log"
         self.flags: list[str] = []  # Added to the flags of every start.
@@ -55,9 +57,20 @@ class Child:
         self.process: subprocess.Popen[bytes] | None = None
         self._log_offset = 0  # Byte offset in the log at the latest start.
 
+    @property
+    def http(self) -> str:
+        """The URL of the HTTP sidecar."""
+        return f"{'https' if self.tls else 'http'}://{HOST}:{self.port + 3}"
+
+    @property
+    def redis(self) -> str:
+        """The URL of the Redis sidecar."""
+        return f"{'rediss' if self.tls else 'redis'}://{HOST}:{self.redis_port}"
+
     def start(self, flags: list[str]) -> None:
         """Start the process; its output goes to the log."""
         ports = [f"--{kind}port={self.port + step}" for step, kind in enumerate(("", "peer-", "gossip-", "http-"))]
+        ports += [f"--redis-port={self.redis_port}"] if self.redis_port else []
         self.log.parent.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as log:
             self._log_offset = log.tell()
@@ -76,15 +89,33 @@ class Child:
         return self.process.poll() if self.process else None
 
     def serves_http(self, deadline: float) -> bool:
-        """Return True if the HTTP sidecar responds before the monotonic time `deadline`.
+        """Return True if the HTTP sidecar responds before the monotonic time `deadline`."""
+        return self._wait_for(self._responds_to_http, "http.ended", deadline)
 
-        Stop waiting if the sidecar has exited, because a restart would probably fail too.
-        """
-        while time.monotonic() < deadline and self.ended is None and "http.ended" not in self._read_log():
-            if self._responds_to_http():
+    def serves_redis(self, deadline: float) -> bool:
+        """Return True if the Redis sidecar responds before the monotonic time `deadline`."""
+        return self._wait_for(self._responds_to_redis, "redis.ended", deadline)
+
+    def has_buckets(self, names: Collection[str], deadline: float) -> bool:
+        """Return True if these linearizable buckets are active before the monotonic time `deadline`."""
+
+        def are_active() -> bool:
+            try:
+                buckets = topology_of(self.address, deadline_ms=200).layout.buckets
+            except RequestError:
+                return False
+            usable = (each for each in buckets if each.state == "active" and each.consistency == "linearizable")
+            return {bucket.name for bucket in usable}.issuperset(names)
+
+        return self._wait_for(are_active, '"retrying": false', deadline)
+
+    def _wait_for(self, is_met: Callable[[], bool], failure: str, deadline: float) -> bool:
+        """Poll a condition. Stop waiting if the log contains `failure`, because a retry would probably fail too."""
+        while time.monotonic() < deadline and self.ended is None and failure not in self._read_log():
+            if is_met():
                 return True
             time.sleep(POLL_SECONDS)
-        return self._responds_to_http()
+        return is_met()
 
     def last_words(self) -> str:
         """Return the log line that best explains why the node or its sidecar exited."""
@@ -100,12 +131,21 @@ class Child:
             return log.read().decode(errors="replace")
 
     def _responds_to_http(self) -> bool:
+        return self._probe(self.port + 3, b"GET /ping HTTP/1.1\r\nHost: localhost\r\n\r\n").startswith(b"HTTP/1.1 200")
+
+    def _responds_to_redis(self) -> bool:
+        return bool(self._probe(self.redis_port, b"PING\r\n"))  # With a cluster key, the reply is NOAUTH.
+
+    def _probe(self, port: int, request: bytes) -> bytes:
+        """Send a request, and return the first line of the response, or nothing if the connection fails."""
         try:
-            with closing(HTTPConnection(HOST, self.port + 3, timeout=PING_SECONDS)) as connection:
-                connection.request("GET", "/ping")
-                return connection.getresponse().status == 200
-        except (OSError, HTTPException):
-            return False
+            plain = socket.create_connection((HOST, port), PING_SECONDS)
+            connection = unverified_context().wrap_socket(plain) if self.tls else plain
+            with connection, connection.makefile("rb") as response:
+                connection.sendall(request)
+                return response.readline()
+        except OSError:
+            return b""
 
 
 class LocalCluster:
@@ -121,10 +161,18 @@ class LocalCluster:
         flags: tuple[str, ...] = (),
         http: bool = False,
         names: Sequence[str] = string.ascii_lowercase,
+        redis_port: int = 0,
+        tls: bool = False,
     ) -> None:
-        """Define the nodes without starting them. HTTP is off by default, so that sidecars do not disturb
-        benchmarks."""
+        """Define the nodes without starting them.
+
+        HTTP is off by default, so that sidecars do not disturb benchmarks. If `redis_port` is not zero, the nodes serve
+        Redis on consecutive ports from that one. Set `tls` if the nodes are configured with a certificate.
+        """
         self.children = [Child(name, port + PORTS_PER_NODE * at, folder) for at, name in enumerate(names[:nodes])]
+        for at, child in enumerate(self.children):
+            child.redis_port = redis_port + at if redis_port else 0
+            child.tls = tls
         self._memory = memory
         self._flags = list(flags) if http else [*flags, "--http=off"]
         self._min_members = nodes  # Every node is an owner before the first put.
@@ -205,15 +253,24 @@ class LocalCluster:
         return False
 
 
-def check_ports(nodes: int, port: int) -> None:
-    """Raise ClusterFailed if any port that the cluster needs is in use.
+def check_ports(nodes: int, port: int, redis_port: int = 0) -> None:
+    """Check that the cluster's ports are free. Otherwise another cluster's responses could be mistaken for its own.
 
-    Otherwise the responses of another cluster could be mistaken for this one's.
+    Raises:
+        ConfigError: The Redis ports are out of range, or overlap the other ports.
+        ClusterFailed: A port is in use.
     """
-    for taken in (number for number in _ports(nodes, port) if not _is_free(number)):
-        raise ClusterFailed(
-            f"port {taken} on {HOST} is in use: choose other ports with --port, or stop the process that uses it"
-        )
+    node_ports, redis_ports = list(_ports(nodes, port)), range(redis_port, redis_port + nodes) if redis_port else ()
+    if redis_port + nodes - 1 > PORT_MAX:
+        remedy = f"use at most {PORT_MAX + 1 - nodes}"
+        raise ConfigError(f"--redis-port is {redis_port}, but each of the {nodes} nodes needs a port: {remedy}")
+    for shared in (number for number in redis_ports if number in node_ports):
+        raise ConfigError(f"--redis-port is {redis_port}, but the nodes also use port {shared}: choose another range")
+    for option, ports in (("--port", node_ports), ("--redis-port", redis_ports)):
+        for taken in (number for number in ports if not _is_free(number)):
+            raise ClusterFailed(
+                f"port {taken} on {HOST} is in use: choose other ports with {option}, or stop the process that uses it"
+            )
 
 
 def node_names(folder: Path, count: int | None) -> list[str]:

@@ -3,7 +3,7 @@
 import msgspec
 from msgspec import Struct, field
 
-from zdynamo.config.options import LogSettings, TracingSettings
+from zdynamo.config.options import LogSettings, RedisSettings, TracingSettings
 from zdynamo.system import processes
 
 
@@ -21,6 +21,14 @@ class GatewaySettings(Struct, frozen=True):
     certificate: tuple[str, ...] = ()  # PEM files for TLS.
     tracing: TracingSettings = field(default_factory=TracingSettings)
     log: LogSettings = field(default_factory=LogSettings)
+    redis: RedisSettings = field(default_factory=RedisSettings)
+    redis_metrics: tuple[int, ...] = ()  # Inherited metrics files: a Redis process's own, or all for an HTTP process.
+    redis_setup: int | None = None  # An inherited pipe that the parent closes once it has tried to create the buckets.
+
+    @property
+    def descriptors(self) -> tuple[int, ...]:
+        """The file descriptors that the process must inherit."""
+        return (self.listen, *self.redis_metrics, *(() if self.redis_setup is None else (self.redis_setup,)))
 
 
 def command(module: str, settings: GatewaySettings) -> list[str]:

@@ -37,6 +37,16 @@ def load_context(files: Files) -> ssl.SSLContext:
     return context
 
 
+def unverified_context() -> ssl.SSLContext:
+    """Create a TLS client context for probes of a local port, whose certificate names the public host.
+
+    It accepts any certificate, so a probe must not send credentials or data.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
 class Certificate:
     """Serves each new connection the latest usable certificate from a set of files.
 

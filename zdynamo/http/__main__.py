@@ -2,7 +2,8 @@
 
 import sys
 
+from zdynamo.gateway.process import run_event_loop
 from zdynamo.gateway.settings import parse
 from zdynamo.http.server import serve
 
-serve(parse(sys.argv[1]))
+run_event_loop(serve(parse(sys.argv[1])))

@@ -9,6 +9,7 @@ from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.http.broadcaster import Broadcaster
 from zdynamo.http.framework.problems import busy
+from zdynamo.redis.metrics import Metrics
 
 if TYPE_CHECKING:
     from zdynamo.http.tracing import RequestSpans
@@ -51,6 +52,8 @@ class AppState:
         self.stalls = StallDetector()
         self.bodies_bytes = 0  # Memory reserved for request bodies.
         self.lock_waiters = 0  # Requests that are waiting for a lock.
+        self.redis_metrics: list[Metrics] = []  # The counters of the Redis processes that have the same parent.
+        self.redis_setup: int | None = None  # A pipe that closes once the parent has tried to create their buckets.
 
     @property
     def value_bytes_max(self) -> int:

@@ -1,32 +1,27 @@
-"""The HTTP process: serve on an inherited socket until standard input closes or SIGTERM arrives."""
+"""The HTTP server: accept connections, close slow ones, and shut down gracefully."""
 
 import asyncio
-import contextlib
 import ipaddress
 import random
 import socket
 import ssl
 import sys
 from functools import partial
-from typing import Any
 
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.errors import ConfigError
 from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.process import serve_until_stopped
 from zdynamo.gateway.settings import GatewaySettings
-from zdynamo.gateway.tls import Certificate
-from zdynamo.gateway.tokens import watch_expiry
 from zdynamo.http.app import application
 from zdynamo.http.app_state import UNSENT_BYTES_MAX, AppState
 from zdynamo.http.connections import READING_S, Connection
-from zdynamo.security.tokens import own_credentials
-from zdynamo.system.processes import end_with_stdin, ending_signals, files_max, reduce_gc_frequency
+from zdynamo.redis.metrics import Metrics
+from zdynamo.system.processes import files_max
 from zdynamo.tracing.setup import open_export
 
 HANDSHAKE_S = 3.0  # Time limit of a TLS handshake.
 FINISH_S = 1.0  # At shutdown, requests in progress get this long to finish.
 CANCEL_S = 0.2  # Cancelled requests then get this long to send their error.
-GONE_S = 3.0  # A process that outlives its parent by this long exits without cleaning up.
 BACKLOG = 1_024  # Connections waiting to be accepted; the kernel may lower it.
 CHECK_S = 1.0  # Interval between checks for slow connections.
 STALLED_S = 5.0  # Replaces READING_S while more than half of the memory for responses is in use.
@@ -85,22 +80,9 @@ class Server:
                 connection.close_if_slow(now, reading_s)
 
 
-def serve(settings: GatewaySettings) -> None:
-    """Serve HTTP until the parent exits or signals. On a ConfigError, print it and exit with status 1."""
-    loops: Any = asyncio
-    with contextlib.suppress(ImportError):  # uvloop is not available on every platform.
-        import uvloop
-
-        loops = uvloop
-    try:
-        loops.run(_serve(settings))
-    except ConfigError as error:  # For example, the certificate changed after the parent checked it.
-        sys.exit(f"zdynamo: {error}")
-
-
-async def _serve(settings: GatewaySettings) -> None:
+async def serve(settings: GatewaySettings) -> None:
+    """Serve HTTP until the parent exits or signals. Raises: ConfigError."""
     log = ProcessLog(settings.served_by, settings.log)
-    certificate = Certificate(settings.certificate, log) if settings.certificate else None
     export = open_export(settings.tracing, instance=f"{settings.served_by}/http", on_error=_report_export_failure)
     spans = None
     if export:
@@ -109,22 +91,12 @@ async def _serve(settings: GatewaySettings) -> None:
         spans = RequestSpans(export.provider, sample_ratio=settings.tracing.sample_ratio, chance=random.random)
     client = LoopClient(*settings.members, tracing=export.provider if export else False)
     listening = socket.socket(fileno=settings.listen)
-    server = Server(
-        AppState(client, settings.served_by, settings.node, spans, allowed_host_names(settings, listening), log)
-    )
-    watchers = [asyncio.create_task(watch_expiry(own_credentials(), log))]
-    if certificate:
-        watchers.append(asyncio.create_task(certificate.watch()))
-    loop = asyncio.get_running_loop()
-    for number in ending_signals():
-        loop.add_signal_handler(number, server.end)
-    end_with_stdin(GONE_S)
-    reduce_gc_frequency()
+    state = AppState(client, settings.served_by, settings.node, spans, allowed_host_names(settings, listening), log)
+    state.redis_metrics = [Metrics(file) for file in settings.redis_metrics]
+    state.redis_setup = settings.redis_setup
     try:
-        await server.run(listening, certificate.context if certificate else None)
+        await serve_until_stopped(Server(state), listening, settings.certificate, log)
     finally:
-        for watcher in watchers:
-            watcher.cancel()
         if export:
             export.close()
 

@@ -67,9 +67,9 @@ def claimed_grant(token: bytes) -> Grant | None:
         return None
 
 
-def visitor_token(keys: Keyring) -> str:
-    """Return one token per key for the node's own processes. They grant no data access and cannot be revoked."""
-    return " ".join(PLAIN if key is None else token_for(key, Grant("")) for key in keys)
+def visitor_token(keys: Keyring, *, writes: tuple[str, ...] = ()) -> str:
+    """Return one token per key for the node's own use. They cannot be revoked, and by default grant no data access."""
+    return " ".join(PLAIN if key is None else token_for(key, Grant("", writes=writes)) for key in keys)
 
 
 def own_credentials() -> tuple[Credential, ...]:

@@ -21,6 +21,13 @@ def addresses_of(config: Config) -> Addresses:
     return Addresses(*(joined(node.host, port or node.port + place) for place, port in enumerate(ports)))
 
 
+def sidecar_ports(config: Config) -> dict[str, int]:
+    """Return the port of each enabled sidecar, by name. A node on ipc or inproc has no ports, and so no sidecars."""
+    node = config.node
+    ports = {"http": (node.http_port or node.port + 3) if node.http != "off" else 0, "redis": node.redis_port}
+    return {name: port for name, port in ports.items() if port and "://" not in node.host}
+
+
 def profile_of(config: Config, name: str, addresses: Addresses) -> Profile:
     cluster = config.cluster
     return Profile(

@@ -11,13 +11,14 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from zdynamo.errors import ConfigError
 from zdynamo.server.log import Log
 from zdynamo.server.net.sockets import local_ip_address
 from zdynamo.system.addresses import joined
-from zdynamo.system.processes import signal_name
+from zdynamo.system.processes import received_termination, signal_name
 
 BACKOFF_S = 0.2  # Initial restart delay. It doubles after each restart.
 BACKOFF_MAX_S = 10.0
@@ -27,19 +28,24 @@ BIND_TIMEOUT_S = 1.0  # How long the sidecar of a node that was just killed may 
 BIND_RETRY_S = 0.05
 BACKLOG = 1_024  # Connections waiting to be accepted. Beyond this, clients retry.
 
-Command = Callable[[socket.socket], list[str]]  # Builds the command line from the listening socket.
+
+class Program(NamedTuple):
+    """What a supervisor runs."""
+
+    arguments: list[str]
+    descriptors: tuple[int, ...]  # The open files that the process inherits, including its listening socket.
 
 
 class Supervisor:
     """Keeps one process running. A single thread must call `poll` on SIGCHLD and when `due_s` is reached."""
 
     def __init__(
-        self, name: str, command: Command, listening: socket.socket, log: Log, environment: dict[str, str] | None = None
+        self, name: str, program: Program, listening: socket.socket, log: Log, environment: dict[str, str] | None = None
     ) -> None:
         """Use `name` as the prefix of log events, and add `environment` to the variables that the child inherits."""
         self._environment = os.environ | (environment or {})
         self._name = name
-        self._command = command
+        self._program = program
         self._listening = listening
         self._log = log
         self._process: subprocess.Popen[bytes] | None = None
@@ -51,14 +57,13 @@ class Supervisor:
         """Start the process, or schedule a retry if that fails."""
         self.due_s = None
         self._started_at_s = time.monotonic()
-        fd = self._listening.fileno()
         try:
             self._process = subprocess.Popen(
-                self._command(self._listening),
+                self._program.arguments,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 env=self._environment,
-                pass_fds=(fd,),
+                pass_fds=self._program.descriptors,
                 process_group=0,
             )
         except OSError as error:
@@ -102,6 +107,23 @@ class Supervisor:
         self._log.note("warning", f"{self._name}.ended", {**cause, "again_in_ms": round(self._backoff_s * 1000)})
         self.due_s = now + self._backoff_s
         self._backoff_s = min(2 * self._backoff_s, BACKOFF_MAX_S)
+
+
+def supervise(supervisors: Sequence[Supervisor], wake: socket.socket, wait: Callable[[float | None], object]) -> None:
+    """Keep the processes running until a termination signal arrives, then signal them. Call `reap` afterwards.
+
+    `wake` is the socket returned by `signals`. `wait` blocks until `wake` is readable, or for at most its argument in
+    seconds.
+    """
+    for supervisor in supervisors:
+        supervisor.start()
+    while not received_termination(wake):
+        due_s = min((each.due_s for each in supervisors if each.due_s is not None), default=None)
+        wait(None if due_s is None else max(0.0, due_s - time.monotonic()))
+        for supervisor in supervisors:
+            supervisor.poll()
+    for supervisor in supervisors:
+        supervisor.stop()
 
 
 def listen(host_option: str, host: str, port_option: str, port: int) -> socket.socket:

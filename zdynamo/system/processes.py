@@ -3,6 +3,7 @@
 import gc
 import os
 import resource
+import select
 import shlex
 import signal
 import socket
@@ -79,6 +80,13 @@ def end_with_stdin(within_s: float) -> None:
         os._exit(1)
 
     Thread(target=follow, name="stdin", daemon=True).start()
+
+
+def wait_for_close(pipe: int, *, within_s: float) -> bool:
+    """Return True if the other end of a pipe that carries no data is closed, or closes within the timeout."""
+    poller = select.poll()
+    poller.register(pipe, select.POLLIN)
+    return bool(poller.poll(within_s * 1000))
 
 
 def signals() -> socket.socket:

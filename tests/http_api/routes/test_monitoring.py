@@ -1,5 +1,6 @@
 """The metrics, liveness and readiness routes."""
 
+import os
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +12,7 @@ from support.asgi import Http, http_app
 
 from zdynamo.protocol.client import Refused
 from zdynamo.protocol.codec import decode_requests, encode
+from zdynamo.redis.metrics import Metrics
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
@@ -103,3 +105,45 @@ def test_a_gateway_is_always_alive_ready_with_any_node_and_has_no_statistics(clu
         assert gateway.get("/healthz").status == 200
         assert gateway.get("/readyz").json == {"healthy": True, "well": True}
         assert gateway.get("/metrics").status_and_code == (404, "no_node")
+
+
+def samples_of(http: Http) -> dict[tuple[str, ...], float]:
+    families = text_string_to_metric_families(http.get("/metrics").body.decode())
+    return {(each.name, *each.labels.values()): each.value for family in families for each in family.samples}
+
+
+def test_a_gateway_serves_the_sums_of_its_redis_workers(cluster: InProcessCluster) -> None:
+    first, second = Metrics(), Metrics()
+    first.command(b"get", "ok")
+    second.command(b"incr", "unknown")
+    second.command(b"get", "ok")
+    first.connections, second.connections, first.conflicts, second.multi_key_blocks = 1, 2, 4, 5
+
+    with http_app(cluster, gateway=True) as gateway:
+        gateway.state.redis_metrics = [first, second]
+        samples = samples_of(gateway)
+
+    assert {name: value for name, value in samples.items() if value} == {
+        ("zdynamo_redis_commands_total", "get", "ok"): 2,
+        ("zdynamo_redis_commands_total", "incr", "unknown"): 1,
+        ("zdynamo_redis_connections",): 3,
+        ("zdynamo_redis_conflicts_total",): 4,
+        ("zdynamo_redis_multi_key_blocks_total",): 5,
+    }
+
+
+def test_a_node_without_a_redis_port_serves_no_redis_metrics(http: Http) -> None:
+    assert [name for name, *_ in samples_of(http) if "redis" in name] == []
+
+
+def test_a_node_is_not_ready_until_it_has_tried_to_create_the_redis_buckets(cluster: InProcessCluster) -> None:
+    with http_app(cluster) as http:
+        http.state.redis_setup, writing = os.pipe()
+
+        before = http.get("/readyz")
+        os.close(writing)
+        after = http.get("/readyz")
+        os.close(http.state.redis_setup)
+
+    assert before.error["problems"] == ["the buckets of the Redis gateway are being created"]
+    assert after.status == 200

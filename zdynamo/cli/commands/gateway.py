@@ -1,27 +1,28 @@
-"""The command `gateway`, which serves HTTP from stateless worker processes."""
+"""The command `gateway`, which serves HTTP, and optionally Redis, from stateless worker processes."""
 
 import os
 import select
-import socket
 import time
+from contextlib import ExitStack
 from threading import Thread
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from zdynamo.cli.commands.start import LogJson, LogLevel
+from zdynamo.cli.commands.start import LogJson, LogLevel, RedisPort
 from zdynamo.console import as_usage
 from zdynamo.errors import ConfigError, RequestError
 from zdynamo.parsing.values import parse_list
 from zdynamo.system.addresses import joined
-from zdynamo.system.processes import raise_file_limit, received_termination, signals
+from zdynamo.system.processes import raise_file_limit, signals
 
 if TYPE_CHECKING:
+    from zdynamo.gateway.settings import GatewaySettings
     from zdynamo.server.log import Log
-    from zdynamo.server.supervisor import Supervisor
 
 DEFAULT_PORT = 7480
 FLAGS = {"cluster.seeds": "--seed", "node.host": "--host", "log.level": "--log-level"}
+LOG_PREFIXES = {"http": "gateway", "redis": "redis"}  # As in the event gateway.started.
 NOTE_SECONDS = 2.0  # Delay before unresponsive seeds are logged and retried.
 
 
@@ -30,14 +31,13 @@ def gateway(
         list[str], typer.Option("--seed", metavar="HOST:PORT", help="The public address of any member; repeatable.")
     ],
     workers: Annotated[
-        int, typer.Option("--workers", metavar="K", min=1, max=256, help="The number of worker processes.")
+        int, typer.Option("--workers", metavar="K", min=1, max=256, help="Worker processes per protocol.")
     ] = 1,
     host: Annotated[str, typer.Option("--host", metavar="TEXT", help="The address to listen on.")] = "127.0.0.1",
-    port: Annotated[
-        int, typer.Option("--port", metavar="N", min=1, max=65535, help="The port to listen on.")
-    ] = DEFAULT_PORT,
+    port: Annotated[int, typer.Option("--port", metavar="N", min=1, max=65535, help="The HTTP port.")] = DEFAULT_PORT,
+    redis_port: RedisPort = None,
     insecure: Annotated[
-        bool, typer.Option("--insecure", help="Allow a non-loopback address without HTTPS and tokens.")
+        bool, typer.Option("--insecure", help="Allow a non-loopback address without TLS and tokens.")
     ] = False,
     name: Annotated[
         list[str] | None,
@@ -50,7 +50,7 @@ def gateway(
     log_level: LogLevel = None,
     as_json: LogJson = False,
 ) -> None:
-    """Run an HTTP gateway for a cluster, until Ctrl-C.
+    """Run an HTTP and Redis gateway for a cluster, until Ctrl-C.
 
     A gateway is stateless and is not a cluster member, so you can run any number of them. Pass several seeds so that it
     can start while one is down. Crashed workers are restarted.
@@ -59,13 +59,16 @@ def gateway(
     """
     from zdynamo.config.checks import is_loopback
     from zdynamo.config.loading import load
-    from zdynamo.gateway.settings import GatewaySettings, command
+    from zdynamo.gateway.settings import GatewaySettings
     from zdynamo.gateway.tls import certificate_files
     from zdynamo.security.tokens import OPEN, VARIABLE, own_credentials
-    from zdynamo.server.log import Log, configure
-    from zdynamo.server.supervisor import Supervisor, listen
+    from zdynamo.server.log import configure
     from zdynamo.tracing.setup import check_installed
 
+    if redis_port == port:
+        raise typer.BadParameter(
+            f"{port} is also the HTTP port (--port): use different ports", param_hint="--redis-port"
+        )
     names, host = tuple(_items(name or [], "--name")), host.strip()
     flags = {
         "cluster.seeds": _items(seed, "--seed"),
@@ -84,18 +87,33 @@ def gateway(
         raise typer.BadParameter(f"{host} is not a loopback address: {remedy}", param_hint="--host")
     configure(settings.log)
     raise_file_limit()
-    served_by, seed = joined(host, port), settings.cluster.seeds
+    seeds, served_by = tuple(settings.cluster.seeds), joined(host, port)
+    shared = GatewaySettings(
+        -1, seeds, served_by, "", names, certificate, settings.tracing, settings.log, settings.redis
+    )
+    _serve(shared, host, port, redis_port, workers)
 
-    def worker(listening: socket.socket) -> list[str]:
-        descriptor, tracing = listening.fileno(), settings.tracing
-        options = GatewaySettings(descriptor, tuple(seed), served_by, "", names, certificate, tracing, settings.log)
-        return command("zdynamo.http", options)
 
-    with listen("--host", host, "--port", port) as listening:
+def _serve(settings: "GatewaySettings", host: str, port: int, redis_port: int | None, count: int) -> None:
+    """Listen on the ports, and supervise `count` workers on each until a termination signal arrives."""
+    from zdynamo.cli.gateways import plan_workers
+    from zdynamo.server.log import Log
+    from zdynamo.server.supervisor import Supervisor, listen, supervise
+
+    with ExitStack() as stack:
+        sockets = {"http": stack.enter_context(listen("--host", host, "--port", port))}
+        if redis_port:
+            sockets["redis"] = stack.enter_context(listen("--host", host, "--redis-port", redis_port))
+        served_by, wake = settings.served_by, signals()
+        Thread(target=_wait_for_seeds, args=(list(settings.members), Log(served_by)), name="seeds", daemon=True).start()
         log = Log(served_by)
-        wake = signals()
-        Thread(target=_wait_for_seeds, args=(seed, Log(served_by)), name="seeds", daemon=True).start()
-        _supervise([Supervisor("gateway", worker, listening, log) for _ in range(workers)], wake)
+        workers = [
+            Supervisor(LOG_PREFIXES[protocol], program, sockets[protocol], log)
+            for protocol, program in plan_workers(settings, sockets, count=count, token=None, log_as=served_by)
+        ]
+        supervise(workers, wake, lambda within_s: select.select([wake], [], [], within_s))
+        for worker in workers:
+            worker.reap()
 
 
 def _items(texts: list[str], option: str) -> list[str]:
@@ -118,18 +136,3 @@ def _wait_for_seeds(seeds: list[str], log: "Log") -> None:
                 time.sleep(NOTE_SECONDS)
                 for_ms = round((time.monotonic() - started) * 1000)
                 log.note("warning", "seeds.unanswered", {"seeds": seeds, "for_ms": for_ms, "reason": str(error)})
-
-
-def _supervise(workers: "list[Supervisor]", wake: socket.socket) -> None:
-    """Supervise the workers until a termination signal arrives, then stop them."""
-    for worker in workers:
-        worker.start()
-    while not received_termination(wake):
-        due_s = min((worker.due_s for worker in workers if worker.due_s is not None), default=None)
-        select.select([wake], [], [], None if due_s is None else max(0.0, due_s - time.monotonic()))
-        for worker in workers:
-            worker.poll()
-    for worker in workers:
-        worker.stop()
-    for worker in workers:
-        worker.reap()

@@ -47,16 +47,14 @@ def health(
 
 def _probe(host: str, port: int, timeout_s: float) -> str:
     """Return the reason why /healthz fails over both HTTP and HTTPS, or an empty string."""
-    import ssl
     from http.client import HTTPConnection, HTTPException, HTTPSConnection
 
-    # The certificate names the public host, not the local address. The probe sends no credentials or data.
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    from zdynamo.gateway.tls import unverified_context
+
     problem = ""
     for connection in (
         HTTPConnection(host, port, timeout_s),
-        HTTPSConnection(host, port, timeout=timeout_s, context=tls),
+        HTTPSConnection(host, port, timeout=timeout_s, context=unverified_context()),
     ):
         try:
             with closing(connection):

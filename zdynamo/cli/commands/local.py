@@ -19,10 +19,12 @@ from zdynamo.errors import ConfigError
 from zdynamo.system.processes import program, signal_name
 
 if TYPE_CHECKING:
+    from zdynamo.config.options import Config
     from zdynamo.devtools.local_cluster import Child, LocalCluster
 
 WATCH_SECONDS = 0.2
 HTTP_SECONDS = 10.0  # Startup timeout of the HTTP sidecars.
+REDIS_SECONDS = 30.0  # Startup timeout of the Redis sidecars, including the creation of their buckets.
 DEFAULT_DATA = Path("zdynamo-data")
 
 
@@ -53,6 +55,16 @@ def local(
         int,
         typer.Option("--port", metavar="N", min=1, max=65000, help="The first node's port. Each further node adds 10."),
     ] = 7400,
+    redis_port: Annotated[
+        int | None,
+        typer.Option(
+            "--redis-port",
+            metavar="N",
+            min=0,
+            max=65535,
+            help="The first node's Redis port. Each further node adds 1. Default: off.",
+        ),
+    ] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Run a cluster on this machine, until Ctrl-C.
@@ -63,33 +75,38 @@ def local(
     """
     if memory and data is not None:
         raise typer.BadParameter("cannot be combined with --memory, which stores nothing on disk", param_hint="--data")
-    from zdynamo.config.loading import load
     from zdynamo.devtools.local_cluster import DEFAULT_COUNT, LocalCluster, check_folders, check_ports, node_names
-    from zdynamo.security.keys import PLAIN
-    from zdynamo.security.tokens import VARIABLE
 
-    with as_usage(ConfigError):
-        settings = load(config, os.environ, {})
-        http = settings.node.http == "process"
-        if not settings.security.keys:
-            os.environ[VARIABLE] = PLAIN  # Ignore any token for another cluster.
+    settings = _load_settings(config)
+    http, tls = settings.node.http == "process", bool(settings.security.http_certificate)
+    redis_port = settings.node.redis_port if redis_port is None else redis_port
     names = list(ascii_lowercase[: nodes or DEFAULT_COUNT]) if memory else node_names(data or DEFAULT_DATA, nodes)
     nodes = len(names)
-    check_ports(nodes, port)
+    with as_usage(ConfigError):
+        check_ports(nodes, port, redis_port)
     folder = Path(tempfile.mkdtemp(prefix="zdynamo-")) if memory else data or DEFAULT_DATA
     if not memory:
         check_folders(names, folder)
-    flags = (f"--config={config}",) if config else ()
+    flags: tuple[str, ...] = (f"--config={config}",) if config else ()
+    flags += ("--redis-port=0",) if settings.node.redis_port and not redis_port else ()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # Background jobs of scripts start with SIGINT ignored.
     try:
         with LocalCluster(
-            nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http, names=names
+            nodes=nodes,
+            port=port,
+            folder=folder,
+            memory=memory,
+            flags=flags,
+            http=http,
+            names=names,
+            redis_port=redis_port,
+            tls=tls,
         ) as cluster:
             cluster.start()
             starting = "1 node is starting; its log" if nodes == 1 else f"{nodes} nodes are starting; their logs"
             note(f"{starting}: {folder}/*.log")
             cluster.wait_ready()
-            _report_ready(cluster, as_json, http)
+            _report_ready(cluster, as_json, http, _wait_for_redis(cluster) if redis_port else {})
             _watch(cluster, flags, memory=memory)
     except KeyboardInterrupt:
         note("stopped")
@@ -97,7 +114,35 @@ def local(
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _report_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
+def _load_settings(config: Path | None) -> "Config":
+    from zdynamo.config.loading import load
+    from zdynamo.security.keys import PLAIN
+    from zdynamo.security.tokens import VARIABLE
+
+    with as_usage(ConfigError):
+        settings = load(config, os.environ, {})
+    if not settings.security.keys:
+        os.environ[VARIABLE] = PLAIN  # Ignore any token for another cluster.
+    return settings
+
+
+def _wait_for_redis(cluster: "LocalCluster") -> dict[str, str]:
+    """Wait for the Redis sidecars and their buckets, report problems, and return each responding node's URL."""
+    from zdynamo.redis.database.buckets import BUCKETS
+
+    deadline, urls = time.monotonic() + REDIS_SECONDS, {}
+    if lacking := next((child for child in cluster.children if not child.has_buckets(BUCKETS, deadline)), None):
+        note(f"the Redis gateway lacks some of its buckets: see redis.buckets_missing in {lacking.log}")
+    for child in cluster.children:
+        if child.serves_redis(deadline):
+            urls[child.name] = child.redis
+        else:
+            reason = f"{child.last_words()} (log: {child.log})"
+            note(f"node {child.name} does not respond over Redis ({child.redis}): {reason}")
+    return urls
+
+
+def _report_ready(cluster: "LocalCluster", as_json: bool, http: bool, redis: dict[str, str]) -> None:
     if not as_json:
         print(f"cluster ready: {' '.join(cluster.addresses)}", flush=True)
     unresponsive = cluster.silent_over_http(HTTP_SECONDS) if http else []
@@ -110,6 +155,7 @@ def _report_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
                 "name": child.name,
                 "address": child.address,
                 "http": served.get(child.name),
+                "redis": redis.get(child.name),
                 "pid": child.process.pid,
                 "log": str(child.log),
             }
@@ -120,6 +166,8 @@ def _report_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
         return
     if served:
         print(f"HTTP API and dashboard: {' '.join(served.values())}", flush=True)
+    if redis:
+        print(f"Redis: {' '.join(redis.values())}", flush=True)
     if sys.stdout.isatty():
         name = program()
         print(f"in another terminal: {name} put greeting hello; {name} get greeting; Ctrl-C here stops the cluster")
@@ -148,4 +196,5 @@ def _restart_hint(child: "Child", flags: tuple[str, ...]) -> str:
     if child.name in removed:
         return "it is no longer a member of the cluster"
     identity = ("--name", child.name, "--port", str(child.port), "--data", str(child.data))
-    return f"to restart it, run: {program()} start {shlex.join([*identity, *flags])}"
+    redis = ("--redis-port", str(child.redis_port)) if child.redis_port else ()
+    return f"to restart it, run: {program()} start {shlex.join([*identity, *redis, *flags])}"

@@ -1,7 +1,7 @@
 """The command `start`, which runs one node in the foreground."""
 
 import os
-import socket
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -16,11 +16,13 @@ from zdynamo.system.processes import end_with_stdin, signals
 
 if TYPE_CHECKING:
     from zdynamo.config.options import Config
-    from zdynamo.server.supervisor import Command
+    from zdynamo.server.main import Sockets
+    from zdynamo.server.supervisor import Program
 
 PARENT_GONE_GRACE_SECONDS = 10.0  # Time allowed for a clean shutdown after the parent process exits.
 
-NODE_FLAGS = ("name", "host", "port", "peer_port", "gossip_port", "http_port", "http", "bind", "data", "zone")
+PORT_FLAGS = ("port", "peer_port", "gossip_port", "http_port", "redis_port")
+NODE_FLAGS = ("name", "host", *PORT_FLAGS, "http", "bind", "data", "zone")
 SETTINGS = {flag: f"node.{flag}" for flag in NODE_FLAGS}  # Flags that map directly to a setting.
 SETTINGS |= {
     "min_members": "cluster.min_members",
@@ -49,6 +51,7 @@ Port = Annotated[Number, _port("--port", "The client port: HOST:PORT is the publ
 PeerPort = Annotated[Number, _port("--peer-port", "The port for replication. Default: the client port + 1.")]
 GossipPort = Annotated[Number, _port("--gossip-port", "The port for gossip. Default: the client port + 2.")]
 HttpPort = Annotated[Number, _port("--http-port", "The HTTP port. Default: the client port + 3.")]
+RedisPort = Annotated[Number, _port("--redis-port", "Serve the Redis protocol on this port. Default: off.")]
 Http = Annotated[
     Text, Option("--http", metavar="process|off", help="Serve HTTP from a sidecar process. Default: process.")
 ]
@@ -106,6 +109,7 @@ def start(
     peer_port: PeerPort = None,
     gossip_port: GossipPort = None,
     http_port: HttpPort = None,
+    redis_port: RedisPort = None,
     http: Http = None,
     bind: Bind = None,
     seed: Seeds = None,
@@ -155,30 +159,33 @@ def start(
     from zdynamo.server.main import run_node
 
     with as_usage(ConfigError):
-        http_command = _http(loaded)
-    raise typer.Exit(run_node(loaded, wake, http_command))
+        certificate = _certificate(loaded)
+    raise typer.Exit(run_node(loaded, wake, partial(_sidecars, loaded, certificate)))
 
 
-def _http(config: "Config") -> "Command | None":
-    """Return a function that builds the HTTP sidecar's command line, or raise ConfigError.
+def _certificate(config: "Config") -> tuple[str, ...]:
+    """Validate and return the certificate files, if a sidecar needs them. Raises ConfigError."""
+    from zdynamo.server.settings import sidecar_ports
 
-    Return None if HTTP is disabled or the node uses ipc or inproc, which have no ports.
-    """
-    if config.node.http == "off" or "://" in config.node.host:
-        return None
-    from zdynamo.gateway.settings import GatewaySettings, command
+    if not sidecar_ports(config):
+        return ()
     from zdynamo.gateway.tls import certificate_files
-    from zdynamo.server.settings import addresses_of
+
+    return certificate_files(config.security)
+
+
+def _sidecars(config: "Config", certificate: tuple[str, ...], sockets: "Sockets") -> "dict[str, Program]":
+    """Return the program of each sidecar, and begin to create the buckets of the Redis gateway."""
+    if not sockets:
+        return {}
+    from zdynamo.cli.gateways import plan_workers
+    from zdynamo.gateway.settings import GatewaySettings
+    from zdynamo.security.tokens import ALL, visitor_token
+    from zdynamo.server.settings import addresses_of, keys_of
     from zdynamo.server.supervisor import reached_at
 
-    certificate = certificate_files(config.security)
+    node = joined(reached_at(next(iter(sockets.values()))), config.node.port)
     public, names = addresses_of(config).client, tuple(config.node.http_names)
-
-    def served(listening: socket.socket) -> list[str]:
-        node = joined(reached_at(listening), config.node.port)
-        settings = GatewaySettings(
-            listening.fileno(), (node,), public, node, names, certificate, config.tracing, config.log
-        )
-        return command("zdynamo.http", settings)
-
-    return served
+    settings = GatewaySettings(-1, (node,), public, node, names, certificate, config.tracing, config.log, config.redis)
+    token = visitor_token(keys_of(config), writes=(ALL,)) if "redis" in sockets else None
+    return dict(plan_workers(settings, sockets, count=1, token=token, log_as=config.node.name or public))

@@ -1,11 +1,11 @@
-"""Prometheus metrics, derived from a node's status and topology.
+"""Prometheus metrics, derived from a node's status and topology, and from the counters of Redis processes.
 
 Counter names end in `_total`, times are in seconds and sizes are in bytes. Counters accumulate from node startup and
 scraping changes no state, so scrapers do not interfere with each other. `METRICS` maps node counters to metrics.
 """
 
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -21,6 +21,7 @@ from zdynamo.compat.metrics import with_former_metrics
 from zdynamo.compat.names import without_former_counters
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.statistics import Digests, Histogram, Statistics
+from zdynamo.redis.metrics import Metrics as RedisMetrics
 
 
 class Metric(NamedTuple):
@@ -162,6 +163,12 @@ METRICS: dict[str, Metric] = {
     "gossip.malformed": Metric(*IGNORED, {"what": "gossip", "why": "malformed"}),
 }  # fmt: skip
 
+REDIS_COMMANDS = "Redis commands, by outcome: `ok`, `error`, `denied`, `unavailable` or `unknown` (possibly written)."
+REDIS_TOTALS = {  # The attribute of `RedisMetrics` and the description, by metric name.
+    "redis_connections": ("connections", "Open connections to the Redis port."),
+    "redis_conflicts_total": ("conflicts", "Batches of Redis commands that ran again after a concurrent write."),
+    "redis_multi_key_blocks_total": ("multi_key_blocks", "MULTI blocks with several keys, which are not atomic."),
+}
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 STATES = ("alive", "suspect", "unreachable", "down")
@@ -191,6 +198,27 @@ class _Collector(NamedTuple):
         yield from _hints(self.topology, self.node)
         yield from _requests(self.node.statistics)
         yield from _store_and_views(self.node.statistics)
+
+
+def redis_exposition(processes: Sequence[RedisMetrics]) -> bytes:
+    """Render the sums of the Redis processes' counters in the text format, or nothing if there are no processes."""
+    return generate_latest(_RedisCollector(processes)) if processes else b""
+
+
+class _RedisCollector(NamedTuple):
+    processes: Sequence[RedisMetrics]
+
+    def collect(self) -> Iterator[Family]:
+        commands = Counter[tuple[str, str]]()
+        for process in self.processes:
+            for labels, count in process.commands().items():
+                commands[labels] += count
+        samples = [
+            ({"command": name, "outcome": outcome}, count) for (name, outcome), count in sorted(commands.items())
+        ]
+        yield _family("redis_commands_total", REDIS_COMMANDS, samples)
+        for name, (attribute, about) in REDIS_TOTALS.items():
+            yield _family(name, about, [({}, sum(getattr(process, attribute) for process in self.processes))])
 
 
 def _node(topology: Topology, node: NodeDescription) -> Iterator[Family]:

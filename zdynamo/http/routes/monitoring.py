@@ -11,9 +11,10 @@ from zdynamo.http.framework.operation import Answer, operation
 from zdynamo.http.framework.problems import Problem
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
-from zdynamo.http.routes.metrics import CONTENT_TYPE, exposition
+from zdynamo.http.routes.metrics import CONTENT_TYPE, exposition, redis_exposition
 from zdynamo.http.topology import topology_at
 from zdynamo.protocol.client import DescribeNode, NodeDescription, Topology
+from zdynamo.system.processes import wait_for_close
 
 TIMEOUT_MS = 800  # Timeout per node request. Orchestrators wait one second for a probe by default.
 
@@ -30,18 +31,19 @@ class Health(Struct):
     "/metrics",
     {
         200: Answer("Prometheus text format.", {"text/plain": {"type": "string"}}),
-        404: Answer("Gateways have no metrics."),
+        404: Answer("A gateway without a Redis port has no metrics."),
     },
 )
 async def metrics(request: Request) -> Response:
-    """Return this node's Prometheus metrics. A gateway has none."""
-    if not request.state.node:
-        raise Problem(404, "no_node", "a gateway has no metrics: scrape the nodes instead")
+    """Return the Prometheus metrics of this node and of its Redis port. A gateway has only the latter."""
+    state = request.state
+    if not (state.node or state.redis_metrics):
+        raise Problem(404, "no_node", "a gateway has no metrics without --redis-port: scrape the nodes instead")
     try:
-        text = exposition(*await _describe_node(request))
+        text = exposition(*await _describe_node(request)) if state.node else b""
     except RequestError as error:
         raise Problem(503, "no_statistics", str(error)) from None
-    return Response(text, 200, {"content-type": CONTENT_TYPE})
+    return Response(text + redis_exposition(state.redis_metrics), 200, {"content-type": CONTENT_TYPE})
 
 
 @operation("GET", "/healthz", {200: Answer("Alive.", {JSON: Health}), 503: Answer("Unresponsive.")}, is_open=True)
@@ -77,6 +79,9 @@ async def ready(request: Request) -> Response:
             problems = [f"the node has not joined a cluster, or does not respond ({kind})"]
         if not request.state.node:  # A node logs its own problems.
             request.state.log.note("warning", "gateway.not_ready", {"error": kind, "reason": str(error)})
+    setup = request.state.redis_setup
+    if not problems and setup is not None and not wait_for_close(setup, within_s=0):
+        problems = ["the buckets of the Redis gateway are being created"]
     if problems:
         raise Problem(503, "not_ready", "; ".join(problems), problems=problems)
     return JsonResponse(Health(True))

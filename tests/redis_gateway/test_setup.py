@@ -1,0 +1,48 @@
+"""The background creation of the Redis gateway's buckets."""
+
+import asyncio
+import os
+
+from structlog.testing import capture_logs
+from support.clusters import WITHIN_S, running
+from support.secured import secured_node, token
+
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.redis.database.buckets import BUCKETS
+from zdynamo.redis.setup import begin_setup, create_when_possible
+from zdynamo.system.processes import wait_for_close
+
+
+def test_creation_is_retried_until_a_member_that_was_down_returns():
+    async def create(cluster):
+        def start_missing_node():
+            if "c" not in cluster.names:
+                cluster.start("c")
+
+        async with LoopClient(cluster.address("a"), context=cluster.context) as client:
+            await create_when_possible(client, ProcessLog("a"), on_attempt=start_missing_node)
+            return {bucket.name for bucket in await client.buckets() if bucket.state == "active"}
+
+    with running() as cluster, capture_logs() as logs:
+        cluster.stop("c")
+        cluster.wait_until_down("c")
+
+        created = asyncio.run(create(cluster))
+
+    assert created == set(BUCKETS)
+    assert (logs[0]["event"], logs[0]["retrying"]) == ("redis.buckets_missing", True)
+    assert logs[-1]["event"] == "redis.buckets_ready"
+
+
+def test_a_token_without_the_right_ends_the_setup_with_a_warning(tmp_path):
+    with secured_node(tmp_path) as address, capture_logs() as logs:
+        pipe = begin_setup([address], token(writes=("redis0",)), ProcessLog("a"))
+
+        has_ended = wait_for_close(pipe, within_s=WITHIN_S)
+        os.close(pipe)
+
+    (warning,) = (log for log in logs if log["event"].startswith("redis."))
+    assert has_ended
+    assert (warning["event"], warning["retrying"]) == ("redis.buckets_missing", False)
+    assert "write access to all buckets" in warning["reason"]

@@ -1,0 +1,40 @@
+"""Plans the HTTP and Redis processes that `start` and `gateway` supervise."""
+
+import socket
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.settings import GatewaySettings, command
+from zdynamo.server.supervisor import Program
+
+
+def plan_workers(
+    settings: GatewaySettings, sockets: dict[str, socket.socket], *, count: int, token: str | None, log_as: str
+) -> Iterator[tuple[str, Program]]:
+    """Yield the protocol and program of `count` processes per socket. For Redis, also begin to create the buckets.
+
+    Args:
+        settings: The settings that all processes share. The file descriptors are filled in here.
+        sockets: The listening sockets of `http` and `redis`. Either may be absent.
+        count: The number of processes that share each socket.
+        token: The token that creates the buckets. It is not passed to any process. Defaults to `ZDYNAMO_TOKEN`.
+        log_as: The `node` field of log events.
+    """
+    if "redis" in sockets:
+        from zdynamo.redis.metrics import create_file
+        from zdynamo.redis.setup import begin_setup
+
+        files = tuple(create_file() for _ in range(count))
+        setup = begin_setup(settings.members, token, ProcessLog(log_as))
+        settings = replace(settings, redis_metrics=files, redis_setup=setup)
+        for file in files:
+            yield "redis", _program("zdynamo.redis", replace(settings, redis_metrics=(file,)), sockets["redis"])
+    if "http" in sockets:
+        yield from [("http", _program("zdynamo.http", settings, sockets["http"]))] * count
+
+
+def _program(module: str, settings: GatewaySettings, listening: socket.socket) -> Program:
+    settings = replace(settings, listen=listening.fileno())
+    return Program(command(module, settings), settings.descriptors)

@@ -1,0 +1,33 @@
+"""The entry point of a Redis process: a node's child or a gateway worker."""
+
+import socket
+import sys
+
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.process import run_event_loop, serve_until_stopped
+from zdynamo.gateway.settings import GatewaySettings, parse
+from zdynamo.redis.metrics import Metrics
+from zdynamo.redis.server import create_server
+from zdynamo.system.processes import wait_for_close
+
+SETUP_S = 5.0  # The first connections wait this long for the buckets. After that, commands report a missing bucket.
+
+
+async def serve(settings: GatewaySettings) -> None:
+    """Serve Redis clients until the parent exits or signals. Raises: ConfigError."""
+    log = ProcessLog(settings.served_by, settings.log)
+    metrics = Metrics(*settings.redis_metrics)
+    server = create_server(LoopClient(*settings.members), settings.redis, metrics, log)
+    await serve_until_stopped(server, socket.socket(fileno=settings.listen), settings.certificate, log)
+
+
+def main() -> None:
+    settings = parse(sys.argv[1])
+    if settings.redis_setup is not None:
+        wait_for_close(settings.redis_setup, within_s=SETUP_S)
+    run_event_loop(serve(settings))
+
+
+if __name__ == "__main__":
+    main()
