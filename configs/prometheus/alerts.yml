@@ -70,6 +70,14 @@ groups:
           summary: "linearizable buckets are unavailable in {{ $value }} partitions because owners lost their data"
           action: Stop the lock holders, and run zdynamo bucket recover.
 
+      - alert: ZdynamoRedisFailing
+        expr: sum by (instance) (rate(zdynamo_redis_commands_total{outcome=~"unavailable|unknown"}[5m])) > 0.1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} Redis commands per second fail on {{ $labels.instance }}"
+          action: Run zdynamo status. If the cluster is healthy, look for a hot key in zdynamo_redis_conflicts_total.
+
       - alert: ZdynamoClockWrong
         expr: zdynamo_clock_state{state=~"skewed|holdover|disputed"} > 0
         for: 1m

@@ -71,3 +71,15 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="ZdynamoVotersIncomplete", severity="page"}', value: 1}
+
+  - name: Redis commands that fail in the cluster open a ticket, and errors of clients do not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x15}
+      - {series: 'zdynamo_redis_commands_total{instance="a", outcome="unavailable"}', values: 0+60x15}
+      - {series: 'zdynamo_redis_commands_total{instance="b", outcome="error"}', values: 0+60x15}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoRedisFailing", severity="ticket"}', value: 1}

@@ -10,8 +10,8 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from zdynamo.http.routes.metrics import exposition
 from zdynamo.protocol.request_types import OUTCOME_NAMES
+from zdynamo.redis.metrics import OUTCOMES
 
 ROOT = Path(__file__).parents[2]
 
@@ -24,7 +24,7 @@ def generator() -> dict[str, Any]:
 def series_of(generator: dict[str, Any]) -> dict[str, set[str]]:
     """Return the labels of each series."""
     found: dict[str, set[str]] = {}
-    for family in text_string_to_metric_families(exposition(*generator["example"]()).decode()):
+    for family in text_string_to_metric_families(generator["every_metric"]()):
         for sample in family.samples:
             found.setdefault(sample.name, {"instance", "job"}).update(sample.labels)
     return found
@@ -77,7 +77,8 @@ def test_every_alert_names_series_labels_and_outcomes_that_exist(generator: dict
         assert named and set(named) <= series.keys(), rule["alert"]
         assert labels <= set.intersection(*(series[name] for name in named)), rule["alert"]
         outcomes = {outcome for some in re.findall(r'outcome=~?"([^"]*)"', rule["expr"]) for outcome in some.split("|")}
-        assert outcomes <= set(OUTCOME_NAMES.values()), rule["alert"]
+        is_redis = "zdynamo_redis_" in rule["expr"]
+        assert outcomes <= set(OUTCOMES if is_redis else OUTCOME_NAMES.values()), rule["alert"]
         assert rule["annotations"].keys() == {"summary", "action"}
 
 

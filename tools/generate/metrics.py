@@ -7,10 +7,11 @@ from typing import Any, NamedTuple
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from zdynamo.http.routes.metrics import METRICS, exposition
+from zdynamo.http.routes.metrics import METRICS, exposition, redis_exposition
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, LayoutMember, MemberRecord, MemberView
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCounts, Statistics, StoreSizes
+from zdynamo.redis.metrics import Metrics
 
 ROOT = Path(__file__).resolve().parents[2]
 MARKDOWN = ROOT / "docs" / "reference" / "metrics.md"
@@ -146,6 +147,24 @@ PANELS: dict[str, tuple[Panel, ...]] = {
             ),
         ),
     ),
+    "Redis gateway": (
+        Panel(
+            "Redis commands", "Commands received on the Redis port.", "reqps",
+            ((rate("zdynamo_redis_commands_total", "command"), "{{command}}"),),
+        ),
+        Panel(
+            "Redis outcomes", "Commands by outcome, conflicts on hot keys, and blocks that are not atomic.", "ops",
+            (
+                (rate("zdynamo_redis_commands_total", "outcome"), "{{outcome}}"),
+                (rate("zdynamo_redis_conflicts_total", "job"), "conflicts"),
+                (rate("zdynamo_redis_multi_key_blocks_total", "job"), "multi-key blocks"),
+            ),
+        ),
+        Panel(
+            "Redis connections", "Open connections to the Redis port.", "none",
+            ((total("zdynamo_redis_connections"), "{{instance}}"),),
+        ),
+    ),
     "Clocks": (
         Panel(
             "Clock offset", "Beyond limits.clock_skew_ms, a node stops coordinating requests.", "s",
@@ -179,7 +198,7 @@ def main() -> None:
 def table() -> str:
     """Render the Markdown table of all metrics except the aliases for release 0.1."""
     lines = ["| Metric | Type | Labels | Description |", "|---|---|---|---|"]
-    for family in sorted(text_string_to_metric_families(exposition(*example()).decode()), key=lambda each: each.name):
+    for family in sorted(text_string_to_metric_families(every_metric()), key=lambda each: each.name):
         if family.documentation.startswith("Alias of"):
             continue
         labels = sorted({label for sample in family.samples for label in sample.labels} - {"le"})
@@ -187,6 +206,13 @@ def table() -> str:
         quoted = ", ".join(f"`{label}`" for label in labels)
         lines.append(f"| `{name}` | {family.type} | {quoted} | {family.documentation.replace('|', '/')} |")
     return "\n".join(lines) + "\n"
+
+
+def every_metric() -> str:
+    """Return a scrape of a node with a Redis port."""
+    redis = Metrics()
+    redis.command(b"get", "ok")
+    return (exposition(*example()) + redis_exposition([redis])).decode()
 
 
 def example() -> tuple[Topology, NodeDescription]:
