@@ -1,4 +1,4 @@
-"""An in-process cluster with real nodes, threads and inproc sockets. It uses no ports or files."""
+"""An in-process cluster with real nodes, threads and inproc sockets. The nodes use no ports or files."""
 
 import itertools
 import logging
@@ -62,6 +62,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._disks: dict[str, MemoryDisk] = {}
         self._leaving: set[str] = set()
         self._clients: list[Client | AsyncClient] = []
+        self._gateways = ExitStack()
         self._closed = False
         try:
             for name in self.shape.names:
@@ -94,6 +95,17 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         client = AsyncClient(*self._addresses_of(names), deadline_ms=deadline_ms, context=self.context)
         self._clients.append(client)
         return client
+
+    def start_redis_gateway(self) -> str:
+        """Start a Redis gateway on a free loopback port, and return its URL. It is stopped with the cluster.
+
+        Raises: RequestError if the Redis buckets cannot be created, for example because a node is down.
+        """
+        from zdynamo.client.io.loop import LoopClient
+        from zdynamo.testkit.redis_gateway import redis_gateway
+
+        addresses = self.addresses
+        return self._gateways.enter_context(redis_gateway(lambda: LoopClient(*addresses, context=self.context)))
 
     def stop(self, name: str) -> None:
         """Stop a node gracefully, like SIGTERM. Use `wait_until_down` to wait until its peers notice."""
@@ -194,6 +206,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
                 stack.callback(self.stop, name)
             for client in self._clients:
                 stack.callback(client._shut_down)  # Unlike AsyncClient.close, this needs no event loop.
+            stack.callback(self._gateways.close)
 
     def _start(self, name: str, *, replace: str = "", auto_join: bool = True) -> None:
         seeds = tuple(self.address(other) for other in self._servers)
