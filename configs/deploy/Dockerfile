@@ -19,8 +19,8 @@ ENV ZDYNAMO_NODE_DATA=/data
 VOLUME /data
 USER 10001:10001
 WORKDIR /data
-# Client, peer, gossip and HTTP ports.
-EXPOSE 7400 7401 7402 7403
+# Client, peer, gossip and HTTP ports, and the Redis port if you set ZDYNAMO_NODE_REDIS_PORT=6379.
+EXPOSE 7400 7401 7402 7403 6379
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["zdynamo", "health"]
 ENTRYPOINT ["zdynamo"]

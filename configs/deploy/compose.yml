@@ -3,6 +3,7 @@
 #     docker compose -f configs/deploy/compose.yml up --build
 #
 # HTTP is at http://localhost:7403, 7413 and 7423, Prometheus at http://localhost:9090, Grafana at http://localhost:3000.
+# Redis is at redis://localhost:7404, 7414 and 7424.
 # Native clients must run inside the network, where the node names resolve:
 #
 #     docker compose -f configs/deploy/compose.yml exec a zdynamo put greeting hello
@@ -28,6 +29,7 @@ x-environment: &environment
   ZDYNAMO_CLUSTER_SEEDS: a:7400,b:7400,c:7400
   # Accept writes only after all three nodes have joined, so that every key has three replicas.
   ZDYNAMO_CLUSTER_MIN_MEMBERS: "3"
+  ZDYNAMO_NODE_REDIS_PORT: "6379"
   ZDYNAMO_LOG_FORMAT: json
 
 services:
@@ -38,7 +40,7 @@ services:
       <<: *environment
       ZDYNAMO_NODE_NAME: a
       ZDYNAMO_NODE_HOST: a
-    ports: ["127.0.0.1:7403:7403"]
+    ports: ["127.0.0.1:7403:7403", "127.0.0.1:7404:6379"]
     volumes: ["data-a:/data"]
 
   b:
@@ -48,7 +50,7 @@ services:
       <<: *environment
       ZDYNAMO_NODE_NAME: b
       ZDYNAMO_NODE_HOST: b
-    ports: ["127.0.0.1:7413:7403"]
+    ports: ["127.0.0.1:7413:7403", "127.0.0.1:7414:6379"]
     volumes: ["data-b:/data"]
 
   c:
@@ -58,7 +60,7 @@ services:
       <<: *environment
       ZDYNAMO_NODE_NAME: c
       ZDYNAMO_NODE_HOST: c
-    ports: ["127.0.0.1:7423:7403"]
+    ports: ["127.0.0.1:7423:7403", "127.0.0.1:7424:6379"]
     volumes: ["data-c:/data"]
 
   prometheus:

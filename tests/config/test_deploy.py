@@ -23,6 +23,7 @@ ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "configs" / "deploy"
 PORTS = list(range(CLIENT_PORT, CLIENT_PORT + 4))
 HTTP_PORT = PORTS[3]
+REDIS_PORT = 6379
 NAMESPACE = "storage"
 
 
@@ -61,6 +62,12 @@ def test_the_unit_allows_a_graceful_shutdown(unit: configparser.ConfigParser) ->
     assert float(unit["Service"]["TimeoutStopSec"]) > 2 * STOP_S
     assert unit["Service"]["KillMode"] == "mixed"
     assert "ProcSubset" not in unit["Service"]  # else the boot id cannot be read
+
+
+def test_the_optional_line_of_the_unit_enables_the_redis_port():
+    variables = re.findall(r"^#Environment=(\w+)=(.+)$", (DEPLOY / "zdynamo.service").read_text(), re.MULTILINE)
+
+    assert settings_of(dict(variables), ["start"]).node.redis_port == REDIS_PORT
 
 
 def test_the_backup_unit_writes_to_a_writable_directory() -> None:
@@ -108,7 +115,7 @@ def test_the_image_runs_a_node_as_a_dedicated_user(dockerfile: list[tuple[str, s
     config = settings_of(variables_of(dockerfile), json.loads(instructions["CMD"]))
     assert config.node.data == json.loads(f'"{instructions["VOLUME"]}"') == "/data"
     assert instructions["USER"] == "10001:10001"
-    assert list(map(int, instructions["EXPOSE"].split())) == PORTS
+    assert list(map(int, instructions["EXPOSE"].split())) == [*PORTS, REDIS_PORT]
 
 
 def test_the_image_health_check_uses_the_http_port(dockerfile: list[tuple[str, str]]) -> None:
@@ -140,13 +147,14 @@ def test_compose_makes_one_cluster_of_three(compose: dict[str, Any], dockerfile:
         assert config.cluster.min_members == len(nodes) == 3
         assert nodes[name]["volumes"] == [f"data-{name}:/data"]
         assert f"data-{name}" in compose["volumes"]
+        assert [int(port.rpartition(":")[2]) for port in nodes[name]["ports"]] == [HTTP_PORT, config.node.redis_port]
 
 
 def test_compose_publishes_ports_only_on_loopback(compose: dict[str, Any]) -> None:
     ports = [port for service in compose["services"].values() for port in service["ports"]]
 
     assert all(port.startswith("127.0.0.1:") for port in ports)
-    assert len({port.rpartition(":")[0] for port in ports}) == len(ports) == 5
+    assert len({port.rpartition(":")[0] for port in ports}) == len(ports) == 8
 
 
 def test_compose_mounts_and_builds_existing_paths(compose: dict[str, Any]) -> None:
@@ -255,11 +263,21 @@ def test_probes_use_the_http_port_and_existing_paths(pod: dict[str, Any]) -> Non
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     paths = {operation.path for operation in OPERATIONS}
 
-    assert sorted(ports.values()) == PORTS
+    assert list(ports.values()) == [*PORTS, REDIS_PORT]
     for probe, path in (("startupProbe", "/healthz"), ("livenessProbe", "/healthz"), ("readinessProbe", "/readyz")):
         asked = container[probe]["httpGet"]
         assert (ports[asked["port"]], asked["path"]) == (HTTP_PORT, path)
         assert path in paths
+
+
+def test_the_redis_service_reaches_the_port_that_the_nodes_serve(cluster, pod):
+    (container,) = pod["containers"]
+    (service,) = cluster["Service/zdynamo-redis"]["ports"]
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+
+    config = settings_of(variables_in_pod(container, 0), container["args"])
+
+    assert config.node.redis_port == ports[service["targetPort"]] == service["port"]
 
 
 def test_all_selectors_match_the_pods(cluster: dict[str, Any]) -> None:
@@ -267,6 +285,7 @@ def test_all_selectors_match_the_pods(cluster: dict[str, Any]) -> None:
 
     assert cluster["Service/zdynamo"]["selector"] == labels
     assert cluster["Service/zdynamo-http"]["selector"] == labels
+    assert cluster["Service/zdynamo-redis"]["selector"] == labels
     for kind in ("StatefulSet/zdynamo", "PodDisruptionBudget/zdynamo"):
         assert cluster[kind]["selector"]["matchLabels"] == labels
     assert cluster["NetworkPolicy/zdynamo"]["podSelector"]["matchLabels"] == labels

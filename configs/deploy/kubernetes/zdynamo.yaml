@@ -28,6 +28,17 @@ spec:
   ports:
     - {name: http, port: 7403, targetPort: http}
 ---
+# Balances Redis connections over the ready nodes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: zdynamo-redis
+  labels: {app: zdynamo}
+spec:
+  selector: {app: zdynamo}
+  ports:
+    - {name: redis, port: 6379, targetPort: redis}
+---
 # Allows one eviction at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -120,10 +131,13 @@ spec:
             # From the secret zdynamo-key: kubectl create secret generic zdynamo-key --from-file=cluster.key
             - name: ZDYNAMO_SECURITY_KEYS
               value: /etc/zdynamo/key/cluster.key
-            # Allows plain HTTP for probes and other pods. All other traffic is encrypted. For HTTPS, mount a
+            # Allows plain HTTP and Redis for probes and other pods. All other traffic is encrypted. For TLS, mount a
             # certificate, set ZDYNAMO_SECURITY_HTTP_CERTIFICATE, and add scheme: HTTPS to the probes.
             - name: ZDYNAMO_NODE_INSECURE
               value: "true"
+            # Remove this variable if no application uses the Redis protocol.
+            - name: ZDYNAMO_NODE_REDIS_PORT
+              value: "6379"
             # The pod's zone label, if Kubernetes sets one. Without it, replica placement ignores zones, which is
             # harmless for three nodes.
             - name: ZDYNAMO_NODE_ZONE
@@ -143,6 +157,7 @@ spec:
             - {name: peers, containerPort: 7401}
             - {name: gossip, containerPort: 7402}
             - {name: http, containerPort: 7403}
+            - {name: redis, containerPort: 6379}
           # Allows time to open a large store.
           startupProbe:
             httpGet: {path: /healthz, port: http}
