@@ -1,0 +1,133 @@
+"""The gateway and a real Redis 7.0 must give equal replies to the same random requests.
+
+`TEST_REDIS_COMMANDS` is the number of data commands for each protocol version, and `TEST_REDIS_SEED` is the seed. A
+long run also needs `--timeout 0`. Replies are compared with their types, error texts and order, with two exceptions:
+
+- The members in a reply to SMEMBERS or SSCAN are sorted, because Redis's order is arbitrary.
+- A time that depends on a server's clock may differ by five minutes. The generated expiries are days apart.
+"""
+
+import os
+import random
+import socket
+import subprocess
+import tempfile
+from collections.abc import Iterator
+
+import pytest
+from support.clusters import eventually
+from support.redis_gateway import WITHIN_S, read_reply, redis_cluster, redis_gateway, request
+from support.redis_requests import DISTANT_S, Episode
+
+from zdynamo.redis.replies import SetReply
+
+pytestmark = pytest.mark.slow
+
+COMMANDS = int(os.environ.get("TEST_REDIS_COMMANDS", "2000"))
+SEED = os.environ.get("TEST_REDIS_SEED", "0")
+EPISODE_COMMANDS = 200  # Each episode starts with new keys.
+TOLERANCE_S = 300  # Longer than the test's timeout, so that a slow machine cannot cause a difference.
+UNITS_PER_SECOND = {b"ttl": 1, b"pttl": 1000, b"expiretime": 1, b"pexpiretime": 1000}
+
+Request = list[bytes]
+
+
+@pytest.fixture(scope="module")
+def redis_path() -> Iterator[str]:
+    """Start a Redis that keeps the insertion order of hashes with long values too, and yield its socket's path."""
+    with tempfile.TemporaryDirectory() as directory:  # A path under `tmp_path` can be too long for a socket.
+        path = f"{directory}/redis"
+        options = ["--port", "0", "--unixsocket", path, "--save", "", "--hash-max-listpack-value", "1mb"]
+        version = subprocess.run(["redis-server", "--version"], capture_output=True, check=True).stdout
+        assert b" v=7.0." in version, "the gateway follows Redis 7.0: put that version of redis-server on PATH"
+        with subprocess.Popen(["redis-server", *options], cwd=directory, stdout=subprocess.DEVNULL) as process:
+            try:
+                eventually(lambda: accepts_connections(path))
+                yield path
+            finally:
+                process.kill()
+
+
+def accepts_connections(path: str) -> bool:
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(path) == 0
+
+
+@pytest.fixture(scope="module")
+def gateway():
+    with redis_cluster() as cluster, redis_gateway(cluster) as gateway:
+        yield gateway
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_the_gateway_replies_as_redis_does(redis_path, gateway, protocol):
+    with socket.socket(socket.AF_UNIX) as redis, gateway.connect() as client:
+        redis.settimeout(WITHIN_S)
+        redis.connect(redis_path)
+        for connection in (redis, client.socket):
+            exchange(connection, [[b"HELLO", b"%d" % protocol]])
+
+        for number in range(-(-COMMANDS // EPISODE_COMMANDS)):
+            compare_episode(f"{SEED}:{protocol}:{number}", redis, client.socket)
+
+
+def compare_episode(name: str, redis: socket.socket, gateway: socket.socket) -> None:
+    history: list[Request] = []
+    for pipeline in pipelines(name):
+        expected, actual = exchange(redis, pipeline), exchange(gateway, pipeline)
+        for index, (wanted, received) in enumerate(zip(expected, actual, strict=True)):
+            history.append(pipeline[index])
+            comparisons = [(pipeline[index], wanted, received)]
+            if pipeline[index] == [b"EXEC"] and type(wanted) is type(received) is list:
+                comparisons = list(zip(pipeline[index - len(wanted) : index], wanted, received, strict=True))
+            for words, *replies in comparisons:
+                if not agree(words[0].lower(), *replies):
+                    sent = "\n".join(map(str, history))
+                    pytest.fail(f"{sent}\nepisode {name}, {words}\nRedis:   {replies[0]}\ngateway: {replies[1]}")
+
+
+def pipelines(name: str) -> Iterator[list[Request]]:
+    """Yield the pipelines of an episode. Lone commands use the native operations, and longer pipelines form batches."""
+    source = random.Random(name)
+    episode, remaining = Episode(source, name), EPISODE_COMMANDS
+    while remaining:
+        count = min(remaining, source.choice([1, 1, 1, 3, 3, 3, 10, 30]))
+        remaining -= count
+        if count != 3:
+            yield [episode.request() for _ in range(count)]
+            continue
+        # EXEC reveals whether the first command counted as a write. EXISTS makes Redis remove an expired value.
+        key = source.choice(episode.keys)
+        first, *block = (episode.request(key) for _ in range(count))
+        watch = [] if may_create_expired(first) else [[b"WATCH", key]]
+        yield [[b"EXISTS", key], *watch, first, [b"MULTI"], *block, [b"EXEC"]]
+
+
+def may_create_expired(words: Request) -> bool:
+    """Return True for a SET with an absolute expiry. Unlike in Redis, WATCH misses a key that is created expired."""
+    return words[0].lower() == b"set" and any(word.lower() in (b"exat", b"pxat") for word in words)
+
+
+def exchange(connection: socket.socket, pipeline: list[Request]) -> list[object]:
+    connection.sendall(b"".join(request(*words) for words in pipeline))
+    with connection.makefile("rb") as stream:
+        return [read_reply(stream) for _ in pipeline]
+
+
+def agree(name: bytes, expected: object, actual: object) -> bool:
+    per_second = UNITS_PER_SECOND.get(name)
+    if per_second and type(expected) is type(actual) is int and 0 < expected < DISTANT_S * per_second:
+        return abs(expected - actual) <= TOLERANCE_S * per_second
+    return type(expected) is type(actual) and ordered(name, expected) == ordered(name, actual)
+
+
+def ordered(name: bytes, reply: object) -> object:
+    """Make the order of a map significant, and that of a set's members insignificant."""
+    match name, reply:
+        case _, dict():
+            return list(reply.items())
+        case b"smembers", SetReply(members) | [*members]:
+            return sorted(members)
+        case b"sscan", [cursor, members]:
+            return [cursor, sorted(members)]
+    return reply
