@@ -57,7 +57,7 @@ class Keyspace:
             return sum([len(page) async for page in self._list(bucket, await self._partitions([bucket]))])
         if [word.lower() for word in arguments[1:]] not in ([], [b"sync"], [b"async"]):
             raise CommandError(SYNTAX_ERROR)
-        return await self._flush([bucket] if name == b"flushdb" else [bucket_of(each) for each in range(DATABASES)])
+        return await self.flush([bucket] if name == b"flushdb" else [bucket_of(each) for each in range(DATABASES)])
 
     async def _scan(self, bucket: str, arguments: Arguments) -> Reply:
         """Return whole partitions, because an offset within one would skip keys if the caller deletes others."""
@@ -83,7 +83,8 @@ class Keyspace:
             _check_size(found, "use SCAN")
         return found
 
-    async def _flush(self, buckets: list[str]) -> Reply:
+    async def flush(self, buckets: list[str]) -> Reply:
+        """Delete all keys of the buckets. Raises: CommandError."""
         for bucket in buckets:
             check_write_right(self._client, self._token, bucket)
         partitions = await self._partitions(buckets)
@@ -100,7 +101,7 @@ class Keyspace:
         return OK
 
     async def _delete(self, bucket: str, keys: list[bytes]) -> None:
-        outcomes = await self._ask([Target(self._token, bucket, key).write(None, ANY_VERSION) for key in keys])
+        outcomes = await self.ask([Target(self._token, bucket, key).write(None, ANY_VERSION) for key in keys])
         errors = [error_in(outcome) for outcome in outcomes if not isinstance(outcome, Mutated)]
         self._has_deleted |= len(errors) < len(outcomes)
         if errors:
@@ -110,14 +111,14 @@ class Keyspace:
         found = []
         for start in range(0, len(keys), KEYS_IN_FLIGHT):
             targets = [Target(self._token, bucket, key) for key in keys[start : start + KEYS_IN_FLIGHT]]
-            for target, outcome in zip(targets, await self._ask([each.read() for each in targets]), strict=True):
+            for target, outcome in zip(targets, await self.ask([each.read() for each in targets]), strict=True):
                 if target.version_in(outcome) and type_name(state_in(outcome)) == name:
                     found.append(target.key)
         return found
 
     async def _partitions(self, buckets: list[str]) -> range:
         """Return all partitions, after checking the buckets: nodes would also list an eventually consistent one."""
-        (topology,) = await self._ask([DescribeCluster(UNSENT, "", self._token)])
+        (topology,) = await self.ask([DescribeCluster(UNSENT, "", self._token)])
         if not isinstance(topology, Topology):
             raise read_failure_of(error_in(topology))
         linearizable = {each.name for each in topology.layout.buckets if each.consistency == "linearizable"}
@@ -136,7 +137,7 @@ class Keyspace:
                 for partition, after in started
             ]
             keys: list[bytes] = []
-            for request, page in zip(requests, await self._ask(requests), strict=True):
+            for request, page in zip(requests, await self.ask(requests), strict=True):
                 if not isinstance(page, KeysListed):
                     raise read_failure_of(error_in(page))
                 keys += page.keys
@@ -144,7 +145,7 @@ class Keyspace:
                     pending.append((request.partition, page.last))
             yield keys
 
-    async def _ask(self, requests: Sequence[ClientRequest]) -> list[Outcome]:
+    async def ask(self, requests: Sequence[ClientRequest]) -> list[Outcome]:
         """Send requests concurrently, and return their outcomes in order."""
         futures = [asyncio.get_running_loop().create_future() for _ in requests]
         for request, future in zip(requests, futures, strict=True):

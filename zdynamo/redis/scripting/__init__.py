@@ -1,0 +1,1 @@
+"""Lua scripts on one key, which run in a child process with time and memory limits."""

@@ -1,0 +1,197 @@
+-- The environment of a script. Each script has its own runtime, so changes to the libraries affect no other script.
+-- The Python callbacks are reachable only as upvalues, which a script cannot read without the debug library.
+
+local cjson_bytecode, on_command, on_sha1hex, memory_bytes_max = ...
+local format, getinfo, match = string.format, debug.getinfo, string.match
+
+local ARGUMENT_ERROR = "ERR Lua redis lib command arguments must be strings or integers"
+local OUT_OF_MEMORY = "not enough memory" -- Lua's own error for a failed allocation.
+local SCRIPT = "@user_script"
+
+-- A tail call such as `return redis.call(...)` removes the script's frame, so errors report this line instead.
+local library_line = 1
+
+-- Return the line that the script is executing, and whether the script itself called the current function.
+local function script_line()
+  local is_direct = true
+  for level = 2, math.huge do
+    local frame = getinfo(level, "Sl")
+    if not frame or frame.what == "tail" then
+      return library_line, is_direct
+    elseif frame.source == SCRIPT then
+      return frame.currentline, is_direct
+    end
+    is_direct = is_direct and frame.what ~= "C"
+  end
+end
+
+-- Raise an error as a library function written in C does.
+local function raise(message)
+  local line, is_direct = script_line()
+  error(is_direct and format("user_script:%d: %s", line, message) or message, 0)
+end
+
+local function check(condition, message)
+  if not condition then
+    error({ err = "ERR " .. message })
+  end
+end
+
+local function error_text(value)
+  local text = type(value) == "table" and rawget(value, "err")
+  return type(text) == "string" and text
+end
+
+local function is_text(value)
+  return type(value) == "string" or type(value) == "number"
+end
+
+local function call_python(callback, ...)
+  local succeeded, box = pcall(callback, ...)
+  if not succeeded then
+    error(type(box) == "string" and box or "the gateway failed to run a command", 0)
+  end
+  check(box, "the script was stopped")
+  return box[1]
+end
+
+local function command(...)
+  local count, arguments, bytes = select("#", ...), { ... }, 0
+  if count == 0 then
+    return { err = "ERR Please specify at least one argument for this redis lib call" }
+  end
+  for index = 1, count do
+    local argument = arguments[index]
+    if type(argument) == "number" then
+      arguments[index] = format("%.17g", argument)
+    elseif type(argument) ~= "string" then
+      return { err = ARGUMENT_ERROR }
+    end
+    bytes = bytes + #arguments[index]
+  end
+  if bytes > memory_bytes_max then -- Lua stores equal strings once, but Python would copy each.
+    error(OUT_OF_MEMORY, 0)
+  end
+  return (call_python(on_command, unpack(arguments)))
+end
+
+local redis = {
+  pcall = command,
+  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+  REDIS_VERSION = "7.0.15", REDIS_VERSION_NUM = 0x07000f,
+}
+
+function redis.call(...)
+  local reply = command(...)
+  if error_text(reply) then
+    error(reply)
+  end
+  return reply
+end
+
+local function reply_table(field, ...)
+  if select("#", ...) ~= 1 or type((...)) ~= "string" then
+    return { err = "ERR wrong number or type of arguments" }
+  end
+  return { [field] = (...) }
+end
+
+function redis.status_reply(...)
+  return reply_table("ok", ...)
+end
+
+function redis.error_reply(...)
+  local text = match(reply_table("err", ...).err, "^%-?([^%z]*)")
+  local code, message = match(text, "^([^ ]*) (.*)")
+  return { err = (code or "ERR") .. " " .. match(message or text, "^[\r\n]*(.-)[\r\n]*$") }
+end
+
+function redis.sha1hex(...)
+  check(select("#", ...) == 1, "wrong number of arguments")
+  return (call_python(on_sha1hex, is_text((...)) and tostring((...)) or ""))
+end
+
+-- The message is discarded, because it may contain keys and values, which are never logged.
+function redis.log(...)
+  check(select("#", ...) >= 2, "redis.log() requires two arguments or more.")
+  local level = tonumber((...))
+  check(level, "First argument must be a number (log level).")
+  check(level > -1 and level < 4, "Invalid debug level.")
+end
+
+function redis.replicate_commands()
+  return true
+end
+
+function redis.set_repl(flags)
+  check(flags == 3, "every write is replicated: remove the call of redis.set_repl")
+end
+
+function redis.setresp(version)
+  check(version == 2, "scripts receive only RESP2 replies: remove the call of redis.setresp")
+end
+
+-- As in Redis, pcall returns the text of a command's error instead of its table.
+local function protected_results(succeeded, ...)
+  if succeeded then
+    return true, ...
+  end
+  return false, error_text((...)) or (...)
+end
+
+string.dump = nil
+
+local globals = {
+  _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, math = math,
+  next = next, pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select,
+  setmetatable = setmetatable, string = string, table = table, tonumber = tonumber, tostring = tostring, type = type,
+  unpack = unpack, xpcall = xpcall,
+  pcall = function(...) return protected_results(pcall(...)) end,
+}
+
+local cjson -- Loaded on first use.
+
+setmetatable(globals, {
+  __index = function(_, name)
+    library_line = getinfo(2, "l").currentline
+    if name == "redis" then
+      return redis
+    elseif name == "cjson" then
+      cjson = cjson or assert(loadstring(cjson_bytecode))(raise)
+      return cjson
+    end
+    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+  end,
+})
+
+globals._G = setmetatable({}, {
+  __index = globals,
+  __newindex = function() error("Attempt to modify a readonly table", 2) end,
+  __metatable = false,
+})
+
+-- Return the outcome, then the script's value or the text of its error, and then the line of the error.
+local function run(body, keys, values, only_compiles)
+  local script, problem = loadstring(" " .. body, SCRIPT) -- The space prevents Lua from accepting bytecode.
+  if not script then
+    return problem == OUT_OF_MEMORY and "out of memory" or "invalid", problem, 0
+  elseif only_compiles then
+    return "returned", nil, 0
+  end
+  globals.KEYS, globals.ARGV = keys, values
+  local line -- Lua does not call the handler after a failed allocation.
+  local succeeded, value = xpcall(setfenv(script, globals._G), function(raised)
+    line = script_line()
+    return raised
+  end)
+  if succeeded then
+    return "returned", value, 0
+  elseif value == OUT_OF_MEMORY then
+    return "out of memory", nil, 0
+  end
+  local text = error_text(value) or "ERR " .. (type(value) == "table" and "unknown error" or tostring(value))
+  return "failed", text, line or library_line
+end
+
+return run, rawget

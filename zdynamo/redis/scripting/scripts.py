@@ -1,0 +1,148 @@
+"""EVAL, EVALSHA and SCRIPT. A script is a function of one key's state, so it can run again after a conflict."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from itertools import groupby
+
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.config.options import RedisSettings
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.redis.commands import Arguments, Operation, Plan, State, apply
+from zdynamo.redis.commands.integers import parse_integer
+from zdynamo.redis.commands.operations import EMPTY_KEY
+from zdynamo.redis.database.buckets import META_BUCKET, bucket_of
+from zdynamo.redis.database.failures import check_write_right
+from zdynamo.redis.replies import OK, CommandError, Error, Reply
+from zdynamo.redis.scripting.messages import Call
+from zdynamo.redis.scripting.process import LuaProcess
+from zdynamo.redis.scripting.source import Script, parse_script, sha_of
+from zdynamo.redis.scripting.store import ScriptStore
+
+SHA_LENGTH = 40
+DISABLED = "ERR scripts are disabled on this gateway: set redis.scripts to true"
+NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
+SEVERAL_KEYS = "CROSSSLOT a script can use only one key: keep related data in one hash"
+TIMED_OUT = "TRYAGAIN the script timed out, and wrote nothing: other scripts are slow or too many"
+
+
+class ScriptOperation(Operation, frozen=True):
+    """A script on one key, which only `Scripts.run_batch` can apply."""
+
+    call: Call
+
+
+class Scripts:
+    """The script commands of one gateway process. Methods raise CommandError, and expect a request of a valid arity."""
+
+    def __init__(self, client: LoopClient, settings: RedisSettings, log: ProcessLog, now_ms: Callable[[], int]) -> None:
+        """Create the commands without starting a process. `now_ms` returns the cluster's Unix time."""
+        self._client = client
+        self._settings = settings
+        self._now_ms = now_ms
+        self._store = ScriptStore(client, settings.timeout_ms)
+        self._process = LuaProcess(log, timeout_ms=settings.timeout_ms)
+
+    def plan_cached(self, token: bytes, number: int, arguments: Arguments) -> Plan | None:
+        """Plan EVAL or EVALSHA without I/O. Return None if the script is not cached or has no key."""
+        sha, keys = self._parse(token, number, arguments)
+        script = self._store.cached(sha)
+        return _plan_of(script, keys, arguments) if script and keys else None
+
+    async def plan(self, token: bytes, number: int, arguments: Arguments) -> Plan:
+        """Plan EVAL or EVALSHA. A script without keys runs now, and its plan has no operations."""
+        sha, keys = self._parse(token, number, arguments)
+        if _is_evalsha(arguments):
+            await self._store.fetch(token, [sha])
+        script = self._store.cached(sha)
+        if script is None:
+            if _is_evalsha(arguments):
+                raise CommandError(NO_SCRIPT)
+            script = await self._compile(arguments[1])
+        if keys:
+            return _plan_of(script, keys, arguments)
+        reply = await self._run_keyless(Call(script, values=arguments[3:]))
+        return Plan((), lambda replies: reply)
+
+    async def run_batch(self, state: State, operations: Sequence[Operation], now_ms: int) -> tuple[State, list[Reply]]:
+        """Apply scripts and commands in order. The returned state is the same object if nothing was written."""
+        replies: list[Reply] = []
+        for _, group in groupby(operations, type):
+            adjacent = list(group)
+            if calls := [each.call for each in adjacent if isinstance(each, ScriptOperation)]:
+                state, script_replies = await self._process.run(state, calls, now_ms)
+                replies += script_replies
+                continue
+            for operation in adjacent:
+                state, reply = apply(operation, state, now_ms)
+                replies.append(reply)
+        return state, replies
+
+    async def command(self, token: bytes, arguments: Arguments) -> Reply:
+        """Run SCRIPT LOAD, SCRIPT EXISTS or SCRIPT FLUSH."""
+        self._check_enabled()
+        subcommand = arguments[1].lower()
+        if subcommand == b"load":
+            check_write_right(self._client, token, META_BUCKET)
+            script = await self._compile(arguments[2])
+            await self._store.save(token, arguments[2], self._now_ms())
+            return script.sha
+        words = [word.lower() for word in arguments[2:]]
+        if subcommand == b"exists":
+            known = await self._store.fetch(token, words)
+            return [int(sha in known) for sha in words]
+        if words not in ([], [b"sync"], [b"async"]):
+            raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+        await self._store.flush(token)
+        return OK
+
+    async def close(self) -> None:
+        await self._process.close()
+
+    def _check_enabled(self) -> None:
+        if not self._settings.scripts:
+            raise CommandError(DISABLED)
+
+    def _parse(self, token: bytes, number: int, arguments: Arguments) -> tuple[bytes, Arguments]:
+        """Check EVAL or EVALSHA, and return the SHA-1 of the script and its keys."""
+        self._check_enabled()
+        check_write_right(self._client, token, bucket_of(number))
+        is_evalsha = _is_evalsha(arguments)
+        if is_evalsha and len(arguments[1]) != SHA_LENGTH:
+            raise CommandError(NO_SCRIPT)
+        key_count = parse_integer(arguments[2])
+        if key_count > len(arguments) - 3:
+            raise CommandError("ERR Number of keys can't be greater than number of args")
+        if key_count < 0:
+            raise CommandError("ERR Number of keys can't be negative")
+        keys = arguments[3 : 3 + key_count]
+        if len(set(keys)) > 1:
+            raise CommandError(SEVERAL_KEYS)
+        if b"" in keys:
+            raise CommandError(EMPTY_KEY)
+        return arguments[1].lower() if is_evalsha else sha_of(arguments[1]), keys
+
+    async def _compile(self, source: bytes) -> Script:
+        """Return the script with this source, after checking its syntax and caching it."""
+        script = parse_script(source)
+        if not self._store.cached(script.sha):
+            if isinstance(reply := await self._run_keyless(Call(script, only_compiles=True)), Error):
+                raise CommandError(reply.text)
+            self._store.cache(script)
+        return script
+
+    async def _run_keyless(self, call: Call) -> Reply:
+        try:
+            async with asyncio.timeout(self._settings.timeout_ms / 1000):
+                _, (reply,) = await self._process.run(None, [call], self._now_ms())
+        except TimeoutError:
+            raise CommandError(TIMED_OUT) from None
+        return reply
+
+
+def _is_evalsha(arguments: Arguments) -> bool:
+    return arguments[0].lower() == b"evalsha"
+
+
+def _plan_of(script: Script, keys: Arguments, arguments: Arguments) -> Plan:
+    call = Call(script, keys, arguments[3 + len(keys) :])
+    return Plan((ScriptOperation(keys[0], arguments, script.may_write, call),))
