@@ -14,7 +14,7 @@ MAX = 2**63 - 1
 LATER = 9_000_000_000_000
 INITIAL = [
     "DEL k", "SET k 5", "INCR k", "SET k text", "SET k 05", f"SET k 5 PXAT {LATER}", "SADD k 1", "RPUSH k 1",
-    f"SET k {MAX - 1}", f"SET k {-MAX}",
+    f"SET k {MAX - 1}", f"SET k {-MAX}", f"SET k {MAX + 1}", f"SET k {-MAX - 2}",
 ]  # fmt: skip
 NATIVE = {
     ("SET k v",): "put",

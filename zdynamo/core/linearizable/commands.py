@@ -185,9 +185,12 @@ def _increment(mutate: Mutate, register: Register) -> tuple[Status, int]:
         return Status.NOT_AN_INTEGER, 0
     encoded = register.value if register.version else b"\0"
     try:
-        number = mutate.by + (_decode_integer(encoded) if is_msgpack else int(encoded))
+        stored = _decode_integer(encoded) if is_msgpack else int(encoded)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return Status.NOT_AN_INTEGER, 0
+    if not -INTEGER_MAX - 1 <= stored <= INTEGER_MAX:
+        return Status.NOT_AN_INTEGER, 0
+    number = stored + mutate.by
     if not -INTEGER_MAX - 1 <= number <= INTEGER_MAX:
         return Status.OVERFLOW, 0
     if is_msgpack:
