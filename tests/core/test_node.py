@@ -187,6 +187,7 @@ def test_the_node_description_includes_operator_notices(seen: object, notices: t
 
     assert isinstance(description, NodeDescription)
     assert (description.id, description.engine, description.uptime_ms) == ("a", "memory", 250)
+    assert description.wall_ms == node.wall_ms
     assert len(description.notices) == len(notices)
     assert all(said.startswith(notice) for said, notice in zip(description.notices, notices, strict=True))
 

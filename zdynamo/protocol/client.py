@@ -443,6 +443,7 @@ class NodeDescription(Struct, array_like=True, tag=8, frozen=True):
     highest_level: int = OLDEST_LEVEL  # The highest feature level that the node supports.
     level: FeatureLevel = FeatureLevel()
     not_voting: tuple[int, ...] = ()  # the owned partitions in which the node cannot vote in linearizable buckets
+    wall_ms: int = 0  # the Unix time by which the node expires values, or 0 if unknown
 
     @property
     def figures(self) -> Statistics:

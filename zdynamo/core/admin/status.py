@@ -57,7 +57,7 @@ class Status(Service):
         description = NodeDescription(
             request.request, view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
             now.monotonic_ms - self._started_at_ms, self._hints(now), statistics, __version__, NEWEST_LEVEL, view.level,
-            self._replica.votes.not_voting(placement),
+            self._replica.votes.not_voting(placement), self._clock.wall_ms,
         )  # fmt: skip
         return [Reply(client, description)]
 
