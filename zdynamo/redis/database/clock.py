@@ -11,15 +11,16 @@ from zdynamo.protocol.client import DescribeNode, NodeDescription
 from zdynamo.system import monotonic
 
 MEASURE_MS = 5_000  # The interval between measurements while the gateway is in use.
-DEADLINE_MS = 1_000  # The time limit for a measurement, and the interval after a failed one.
 TOLERANCE_MS = 50  # A smaller difference is left uncorrected, because a synchronized system clock is more accurate.
 
 
 class ClusterClock:
     """Starts from the system clock, and follows the nodes if their time differs."""
 
-    def __init__(self, client: LoopClient) -> None:
+    def __init__(self, client: LoopClient, deadline_ms: int) -> None:
+        """Create the clock. `deadline_ms` limits a measurement, and is also the interval between failed ones."""
         self._client = client
+        self._deadline_ms = deadline_ms
         self._epoch_ns = time.time_ns() - time.clock_gettime_ns(monotonic.CLOCK)
         self._measure_at_ms = 0
         self.measured = asyncio.Event()  # Set once the first measurement has succeeded or failed.
@@ -31,15 +32,15 @@ class ClusterClock:
     def refresh(self, monotonic_ms: int) -> None:
         """Start a measurement if one is due."""
         if monotonic_ms >= self._measure_at_ms:
-            self._measure_at_ms = monotonic_ms + DEADLINE_MS
-            self._client.send(DescribeNode(UNSENT, ""), DEADLINE_MS, partial(self._on_measured, monotonic_ms))
+            self._measure_at_ms = monotonic_ms + self._deadline_ms
+            self._client.send(DescribeNode(UNSENT, ""), self._deadline_ms, partial(self._on_measured, monotonic_ms))
 
     def _on_measured(self, sent_at_ms: int, outcome: Outcome) -> None:
         self.measured.set()
-        if not isinstance(outcome, NodeDescription) or not (wall_ms := getattr(outcome, "wall_ms", 0)):
+        if not isinstance(outcome, NodeDescription) or not outcome.wall_ms:
             return
         self._measure_at_ms = sent_at_ms + MEASURE_MS
         uncertainty_ms = (monotonic.now_ms() - sent_at_ms) // 2
-        behind_ms = wall_ms + uncertainty_ms - self.now_ms()
+        behind_ms = outcome.wall_ms + uncertainty_ms - self.now_ms()
         if abs(behind_ms) > uncertainty_ms + TOLERANCE_MS:
             self._epoch_ns += behind_ms * 1_000_000

@@ -33,7 +33,8 @@ class Database:
         self, client: LoopClient, *, timeout_ms: int, metrics: Metrics, run_batch: RunBatch | None = None
     ) -> None:
         """Create the databases. `run_batch` applies the batches that contain scripts."""
-        self._context = Context(client, timeout_ms, metrics, run_batch, ClusterClock(client), HotKeys(), {})
+        clock = ClusterClock(client, timeout_ms // 3)  # The first commands wait for the first measurement.
+        self._context = Context(client, timeout_ms, metrics, run_batch, clock, HotKeys(), {})
 
     def execute(
         self, token: bytes, number: int, operations: Sequence[Operation], *, version: int | None = None
@@ -46,8 +47,9 @@ class Database:
         context, now_ms = self._context, monotonic.now_ms()
         job = Job(operations, version, asyncio.get_running_loop().create_future(), now_ms + context.timeout_ms)
         for operation in operations:
-            job.writes |= operation.writes
-            job.scripts += type(operation) is not Operation
+            is_script = type(operation) is not Operation
+            job.writes |= operation.writes or is_script
+            job.scripts += is_script
         target = Target(token, bucket_of(number), operations[0].key)
         try:
             if job.writes:
