@@ -26,13 +26,16 @@ from zdynamo.redis.database.failures import (
 )
 from zdynamo.redis.database.requests import Target, state_in
 from zdynamo.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, check_arity
+from zdynamo.system import monotonic
 
 ARITIES = {b"scan": -2, b"keys": 2, b"dbsize": 1, b"flushdb": -1, b"flushall": -1}
 REPLY_KEYS_MAX = 200_000  # A KEYS or SCAN that would return more keys fails.
-SCAN_KEYS_MAX = 10_000  # After examining this many keys, SCAN starts no further partition.
-SCAN_GROWTH = 4  # Each step of a SCAN lists this many times more partitions, so that an empty database needs few steps.
-PAGES_IN_FLIGHT = 32
-PAGE_KEYS = 250  # A node may have to read each key of a page, for example after a flush.
+SCAN_KEYS_MAX = 10_000  # After examining this many keys, or after the timeout, SCAN starts no further partition.
+# Nodes confirm each recently deleted key with a read, so even an empty page can be expensive. The number of concurrent
+# pages therefore starts low, doubles after a quick step and is halved after a slow one.
+PAGE_KEYS = 128
+PAGES_MIN, PAGES_INITIAL, PAGES_MAX = 4, 8, 32
+QUICK_MS, SLOW_MS = 100, 500
 KEYS_IN_FLIGHT = 128  # Concurrent reads for the TYPE option, or deletes for a flush.
 
 
@@ -44,6 +47,7 @@ class Keyspace:
         self._token = token or ANONYMOUS
         self._timeout_ms = timeout_ms
         self._has_deleted = False
+        self._pages = PAGES_INITIAL
 
     async def run(self, number: int, arguments: Arguments) -> Reply:
         """Run a command whose name is in `ARITIES`. Raises: CommandError."""
@@ -65,14 +69,16 @@ class Keyspace:
         prefix = literal_prefix(options.pattern)
         remaining = (await self._partitions([bucket]))[cursor:]
         found: list[Reply] = []
-        examined, width = 0, 1
+        examined, width, due_ms = 0, 1, monotonic.now_ms() + self._timeout_ms
         while remaining and len(found) < options.count and examined < SCAN_KEYS_MAX:
             async for page in self._list(bucket, remaining[:width], prefix):
                 examined += len(page)
                 keys = [key for key in page if matches(options.pattern, key)]
                 found += keys if options.type_name is None else await self._of_type(bucket, keys, options.type_name)
                 _check_size(found, "use a MATCH pattern that selects fewer keys")
-            remaining, width = remaining[width:], width * SCAN_GROWTH
+            remaining, width = remaining[width:], min(2 * width, self._pages)
+            if monotonic.now_ms() >= due_ms:
+                break
         return [b"%d" % (remaining[0] if remaining else 0), found]
 
     async def _keys(self, bucket: str, pattern: bytes) -> Reply:
@@ -90,6 +96,7 @@ class Keyspace:
         partitions = await self._partitions(buckets)
         try:
             for bucket in buckets:
+                self._pages = PAGES_INITIAL
                 async for page in self._list(bucket, partitions):
                     for start in range(0, len(page), KEYS_IN_FLIGHT):
                         await self._delete(bucket, page[start : start + KEYS_IN_FLIGHT])
@@ -131,18 +138,24 @@ class Keyspace:
         """Yield the keys of these partitions that start with the prefix, several pages at a time."""
         pending = [(partition, b"") for partition in partitions]  # The partition and the last key listed.
         while pending:
-            started, pending = pending[:PAGES_IN_FLIGHT], pending[PAGES_IN_FLIGHT:]
+            started, pending = pending[: self._pages], pending[self._pages :]
             requests = [
                 ListKeys(UNSENT, "", 0, bucket, partition, prefix, after, PAGE_KEYS, token=self._token)
                 for partition, after in started
             ]
             keys: list[bytes] = []
+            sent_at_ms = monotonic.now_ms()
             for request, page in zip(requests, await self.ask(requests), strict=True):
                 if not isinstance(page, KeysListed):
                     raise read_failure_of(error_in(page))
                 keys += page.keys
                 if page.more:
                     pending.append((request.partition, page.last))
+            elapsed_ms = monotonic.now_ms() - sent_at_ms
+            if elapsed_ms > SLOW_MS:
+                self._pages = max(PAGES_MIN, self._pages // 2)
+            elif elapsed_ms < QUICK_MS and len(started) == self._pages:
+                self._pages = min(PAGES_MAX, 2 * self._pages)
             yield keys
 
     async def ask(self, requests: Sequence[ClientRequest]) -> list[Outcome]:
