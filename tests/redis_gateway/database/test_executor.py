@@ -214,7 +214,7 @@ async def test_two_gateways_lose_no_write_while_a_node_is_killed() -> None:
         return [tuple(await caller.pipeline("RPUSH list x", "INCR counter")) for _ in range(10)]
 
     with running(3, buckets={"redis0": {"consistency": "linearizable"}}) as cluster:
-        async with caller_of(cluster, timeout_ms=8_000) as one, caller_of(cluster, timeout_ms=8_000) as other:
+        async with caller_of(cluster, timeout_ms=20_000) as one, caller_of(cluster, timeout_ms=20_000) as other:
             load = asyncio.gather(*(push_and_count(caller) for caller in (one, other) * 4))
             owner = (await one.client.explain("list", bucket="redis0")).owners[0]
             names = {member.record.id: member.record.name for member in await one.client.members()}

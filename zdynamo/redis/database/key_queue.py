@@ -8,6 +8,8 @@ A job that may write returns to the queue only if its write has certainly not be
 """
 
 import asyncio
+import random
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any
@@ -29,12 +31,13 @@ from zdynamo.system import monotonic
 
 BATCH_OPERATIONS_MAX = 256  # Further jobs wait for the next batch. A job is never divided.
 BATCH_SCRIPTS_MAX = 32  # Scripts are slow, and a slow batch is likely to have a conflict.
+BACKOFF_MS_MAX = 100
 WRITE_RESERVE = 0.1  # With less than this fraction of its time left, a write fails rather than risk an unknown outcome.
 TIMED_OUT = "TRYAGAIN the command timed out before it could be written: the key is contended or the cluster is slow"
 
 RunBatch = Callable[[State, Sequence[Any], int], Awaitable[tuple[State, Sequence[Reply]]]]
 # Yields a request, a delay in milliseconds or an awaitable. Receives the outcome, None or the finished task.
-Steps = Generator[Get | Mutate | int | Awaitable[Any], Any, None]
+Steps = Generator[Get | Mutate | float | Awaitable[Any], Any, None]
 
 
 class Job(Struct, eq=False):
@@ -78,7 +81,7 @@ class KeyQueue:
     steps form a generator, which costs less than a task.
     """
 
-    __slots__ = ("_batch", "_conflicts", "_context", "_steps", "_target", "_task", "jobs")
+    __slots__ = ("_batch", "_conflicts", "_context", "_latency_ms", "_steps", "_target", "_task", "jobs")
 
     def __init__(self, context: Context, target: Target, job: Job) -> None:
         self._context = context
@@ -86,6 +89,7 @@ class KeyQueue:
         self.jobs = deque((job,))
         self._batch: list[Job] = []  # The jobs of the current attempt.
         self._conflicts = 0  # Since the last successful write.
+        self._latency_ms = 0.0  # Of the last write.
         self._steps = self._serve()
         self._task: asyncio.Future[Any] | None = None  # The event loop keeps only a weak reference.
 
@@ -101,7 +105,7 @@ class KeyQueue:
         left_ms = self._batch[0].due_ms - monotonic.now_ms()
         if isinstance(step, Get | Mutate):
             self._context.client.send(step, left_ms, self.resume)
-        elif isinstance(step, int):
+        elif isinstance(step, int | float):
             asyncio.get_running_loop().call_later(min(step, left_ms) / 1000, self.resume)
         else:
             self._task = asyncio.ensure_future(asyncio.wait_for(step, left_ms / 1000))
@@ -179,21 +183,29 @@ class KeyQueue:
         if after is not state:
             outcome = yield from self._write(self._target.write(after, version))
             if isinstance(outcome, ConditionFailed):
-                self._context.metrics.conflicts += 1
-                self._conflicts += 1
-                return None
+                return (yield from self._back_off())
             if not isinstance(outcome, Mutated):
                 return _fail_writes(jobs, outcome)
         self._conflicts = 0
         return _finish(jobs, replies)
 
     def _write(self, request: Mutate) -> Generator[Mutate, Outcome, Outcome]:
-        sent_at_ms = monotonic.now_ms()
+        sent_at_s = time.perf_counter()
         outcome = yield request
+        self._latency_ms = (time.perf_counter() - sent_at_s) * 1000
         if isinstance(outcome, Mutated):
             self._conflicts = 0
-            self._context.hot_keys.record(self._hash(), monotonic.now_ms() - sent_at_ms, self._context.clock.now_ms())
+            self._context.hot_keys.record(self._hash(), self._latency_ms, self._context.clock.now_ms())
         return outcome
+
+    def _back_off(self) -> Steps:
+        """Pause after a conflict. An immediate retry would stay one step behind the winner, and lose every time.
+
+        The pause does not grow, because a batch that has waited longer must not be at a disadvantage.
+        """
+        self._context.metrics.conflicts += 1
+        self._conflicts += 1
+        yield random.random() * min(self._latency_ms, BACKOFF_MS_MAX)
 
     def _hash(self) -> int:
         return hash((self._target.bucket, self._target.key))
@@ -218,7 +230,7 @@ def _finish_reads(batch: list[Job], state: State, version: int, now_ms: int) -> 
             break
         if job.version not in (None, version):
             job.finish(None)
-        elif jobs or job.writes or job.scripts:
+        elif jobs or job.writes:
             jobs.append(job)
         else:
             job.finish(apply_all(state, job.operations, now_ms)[1])
