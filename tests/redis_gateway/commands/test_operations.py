@@ -50,6 +50,21 @@ def test_ttl_rounds_to_the_nearest_second(left_ms, seconds):
     assert run(Entry(b"v", NOW_MS + left_ms), "TTL k")[1] == seconds
 
 
+@pytest.mark.parametrize(
+    ("setup", "writes", "others"),
+    [
+        ("SET k 1", ["SET k 1", "INCRBY k 0", "INCRBYFLOAT k 0"], ["SETNX k 1", "GETEX k PERSIST", "PERSIST k"]),
+        ("HSET k f 1", ["HSET k f 1", "HINCRBY k f 0"], ["HSETNX k f 1", "HDEL k other"]),
+        ("SADD k a", [], ["SADD k a", "SREM k other"]),
+        ("RPUSH k a", ["LTRIM k 0 -1"], ["LPOP k 0", "LREM k 0 other"]),
+    ],
+)
+def test_some_commands_that_change_nothing_count_as_writes_for_watch(setup, writes, others):
+    state, _ = run(None, setup)
+
+    assert [command for command in writes + others if run(state, command)[0] is not state] == writes
+
+
 def test_an_expired_entry_is_absent_and_reading_it_writes_nothing():
     expired = Entry((b"item",), NOW_MS)
 
