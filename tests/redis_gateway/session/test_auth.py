@@ -43,7 +43,9 @@ def gateway(address: str) -> Iterator[RunningGateway]:
         yield running
 
 
-@pytest.mark.parametrize("line", ["PING", "GET a", "SET a 1", "INFO", "MULTI", "WATCH a", "FLUSHALL"])
+@pytest.mark.parametrize(
+    "line", ["PING", "GET a", "SET a 1", "INFO", "MULTI", "WATCH a", "FLUSHALL", "EVAL 'return 1' 0"]
+)
 def test_commands_need_authentication(client: RedisClient, line: str) -> None:
     assert client.pipeline(line, "QUIT") == [NOAUTH, OK]
 
@@ -79,11 +81,11 @@ def test_each_connection_has_only_the_rights_of_its_token(gateway: RunningGatewa
     with gateway.connect() as writer:
         assert writer.pipeline(f"AUTH {WRITER}", "SET rights 1") == [OK, OK]
 
-        refused = client.pipeline("SET rights 2", "MSET rights 2 b 2", "FLUSHDB")
+        refused = client.pipeline("SET rights 2", "MSET rights 2 b 2", "FLUSHDB", "EVAL 'return 1' 1 rights")
         refused += client.pipeline("MULTI", "DEL rights", "DEL b", "EXEC")[3:]
         refused += writer.pipeline("SELECT 1", "GET rights", "WATCH rights", "KEYS *")[1:]
 
-    assert [*map(code_of, refused)] == ["NOPERM"] * 7
+    assert [*map(code_of, refused)] == ["NOPERM"] * 8
     assert client.call("GET", "rights") == b"1"
 
 

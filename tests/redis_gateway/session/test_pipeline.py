@@ -113,9 +113,9 @@ async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: 
         waiting.send("GET stale", "PING", "SET stale 1")
 
         now_ms += TIMEOUT_MS
-        late.send("GET stale", "SET stale 1", "MULTI", "SET stale 1", "EXEC", "FLUSHDB")
+        late.send("GET stale", "SET stale 1", "MULTI", "SET stale 1", "EXEC", "FLUSHDB", "EVAL 'return 1' 1 stale")
         assert await waiting.replies() == [None, PONG, STALE]
-        assert await late.replies() == [None, STALE, OK, QUEUED, STALE, STALE]
+        assert await late.replies() == [None, STALE, OK, QUEUED, STALE, STALE, STALE]
 
         for _ in range(4):
             now_ms += 500

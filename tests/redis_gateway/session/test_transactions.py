@@ -82,6 +82,18 @@ def test_a_block_has_the_limits_of_a_request(client: RedisClient, key: str, coun
     assert replies == [OK, QUEUED, ABORTED]
 
 
+def test_a_block_can_load_a_script_and_run_it(client: RedisClient, key: str) -> None:
+    source = "return redis.call([[incr]], KEYS[1])"
+    sha = hashlib.sha1(source.encode()).hexdigest()
+
+    reply = run_block(
+        client, f"SCRIPT LOAD '{source}'", f"SET {key} 4", f"EVALSHA {sha} 1 {key}", "EVAL 'return 7' 0", f"GET {key}"
+    )
+
+    assert reply == [sha.encode(), OK, 5, 7, b"5"]
+    assert code_of(run_block(client, f"EVALSHA {'0' * 40} 1 {key}")[0]) == "NOSCRIPT"
+
+
 @pytest.mark.parametrize("block", [["SET {} mine"], ["SET {} mine", "CLIENT SETNAME a"], ["GET {}"], []])
 @pytest.mark.parametrize("change", ["SET {} old", "DEL {}"])
 def test_exec_does_nothing_if_the_watched_key_was_written(

@@ -43,6 +43,9 @@ def _step_of(session: Session, row: Row, arguments: Arguments) -> Step:
         return plan(arguments)
     if row.kind is Kind.CONTROL:
         return CONTROLS[row.name](session, arguments)
+    if row.kind is Kind.SCRIPT:
+        scripts, token, number = session.gateway.scripts, session.token, session.number
+        return scripts.plan_cached(token, number, arguments) or Barrier(partial(scripts.plan, token, number, arguments))
     assert row.handler is not None
     return Barrier(partial(row.handler, session, arguments), row.writes)
 

@@ -13,6 +13,7 @@ from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.redis.commands import Arguments
 from zdynamo.redis.database.executor import Database
 from zdynamo.redis.metrics import Metrics
+from zdynamo.redis.scripting.scripts import Scripts
 from zdynamo.redis.session.buffers import BufferBudget
 from zdynamo.system.processes import files_max
 
@@ -28,7 +29,10 @@ class Gateway:
         self.metrics = metrics
         self.log = log
         self.tokens = TokenVerifier(client)
-        self.database = Database(client, timeout_ms=settings.timeout_ms, metrics=metrics)
+        self.scripts: Scripts = Scripts(client, settings, log, lambda: self.database.now_ms())
+        self.database: Database = Database(
+            client, timeout_ms=settings.timeout_ms, metrics=metrics, run_batch=self.scripts.run_batch
+        )
         self.stalls = StallDetector()
         self.buffers = BufferBudget()
         self.connections_max = min(CONNECTIONS_MAX, files_max() // 2)  # Other descriptors are for the nodes.
@@ -38,6 +42,7 @@ class Gateway:
         self.has_logged_multi_key_block = False
 
     async def close(self) -> None:
+        await self.scripts.close()
         await self.client.close()
 
 

@@ -25,6 +25,7 @@ _looks_like_a_command = re.compile(rb"[a-z._|-]{1,32}").fullmatch
 
 class Kind(Enum):
     DATA = auto()  # Runs concurrently with commands on other keys.
+    SCRIPT = auto()  # The same, if the script is cached and has a key.
     KEYLESS = auto()  # A barrier.
     CONTROL = auto()  # Runs immediately, even in a block.
 
@@ -45,6 +46,10 @@ async def _keyspace(session: Session, arguments: Arguments) -> Reply:
     return await session.gateway.database.keyspace(session.token, session.number, arguments)
 
 
+async def _script(session: Session, arguments: Arguments) -> Reply:
+    return await session.gateway.scripts.command(session.token, arguments)
+
+
 def _unwatch(session: Session, arguments: Arguments) -> Reply:
     session.watch = None
     return OK
@@ -56,6 +61,12 @@ _ROWS = (
         Row(name, arity, handler=_keyspace, writes=name.startswith(b"flush"), is_allowed_in_block=False)
         for name, arity in ARITIES.items()
     ),
+    Row(b"eval", -3, Kind.SCRIPT),
+    Row(b"evalsha", -3, Kind.SCRIPT),
+    Row(b"script|load", 3, handler=_script),
+    Row(b"script|exists", -3, handler=_script),
+    Row(b"script|flush", -2, handler=_script, writes=True),
+    Row(b"script|help", 2, handler=keyless.help_listing(b"LOAD script", b"EXISTS sha1 ...", b"FLUSH [ASYNC|SYNC]")),
     Row(b"multi", 1, Kind.CONTROL),
     Row(b"exec", 1, Kind.CONTROL),
     Row(b"discard", 1, Kind.CONTROL),
@@ -82,7 +93,7 @@ _ROWS = (
 _COMMANDS = {row.name: row for row in _ROWS if b"|" not in row.name}
 _SUBCOMMANDS = {row.name: row for row in _ROWS if b"|" in row.name}
 # These commands need a subcommand, so their rows only produce an arity error. A bare COMMAND is unsupported instead.
-_CONTAINERS = {name: Row(name, -2) for name in (b"client", b"config")}
+_CONTAINERS = {name: Row(name, -2) for name in (b"client", b"config", b"script")}
 
 
 def find_row(arguments: Arguments) -> Row | None:

@@ -11,7 +11,7 @@ from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, CommandError, Error, R
 from zdynamo.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
 from zdynamo.redis.session.state import Block, Gateway, Session, Watch
 from zdynamo.redis.session.steps import Barrier, Conditional, Step
-from zdynamo.redis.session.table import Row, find_row
+from zdynamo.redis.session.table import Kind, Row, find_row
 
 STRICT = "CROSSSLOT redis.strict forbids {} with several keys, which is not atomic: use one key at a time"
 
@@ -92,6 +92,8 @@ def _plan_without_io(session: Session, arguments: Arguments) -> Plan | None:
     try:
         if name in COMMANDS:
             return plan(arguments)
+        if name in (b"eval", b"evalsha"):
+            return session.gateway.scripts.plan_cached(session.token, session.number, arguments)
     except CommandError as error:
         return _constant(error.reply)
     return None
@@ -116,6 +118,8 @@ async def _plan_with_io(session: Session, commands: list[Arguments], watched: Wa
 async def _plan_slowly(session: Session, arguments: Arguments) -> Plan:
     row = find_row(arguments)
     assert row is not None
+    if row.kind is Kind.SCRIPT:
+        return await session.gateway.scripts.plan(session.token, session.number, arguments)
     assert row.handler is not None
     reply: Reply | Coroutine[Any, Any, Reply] = row.handler(session, arguments)
     return _constant(await reply if isinstance(reply, Coroutine) else reply)
