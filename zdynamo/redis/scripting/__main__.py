@@ -16,11 +16,12 @@ from zdynamo.redis.scripting.messages import HEADER, Request, Response
 from zdynamo.redis.scripting.sandbox import run_script, seed_random
 from zdynamo.system import monotonic
 
+STALL_S = 60  # A script that blocks without using CPU time, which takes a bug, ends the process after this.
 OVERDUE = Error(b"TRYAGAIN the script timed out before it could start: other scripts are slow or too many")
 
 
 def main(cpu_limit_s: float) -> None:
-    for number in (signal.SIGPROF, signal.SIGPIPE):
+    for number in (signal.SIGPROF, signal.SIGALRM, signal.SIGPIPE):
         signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())  # The mask of the gateway's thread is inherited.
     seed_random(secrets.randbits(31))
@@ -44,9 +45,11 @@ def _responses(request: Request, cpu_limit_s: float) -> Iterator[bytes]:
     for call in request.calls:
         before = state
         signal.setitimer(signal.ITIMER_PROF, cpu_limit_s)
+        signal.alarm(STALL_S)
         is_overdue = monotonic.now_ms() > request.due_ms
         state, reply = (state, OVERDUE) if is_overdue else run_script(call, state, request.now_ms)
         signal.setitimer(signal.ITIMER_PROF, 0)
+        signal.alarm(0)
         written = None if state is before else messages.encode_state(state)
         yield messages.frame(Response(messages.encode_reply(reply), written))
 

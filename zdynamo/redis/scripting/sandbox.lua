@@ -1,12 +1,16 @@
 -- The environment of a script. Each script has its own runtime, so changes to the libraries affect no other script.
 -- The Python callbacks are reachable only as upvalues, which a script cannot read without the debug library.
 
-local cjson_bytecode, on_command, on_sha1hex, memory_bytes_max = ...
+local cjson_bytecode, on_command, on_sha1hex, limit_memory, memory_bytes_max = ...
 local format, getinfo, match = string.format, debug.getinfo, string.match
 
 local ARGUMENT_ERROR = "ERR Lua redis lib command arguments must be strings or integers"
 local OUT_OF_MEMORY = "not enough memory" -- Lua's own error for a failed allocation.
 local SCRIPT = "@user_script"
+local ONLY_IN_REDIS = {
+  bit = true, cmsgpack = true, collectgarbage = true, coroutine = true, gcinfo = true, load = true, loadstring = true,
+  struct = true,
+}
 
 -- A tail call such as `return redis.call(...)` removes the script's frame, so errors report this line instead.
 local library_line = 1
@@ -37,6 +41,13 @@ local function check(condition, message)
   end
 end
 
+local used_unsupported = false
+
+local function unsupported(feature)
+  used_unsupported = true
+  error({ err = "ERR the script wrote nothing, because " .. feature .. " is not supported" })
+end
+
 local function error_text(value)
   local text = type(value) == "table" and rawget(value, "err")
   return type(text) == "string" and text
@@ -46,13 +57,13 @@ local function is_text(value)
   return type(value) == "string" or type(value) == "number"
 end
 
+-- Python must not allocate Lua values under the memory limit, because lupa cannot recover from a failed allocation.
 local function call_python(callback, ...)
-  local succeeded, box = pcall(callback, ...)
-  if not succeeded then
-    error(type(box) == "string" and box or "the gateway failed to run a command", 0)
-  end
-  check(box, "the script was stopped")
-  return box[1]
+  limit_memory(0)
+  local succeeded, value = pcall(callback, ...)
+  limit_memory(memory_bytes_max)
+  check(succeeded and value ~= nil, "the gateway stopped the script")
+  return value
 end
 
 local function command(...)
@@ -125,11 +136,15 @@ function redis.replicate_commands()
 end
 
 function redis.set_repl(flags)
-  check(flags == 3, "every write is replicated: remove the call of redis.set_repl")
+  if tonumber(flags) ~= 3 then
+    unsupported("redis.set_repl(" .. tostring(flags) .. ")")
+  end
 end
 
 function redis.setresp(version)
-  check(version == 2, "scripts receive only RESP2 replies: remove the call of redis.setresp")
+  if tonumber(version) ~= 2 then
+    unsupported("redis.setresp(" .. tostring(version) .. ")")
+  end
 end
 
 -- As in Redis, pcall returns the text of a command's error instead of its table.
@@ -160,6 +175,8 @@ setmetatable(globals, {
     elseif name == "cjson" then
       cjson = cjson or assert(loadstring(cjson_bytecode))(raise)
       return cjson
+    elseif ONLY_IN_REDIS[name] then
+      unsupported(name)
     end
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
@@ -171,27 +188,36 @@ globals._G = setmetatable({}, {
   __metatable = false,
 })
 
+-- Return the text of an error. The conversion of a table or a string could run more of the script.
+local function describe(value)
+  return type(value) == "table" and "unknown error" or type(value) == "string" and value or tostring(value)
+end
+
 -- Return the outcome, then the script's value or the text of its error, and then the line of the error.
 local function run(body, keys, values, only_compiles)
   local script, problem = loadstring(" " .. body, SCRIPT) -- The space prevents Lua from accepting bytecode.
   if not script then
-    return problem == OUT_OF_MEMORY and "out of memory" or "invalid", problem, 0
+    return "invalid", problem, 0
   elseif only_compiles then
     return "returned", nil, 0
   end
   globals.KEYS, globals.ARGV = keys, values
-  local line -- Lua does not call the handler after a failed allocation.
-  local succeeded, value = xpcall(setfenv(script, globals._G), function(raised)
+  setfenv(script, globals._G)
+  local line
+  local function on_error(raised) -- Lua does not call this after a failed allocation.
     line = script_line()
     return raised
-  end)
+  end
+  limit_memory(memory_bytes_max)
+  local succeeded, value = xpcall(script, on_error)
+  limit_memory(0)
   if succeeded then
     return "returned", value, 0
   elseif value == OUT_OF_MEMORY then
     return "out of memory", nil, 0
   end
-  local text = error_text(value) or "ERR " .. (type(value) == "table" and "unknown error" or tostring(value))
-  return "failed", text, line or library_line
+  local text = error_text(value) or "ERR " .. describe(value)
+  return used_unsupported and "unsupported" or "failed", text, line or library_line
 end
 
 return run, rawget

@@ -39,11 +39,11 @@ def run_script(call: Call, state: State, now_ms: int) -> Result:
         reply = execution.run()
     except CommandError as error:
         return state, error.reply
-    except LuaMemoryError:
-        return state, CommandError(OUT_OF_MEMORY).reply
+    except LuaMemoryError:  # The memory was too full even to lift the limit.
+        return state, Error(OUT_OF_MEMORY.encode())
     finally:
         del execution.lua  # The runtime refers to the execution, so its memory would wait for the cycle collector.
-    return state if execution.used_unsupported and isinstance(reply, Error) else execution.state, reply
+    return execution.state, reply
 
 
 def seed_random(seed: int) -> None:
@@ -68,59 +68,49 @@ def _bytecode_of(name: str) -> bytes:
 
 
 class _Execution:
-    """The Python side of `sandbox.lua`.
-
-    Python allocates Lua values only while the memory limit is lifted. Otherwise a failed allocation would abort the
-    process, or unwind the stack through Python's frames.
-    """
+    """The Python side of `sandbox.lua`."""
 
     def __init__(self, call: Call, state: State, now_ms: int) -> None:
         self.lua = _new_runtime()
         self.state = state
-        self.used_unsupported = False
         self._call = call
         self._now_ms = now_ms
-        self._fatal: CommandError | None = None  # Ends the script even if the script catches the Lua error.
+        self._used_unsupported = False
+        self._fatal = ""  # An error that ends the script even if the script catches it.
 
     def run(self) -> Reply:
-        """Return the script's reply. Raises: CommandError or LuaMemoryError if its writes must be discarded."""
+        """Return the script's reply. Raises: CommandError if its writes must be discarded."""
         lua, call = self.lua, self._call
+        callbacks = self._on_command, sha_of, self._limit_memory
+        run, rawget = lua.execute(_bytecode_of("sandbox.lua"), _bytecode_of("cjson.lua"), *callbacks, MEMORY_BYTES_MAX)
         keys, values = lua.table_from(call.keys), lua.table_from(call.values)
-        setup = _bytecode_of("sandbox.lua"), _bytecode_of("cjson.lua"), self._on_command, self._on_sha1hex
-        run, rawget = lua.execute(*setup, MEMORY_BYTES_MAX)
-        lua.set_max_memory(MEMORY_BYTES_MAX)
         outcome, value, line = run(call.script.body, keys, values, call.only_compiles)
-        lua.set_max_memory(0)
         if self._fatal:
-            raise self._fatal
+            raise CommandError(self._fatal)
         if outcome == b"out of memory":
             raise CommandError(OUT_OF_MEMORY)
         if outcome == b"invalid":
             return Error(b"ERR Error compiling script (new function): " + value)
-        if outcome == b"failed":
-            return Error(b"%b script: %b, on @user_script:%d." % (error_of(value).text, call.script.sha, line))
-        return ReplyBuilder(rawget).reply_of(value)
+        if outcome == b"returned":
+            reply = ReplyBuilder(rawget).reply_of(value)
+        else:
+            reply = Error(b"%b script: %b, on @user_script:%d." % (error_of(value).text, call.script.sha, line))
+        if isinstance(reply, Error) and (self._used_unsupported or outcome == b"unsupported"):
+            raise CommandError(reply.text)
+        return reply
 
-    def _on_command(self, *arguments: bytes) -> Any:
+    def _limit_memory(self, limit_bytes: int) -> None:
+        self.lua.set_max_memory(limit_bytes)
+
+    def _on_command(self, *arguments: bytes) -> object:
+        """Return the reply as a Lua value, or None to stop the script."""
         try:
-            reply = self._execute(arguments)
+            value = lua_form(self._execute(arguments))
         except CommandError as error:
-            reply = error.reply
-        return self._boxed(lua_form(reply))
-
-    def _on_sha1hex(self, text: bytes) -> Any:
-        return self._boxed(sha_of(text))
-
-    def _boxed(self, value: object) -> Any:
-        """Return a table that contains the value, or None to stop the script. Returning a table allocates nothing."""
-        if self.lua.get_memory_used() > MEMORY_BYTES_MAX:
-            self._fatal = CommandError(OUT_OF_MEMORY)
+            value = lua_form(error.reply)
         if self._fatal:
             return None
-        self.lua.set_max_memory(0)
-        box = self.lua.table_from([value], recursive=True)
-        self.lua.set_max_memory(MEMORY_BYTES_MAX)
-        return box
+        return self.lua.table_from(value, recursive=True) if isinstance(value, list | dict) else value
 
     def _execute(self, arguments: tuple[bytes, ...]) -> Reply:
         name = arguments[0].lower()
@@ -153,11 +143,11 @@ class _Execution:
             self._abort(
                 f"ERR the script wrote nothing, because {name.upper().decode()} uses all keys: send it separately"
             )
-        self.used_unsupported = True
+        self._used_unsupported = True
         if name in _CONNECTION_COMMANDS:
             raise CommandError("ERR This Redis command is not allowed from script")
         raise CommandError("ERR Unknown Redis command called from script")
 
     def _abort(self, text: str) -> NoReturn:
-        self._fatal = CommandError(text)
-        raise self._fatal
+        self._fatal = text
+        raise CommandError(text)

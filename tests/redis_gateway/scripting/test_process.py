@@ -1,0 +1,171 @@
+"""The life cycle of the Lua process, and its time limit."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import psutil
+import pytest
+from support.clusters import eventually
+from support.redis_database import in_event_loop
+
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.redis.commands import Entry
+from zdynamo.redis.replies import CommandError, Error
+from zdynamo.redis.scripting.__main__ import OVERDUE
+from zdynamo.redis.scripting.messages import Call
+from zdynamo.redis.scripting.process import REQUESTS_MAX, LuaProcess
+from zdynamo.redis.scripting.source import parse_script
+
+pytestmark = pytest.mark.slow
+
+CPU_LIMIT_S = 0.2  # Hundreds of times what the short scripts need. Waiting for a busy CPU does not count.
+AT_LIMIT = Error(b"ERR the script wrote nothing, because it used over 0.2 s of CPU time: do less work per script")
+
+
+def call(source: str) -> Call:
+    return Call(parse_script(source.encode()), [b"key"])
+
+
+INCREMENT = call("return redis.call('INCR', KEYS[1])")
+ENDLESS = call("redis.call('SET', KEYS[1], 100) while true do pcall(function() while true do end end) end")
+SLOW_C_FUNCTION = call("redis.call('SET', KEYS[1], 100) string.find(string.rep('a', 200), string.rep('a*', 30) .. 'b')")
+
+
+@asynccontextmanager
+async def lua_process(timeout_ms: int = 200_000, cpu_limit_s: float = CPU_LIMIT_S) -> AsyncIterator[LuaProcess]:
+    process = LuaProcess(ProcessLog("redis"), timeout_ms=timeout_ms, cpu_limit_s=cpu_limit_s)
+    try:
+        yield process
+    finally:
+        await process.close()
+
+
+async def started(process: LuaProcess, other_than: int | None = None) -> int:
+    while process.pid in (None, other_than):
+        await asyncio.sleep(0.001)
+    return process.pid
+
+
+@in_event_loop
+async def test_the_process_starts_on_demand_without_secrets_and_ends_on_close(monkeypatch):
+    monkeypatch.setenv("ZDYNAMO_TOKEN", "secret")
+    async with lua_process() as process:
+        assert process.pid is None
+
+        await process.run(None, [INCREMENT], 0)
+
+        child = psutil.Process(process.pid)
+        assert "secret" not in child.environ().values()
+        assert child.num_fds() == 3
+    assert not child.is_running()
+    with pytest.raises(CommandError, match="TRYAGAIN"):
+        await process.run(None, [INCREMENT], 0)
+
+
+@in_event_loop
+async def test_every_kind_of_entry_returns_unchanged_and_is_a_new_object_only_after_a_write():
+    values = [b"\xff", 2**64 - 1, {b"b": b"1", b"a": b""}, (b"b", b"a"), frozenset([b"a", b"b"])]
+    entries = [*(Entry(value, 5) for value in values), Entry(b"[1]", 5, "application/msgpack", b"\x91\x01")]
+    read, touch = call("return redis.call('EXISTS', KEYS[1])"), call("return redis.call('PEXPIREAT', KEYS[1], 5)")
+
+    async with lua_process() as process:
+        for entry in entries:
+            assert (await process.run(entry, [read], 0))[0] is entry
+            touched, replies = await process.run(entry, [touch, read], 0)
+            assert (touched, type(touched.value), replies) == (entry, type(entry.value), [1, 1])
+            assert touched is not entry
+        assert await process.run(entries[0], [call("redis.call('DEL', KEYS[1])"), read], 0) == (None, [None, 0])
+
+
+@in_event_loop
+async def test_a_script_at_the_time_limit_writes_nothing_and_all_other_scripts_run_once():
+    async with lua_process() as process:
+        batch = process.run(None, [INCREMENT, ENDLESS, INCREMENT, SLOW_C_FUNCTION, INCREMENT], 0)
+        others = [process.run(Entry(number), [INCREMENT], 0) for number in range(2 * REQUESTS_MAX)]
+
+        result, *results = await asyncio.gather(batch, *others)
+
+    assert result == (Entry(3), [1, AT_LIMIT, 2, AT_LIMIT, 3])
+    assert results == [(Entry(number + 1), [number + 1]) for number in range(2 * REQUESTS_MAX)]
+
+
+@in_event_loop
+async def test_a_killed_process_is_replaced_and_a_script_fails_only_after_two_exits():
+    async with lua_process(cpu_limit_s=200) as process:
+        await process.run(None, [INCREMENT], 0)
+        os.kill(process.pid, signal.SIGKILL)
+        assert await process.run(None, [INCREMENT], 0) == (Entry(1), [1])
+
+        first = process.pid
+        batch = asyncio.create_task(process.run(None, [ENDLESS, INCREMENT], 0))
+        os.kill(first, signal.SIGKILL)
+        os.kill(await started(process, other_than=first), signal.SIGKILL)
+        state, (failure, number) = await batch
+
+    assert (state, number) == (Entry(1), 1)
+    assert failure.text.startswith(b"ERR the script wrote nothing, because the Lua process ended with SIGKILL")
+
+
+@in_event_loop
+async def test_the_response_to_a_cancelled_call_reaches_no_other_caller():
+    async with lua_process() as process:
+        cancelled = asyncio.create_task(process.run(Entry(10), [INCREMENT], 0))
+        await started(process)
+        cancelled.cancel()
+
+        assert await process.run(None, [INCREMENT], 0) == (Entry(1), [1])
+
+
+@in_event_loop
+async def test_a_script_does_not_start_after_its_deadline():
+    async with lua_process(timeout_ms=-1) as process:
+        assert await process.run(None, [ENDLESS], 0) == (None, [OVERDUE])
+
+
+@in_event_loop
+async def test_closing_fails_a_running_script():
+    async with lua_process(cpu_limit_s=200) as process:
+        running = asyncio.create_task(process.run(None, [ENDLESS], 0))
+        await started(process)
+
+    with pytest.raises(CommandError, match="TRYAGAIN"):
+        await running
+
+
+PARENT = """
+import asyncio
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.redis.scripting.messages import Call
+from zdynamo.redis.scripting.process import LuaProcess
+from zdynamo.redis.scripting.source import parse_script
+
+async def main():
+    process = LuaProcess(ProcessLog("redis"), timeout_ms=200_000)
+    await process.run(None, [Call(parse_script(b"return 1"))], 0)
+    print(process.pid, flush=True)
+    await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+
+
+def has_exited(process: psutil.Process) -> bool:
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
+
+
+def test_the_process_exits_when_its_parent_is_killed():
+    with subprocess.Popen([sys.executable, "-c", PARENT], stdout=subprocess.PIPE) as parent:
+        try:
+            child = psutil.Process(int(parent.stdout.readline()))
+        finally:
+            parent.kill()
+
+    eventually(lambda: has_exited(child))
