@@ -10,14 +10,12 @@ long run also needs `--timeout 0`. Replies are compared with their types, error 
 import os
 import random
 import socket
-import subprocess
-import tempfile
 from collections.abc import Iterator
 
 import pytest
-from support.clusters import eventually
-from support.redis_gateway import WITHIN_S, read_reply, redis_cluster, redis_gateway, request
+from support.redis_gateway import redis_cluster, redis_gateway
 from support.redis_requests import DISTANT_S, Episode
+from support.redis_server import connect, exchange, redis_server
 
 from zdynamo.redis.replies import SetReply
 
@@ -34,23 +32,8 @@ Request = list[bytes]
 
 @pytest.fixture(scope="module")
 def redis_path() -> Iterator[str]:
-    """Start a Redis that keeps the insertion order of hashes with long values too, and yield its socket's path."""
-    with tempfile.TemporaryDirectory() as directory:  # A path under `tmp_path` can be too long for a socket.
-        path = f"{directory}/redis"
-        options = ["--port", "0", "--unixsocket", path, "--save", "", "--hash-max-listpack-value", "1mb"]
-        version = subprocess.run(["redis-server", "--version"], capture_output=True, check=True).stdout
-        assert b" v=7.0." in version, "the gateway follows Redis 7.0: put that version of redis-server on PATH"
-        with subprocess.Popen(["redis-server", *options], cwd=directory, stdout=subprocess.DEVNULL) as process:
-            try:
-                eventually(lambda: accepts_connections(path))
-                yield path
-            finally:
-                process.kill()
-
-
-def accepts_connections(path: str) -> bool:
-    with socket.socket(socket.AF_UNIX) as probe:
-        return probe.connect_ex(path) == 0
+    with redis_server() as path:
+        yield path
 
 
 @pytest.fixture(scope="module")
@@ -61,9 +44,7 @@ def gateway():
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_the_gateway_replies_as_redis_does(redis_path, gateway, protocol):
-    with socket.socket(socket.AF_UNIX) as redis, gateway.connect() as client:
-        redis.settimeout(WITHIN_S)
-        redis.connect(redis_path)
+    with connect(redis_path) as redis, gateway.connect() as client:
         for connection in (redis, client.socket):
             exchange(connection, [[b"HELLO", b"%d" % protocol]])
 
@@ -106,12 +87,6 @@ def pipelines(name: str) -> Iterator[list[Request]]:
 def may_create_expired(words: Request) -> bool:
     """Return True for a SET with an absolute expiry. Unlike in Redis, WATCH misses a key that is created expired."""
     return words[0].lower() == b"set" and any(word.lower() in (b"exat", b"pxat") for word in words)
-
-
-def exchange(connection: socket.socket, pipeline: list[Request]) -> list[object]:
-    connection.sendall(b"".join(request(*words) for words in pipeline))
-    with connection.makefile("rb") as stream:
-        return [read_reply(stream) for _ in pipeline]
 
 
 def agree(name: bytes, expected: object, actual: object) -> bool:
