@@ -68,6 +68,7 @@ nav:
   - Guide:
       - guide/python.md
       - guide/http.md
+      - guide/redis.md
       - guide/cli.md
       - guide/buckets.md
       - guide/linearizable.md

@@ -55,7 +55,7 @@ def _unwatch(session: Session, arguments: Arguments) -> Reply:
     return OK
 
 
-_ROWS = (
+ROWS = (
     *(Row(name, command.arity, Kind.DATA) for name, command in COMMANDS.items()),
     *(
         Row(name, arity, handler=_keyspace, writes=name.startswith(b"flush"), is_allowed_in_block=False)
@@ -90,8 +90,8 @@ _ROWS = (
     Row(b"config|get", -3, handler=keyless.config_get),
     Row(b"config|help", 2, handler=keyless.help_listing(b"GET pattern ...")),
 )
-_COMMANDS = {row.name: row for row in _ROWS if b"|" not in row.name}
-_SUBCOMMANDS = {row.name: row for row in _ROWS if b"|" in row.name}
+_COMMANDS = {row.name: row for row in ROWS if b"|" not in row.name}
+_SUBCOMMANDS = {row.name: row for row in ROWS if b"|" in row.name}
 # These commands need a subcommand, so their rows only produce an arity error. A bare COMMAND is unsupported instead.
 _CONTAINERS = {name: Row(name, -2) for name in (b"client", b"config", b"script")}
 
