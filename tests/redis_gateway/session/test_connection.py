@@ -120,6 +120,19 @@ async def test_a_full_process_refuses_further_large_replies_to_a_slow_reader(clu
 
 
 @in_event_loop
+async def test_a_full_process_stops_gathering_a_large_reply(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
+        server.gateway.buffers = BufferBudget(bytes_max=MIB // 2)
+        peer = Peer(server)
+        peer.send(request("MSET", "large1", VALUE, "large2", VALUE, "large3", VALUE))
+        assert await peer.replies() == [OK]
+
+        peer.send("MGET large1 large2 large3", "PING")
+
+        assert await peer.replies() == [NO_MEMORY, PONG]
+
+
+@in_event_loop
 async def test_a_connection_above_the_limit_is_refused_until_another_closes(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
         server.gateway.connections_max = 2

@@ -13,7 +13,7 @@ from zdynamo.redis.replies import OK, QUEUED
 from zdynamo.redis.resp import REPLY_BYTES_MAX
 from zdynamo.redis.session.fanout import TOO_LARGE
 from zdynamo.redis.session.keyless import PONG
-from zdynamo.redis.session.pipeline import STALE, TURN_REQUESTS_MAX, WINDOW
+from zdynamo.redis.session.pipeline import INTERNAL_ERROR, STALE, TURN_REQUESTS_MAX, WINDOW
 from zdynamo.testkit.cluster import InProcessCluster
 
 MIB = 2**20
@@ -183,6 +183,19 @@ async def test_an_oversized_reply_becomes_an_error_that_reveals_a_write(cluster:
         *replies, block = await peer.replies()
         assert replies == [OK, TOO_LARGE, TOO_LARGE, OK, QUEUED, QUEUED]
         assert code_of(block) == "UNKNOWN"
+
+
+@in_event_loop
+async def test_a_bug_fails_one_command_and_is_logged(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
+        peer = Peer(server)
+        peer.pipeline.session.number = 99  # SELECT never allows this.
+
+        with capture_logs() as logs:
+            peer.send("GET a", "WATCH a", "PING")
+            assert await peer.replies() == [INTERNAL_ERROR, INTERNAL_ERROR, PONG]
+
+        assert [each["error"] for each in logs if "traceback" in each] == ["IndexError"] * 2
 
 
 @in_event_loop

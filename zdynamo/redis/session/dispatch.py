@@ -1,5 +1,6 @@
 """Checks each request, and decides how it runs."""
 
+from collections.abc import Callable
 from functools import partial
 
 from zdynamo.redis.commands import Arguments, plan
@@ -10,7 +11,7 @@ from zdynamo.redis.session.state import Session
 from zdynamo.redis.session.steps import Barrier, Hangup, Step
 from zdynamo.redis.session.table import Kind, Row, find_row, report_unsupported
 
-CONTROLS = {
+CONTROLS: dict[bytes, Callable[[Session, Arguments], Step]] = {
     b"multi": transactions.multi,
     b"exec": transactions.execute,
     b"discard": transactions.discard,

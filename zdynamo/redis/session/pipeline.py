@@ -6,7 +6,6 @@ order, while commands on different keys run concurrently.
 
 import asyncio
 import traceback
-from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
@@ -58,6 +57,11 @@ class Pipeline:
     Invariant: each request that is taken from the parser gets exactly one reply.
     """
 
+    __slots__ = (
+        "_blocker", "_gateway", "_is_draining", "_jobs", "_jobs_bytes", "_on_progress", "_sending", "_stale_until",
+        "_unwatched_until", "final_error", "is_stopped", "needs_input", "output", "parser", "running", "session",
+    )  # fmt: skip
+
     def __init__(self, gateway: Gateway, on_progress: Callable[[bool], None]) -> None:
         """Create the pipeline of a new client.
 
@@ -72,7 +76,7 @@ class Pipeline:
         self.final_error: Error | None = None  # The reason for stopping, unless the client asked for it.
         self._gateway = gateway
         self._on_progress = on_progress
-        self._jobs: deque[Job] = deque()
+        self._jobs: list[Job] = []  # An empty deque would add 700 bytes to each idle connection.
         self._jobs_bytes = 0
         self._blocker: Job | None = None  # Later requests wait until this job has finished.
         self._sending: Job | None = None  # Later requests wait until all groups of this job are submitted.
@@ -88,7 +92,7 @@ class Pipeline:
     def buffered_bytes(self) -> int:
         """The approximate memory used by requests and replies."""
         size, block = self.parser.buffered_bytes + self._jobs_bytes + len(self.output), self.session.block
-        return size if block is None else size + block.size_bytes + ARGUMENT_OVERHEAD_BYTES * block.argument_count
+        return size if block is None else size + block.buffered_bytes
 
     @property
     def can_start(self) -> bool:
@@ -166,7 +170,7 @@ class Pipeline:
         try:
             job.name, step = dispatch(self.session, arguments)
             if block is not None and job.name == b"exec":
-                self._resize(job, block.size_bytes + ARGUMENT_OVERHEAD_BYTES * block.argument_count)
+                self._resize(job, block.buffered_bytes)
                 if offset < self._unwatched_until:
                     step, self._unwatched_until = UNWATCHED, 0
             self._take(job, step)
@@ -176,9 +180,9 @@ class Pipeline:
     def _take(self, job: Job, step: Step) -> None:
         """Begin the step that leads to a job's reply."""
         if isinstance(step, Plan):
-            self._fan_out(job, Fanout(self.session, step, None))
+            job.fanout, self._sending = Fanout(self.session, step, None), job
         elif isinstance(step, Conditional):
-            self._fan_out(job, Fanout(self.session, step.plan, step.version))
+            job.fanout, self._sending = Fanout(self.session, step.plan, step.version), job
         elif isinstance(step, Barrier):
             job.barrier, self._blocker = step, job
         elif isinstance(step, Hangup):
@@ -188,9 +192,6 @@ class Pipeline:
         else:
             self._finish(job, step)
 
-    def _fan_out(self, job: Job, fanout: Fanout) -> None:
-        job.fanout, self._sending = fanout, job
-
     def _resume(self) -> None:
         """Collect the finished replies, and continue the job that later requests wait for."""
         jobs = self._jobs
@@ -198,7 +199,7 @@ class Pipeline:
             if self._sending is not None:
                 self._send(self._sending)
             while jobs and (reply := jobs[0].reply) is not None:
-                self._jobs_bytes -= jobs.popleft().size
+                self._jobs_bytes -= jobs.pop(0).size
                 self.output += reply
             if not jobs or jobs[0].barrier is None:
                 return
@@ -223,7 +224,7 @@ class Pipeline:
 
     def _on_result(self, job: Job, group: Group, future: "asyncio.Future[list[Reply] | None]") -> None:
         self.running -= 1
-        size, fanout = job.size, job.fanout
+        fanout = job.fanout
         if fanout is None:  # The job was answered early.
             _ignore_result(future)
         else:
@@ -234,7 +235,8 @@ class Pipeline:
                     self._finish(job, fanout.reply())
                 else:
                     self._resize(job, job.size + fanout.reply_bytes - counted)
-                    if job.size > size + SMALL_BYTES_MAX and self._gateway.buffers.is_exhausted:
+                    is_large_read = fanout.reply_bytes > SMALL_BYTES_MAX and not fanout.may_have_written
+                    if is_large_read and self._gateway.buffers.is_exhausted:
                         fanout.fail(NO_MEMORY)
             except Exception as error:
                 self._on_exception(job, error)
@@ -256,11 +258,13 @@ class Pipeline:
             self._on_exception(job, error)
 
     def _on_task_done(self, job: Job, task: "asyncio.Task[Step]") -> None:
-        if job.reply is not None or task.cancelled():
+        if job.reply is not None:  # The job was answered early.
             _ignore_result(task)
             return
         try:
             self._take(job, task.result())
+        except asyncio.CancelledError:
+            self._fail(job, SHUTTING_DOWN)
         except Exception as error:
             self._on_exception(job, error)
         self._on_progress(True)

@@ -13,6 +13,7 @@ from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.redis.commands import Arguments
 from zdynamo.redis.database.executor import Database
 from zdynamo.redis.metrics import Metrics
+from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES
 from zdynamo.redis.scripting.scripts import Scripts
 from zdynamo.redis.session.buffers import BufferBudget
 from zdynamo.system.processes import files_max
@@ -29,8 +30,8 @@ class Gateway:
         self.metrics = metrics
         self.log = log
         self.tokens = TokenVerifier(client)
-        self.scripts: Scripts = Scripts(client, settings, log, lambda: self.database.now_ms())
-        self.database: Database = Database(
+        self.scripts = Scripts(client, settings, log, self._now_ms)
+        self.database = Database(
             client, timeout_ms=settings.timeout_ms, metrics=metrics, run_batch=self.scripts.run_batch
         )
         self.stalls = StallDetector()
@@ -40,6 +41,9 @@ class Gateway:
         self.started_at_s = time.monotonic()
         self.unsupported_logged_at_s: dict[bytes, float] = {}
         self.has_logged_multi_key_block = False
+
+    def _now_ms(self) -> int:
+        return self.database.now_ms()
 
     async def close(self) -> None:
         await self.scripts.close()
@@ -54,6 +58,10 @@ class Block:
     argument_count: int = 0
     size_bytes: int = 0
     is_aborted: bool = False  # A command was rejected, so EXEC fails.
+
+    @property
+    def buffered_bytes(self) -> int:
+        return self.size_bytes + ARGUMENT_OVERHEAD_BYTES * self.argument_count
 
 
 class Watch(NamedTuple):
