@@ -1,12 +1,18 @@
 """The Redis server on real sockets, with and without TLS."""
 
 import socket
-import ssl
 from collections.abc import Iterator
 
 import pytest
-import trustme
-from support.redis_gateway import RedisClient, RunningGateway, code_of, redis_cluster, redis_gateway, request
+from support.redis_gateway import (
+    RedisClient,
+    RunningGateway,
+    code_of,
+    redis_cluster,
+    redis_gateway,
+    request,
+    tls_contexts,
+)
 
 from zdynamo.redis.replies import OK
 from zdynamo.redis.resp import REQUEST_BYTES_MAX
@@ -24,12 +30,7 @@ def cluster() -> Iterator[InProcessCluster]:
 
 @pytest.fixture(params=["plain", "tls"])
 def served(cluster: InProcessCluster, request: pytest.FixtureRequest) -> Iterator[tuple[RunningGateway, RedisClient]]:
-    serving = trusting = None
-    if request.param == "tls":
-        authority = trustme.CA()
-        serving, trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        authority.issue_cert("127.0.0.1").configure_cert(serving)
-        authority.configure_trust(trusting)
+    serving, trusting = tls_contexts() if request.param == "tls" else (None, None)
     with redis_gateway(cluster, tls=serving) as gateway, gateway.connect(trusting) as client:
         yield gateway, client
 
@@ -73,4 +74,6 @@ def test_shutdown_answers_the_commands_that_cannot_finish() -> None:
 
         gateway.end()
 
-        assert [*map(code_of, client.read_until_closed())] == ["UNKNOWN", "TRYAGAIN"]
+        write, read = map(code_of, client.read_until_closed())
+        assert write in ("UNKNOWN", "TRYAGAIN")  # TRYAGAIN if the client has already given up on the node.
+        assert read == "TRYAGAIN"

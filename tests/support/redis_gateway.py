@@ -10,6 +10,8 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from typing import Any, BinaryIO, NamedTuple, Self
 
+import trustme
+
 from support.clusters import running
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
@@ -66,6 +68,15 @@ def code_of(reply: Reply) -> str:
     """Return the code of an error reply, such as ERR."""
     assert isinstance(reply, Error), reply
     return reply.text.partition(b" ")[0].decode()
+
+
+def tls_contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    """Return the context of a server at 127.0.0.1, and the context of a client that trusts this server."""
+    authority = trustme.CA()
+    serving, trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    authority.issue_cert("127.0.0.1").configure_cert(serving)
+    authority.configure_trust(trusting)
+    return serving, trusting
 
 
 class RedisClient:

@@ -11,9 +11,9 @@ from zdynamo.gateway.log import ProcessLog
 from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.session.connection import Connection
 from zdynamo.redis.session.state import Gateway
+from zdynamo.redis.tls import TlsListener
 from zdynamo.system.processes import files_max
 
-HANDSHAKE_S = 3.0  # Time limit of a TLS handshake.
 FINISH_S = 0.9  # At shutdown, commands in progress get this long to finish.
 FLUSH_S = 0.2  # Interrupted commands then get this long to send their errors.
 POLL_S = 0.01  # Interval between checks for open connections at shutdown.
@@ -37,14 +37,7 @@ class Server:
     async def run(self, listening: socket.socket, tls: ssl.SSLContext | None = None) -> None:
         """Serve until `end` is called, then close the socket, the connections, the scripts and the client."""
         self.gateway.metrics.connections = 0  # The metrics outlive a process that crashed.
-        _enable_keepalive(listening)
-        listener = await asyncio.get_running_loop().create_server(
-            partial(Connection, self.gateway, self.connections),
-            sock=listening,
-            backlog=min(BACKLOG, files_max() // 16),  # asyncio accepts this many before the connection limit applies.
-            ssl=tls,
-            ssl_handshake_timeout=HANDSHAKE_S if tls else None,
-        )
+        listener = await self._listen(listening, tls)
         watchers = [asyncio.create_task(self._close_stuck()), asyncio.create_task(self.gateway.stalls.watch())]
         try:
             await self._ended.wait()
@@ -56,6 +49,14 @@ class Server:
             for connection in list(self.connections):
                 connection.transport.abort()
             await self.gateway.close()
+
+    async def _listen(self, listening: socket.socket, tls: ssl.SSLContext | None) -> asyncio.Server | TlsListener:
+        _enable_keepalive(listening)
+        new_connection = partial(Connection, self.gateway, self.connections)
+        backlog = min(BACKLOG, files_max() // 16)  # This many are accepted before the connection limit applies.
+        if tls is not None:
+            return TlsListener(new_connection, listening, tls, backlog=backlog)
+        return await asyncio.get_running_loop().create_server(new_connection, sock=listening, backlog=backlog)
 
     async def _finish_commands(self) -> None:
         loop = asyncio.get_running_loop()

@@ -11,7 +11,7 @@ from zdynamo.redis.session.state import Gateway
 
 PIECE_BYTES = 64 * 2**10  # Output is written in pieces, so that it stays in the budget and progress is visible.
 STUCK_S = 30.0  # A connection that is closing, or at a buffer limit, is closed after this long without progress.
-QUIET_S = 1.0  # After a final error, input is discarded until the client has sent nothing for this long.
+QUIET_S = 5.0  # After a final error, input is discarded until the client has sent nothing for this long.
 TOO_MANY_CLIENTS = b"-ERR max number of clients reached\r\n"
 
 
@@ -21,6 +21,12 @@ class Connection(asyncio.Protocol):
     The connection keeps reading while its replies are unread, because many clients send a whole pipeline before they
     read. It stays in `connections` until its transport is closed and its commands have finished.
     """
+
+    __slots__ = (
+        "_budgeted_bytes", "_connections", "_gateway", "_has_eof", "_has_progressed", "_is_last_input", "_is_lingering",
+        "_is_lost", "_is_reading", "_is_scheduled", "_is_writable", "_lingering_since_s", "_progressed_at_s",
+        "pipeline", "transport",
+    )  # fmt: skip
 
     transport: asyncio.Transport
 
@@ -59,10 +65,10 @@ class Connection(asyncio.Protocol):
         self._advance()
 
     def eof_received(self) -> bool:
-        """Answer the remaining requests before closing. TLS transports cannot stay open after the end of input."""
+        """Answer the remaining requests before closing."""
         self._has_eof = self._is_last_input = True
         self._advance()
-        return self.transport.can_write_eof()
+        return True
 
     def pause_writing(self) -> None:
         self._is_writable = False
