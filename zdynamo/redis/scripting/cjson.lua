@@ -3,7 +3,8 @@
 
 local raise = ...
 local byte, char, find, format, gsub = string.byte, string.char, string.find, string.format, string.gsub
-local concat, floor, huge, lower, match, sub = table.concat, math.floor, math.huge, string.lower, string.match, string.sub
+local lower, match, sub = string.lower, string.match, string.sub
+local concat, floor, huge = table.concat, math.floor, math.huge
 
 local DEPTH_MAX = 1000
 local SPARSE_LENGTH_MAX = 10 -- A longer array must have at least half of its elements.

@@ -12,7 +12,7 @@ from zdynamo.redis.replies import CommandError, Error, NullArray, Reply, SetRepl
 # A small script can return a table that contains itself, or one long string many times. A larger reply is an error.
 REPLY_DEPTH_MAX = 100
 REPLY_ELEMENTS_MAX = 100_000
-REPLY_BYTES_MAX = 32 * 2**20
+REPLY_BYTES_MAX = 8 * 2**20
 REPLY_TOO_LARGE = (
     f"ERR the script wrote nothing, because its reply has over {REPLY_DEPTH_MAX} levels, {REPLY_ELEMENTS_MAX} elements "
     f"or {REPLY_BYTES_MAX} bytes: return less data"

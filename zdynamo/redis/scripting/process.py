@@ -19,6 +19,7 @@ from zdynamo.system.processes import command, signal_name
 
 CPU_LIMIT_S = 1.0  # A script that needs more CPU time fails, and writes nothing.
 REQUESTS_MAX = 64  # Requests that the process has not finished. Further callers wait until their deadline.
+EXIT_POLL_S = 0.002
 CLOSED = "TRYAGAIN the gateway is shutting down"
 _INHERITED = (
     "PYTHON",
@@ -117,7 +118,9 @@ class LuaProcess:
                 while True:
                     (size,) = HEADER.unpack(await output.readexactly(HEADER.size))
                     self._on_response(messages.decode_response(await output.readexactly(size)))
-            return await asyncio.to_thread(process.wait)
+            while process.poll() is None:  # The pipes close shortly before the exit code is available.
+                await asyncio.sleep(EXIT_POLL_S)
+            return process.returncode
 
     def _start(self) -> "subprocess.Popen[bytes]":
         return subprocess.Popen(
