@@ -7,11 +7,12 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import wraps
 
 import psutil
 import pytest
+import uvloop
 from support.clusters import eventually
-from support.redis_database import in_event_loop
 
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.redis.commands import Entry
@@ -25,6 +26,11 @@ pytestmark = pytest.mark.slow
 
 CPU_LIMIT_S = 0.2  # Hundreds of times what the short scripts need. Waiting for a busy CPU does not count.
 AT_LIMIT = Error(b"ERR the script wrote nothing, because it used over 0.2 s of CPU time: do less work per script")
+
+
+def in_uvloop(test):
+    """Run a test in the gateway's event loop, which aborts the process if a descriptor is closed twice."""
+    return wraps(test)(lambda **fixtures: uvloop.run(test(**fixtures)))
 
 
 def call(source: str) -> Call:
@@ -51,7 +57,7 @@ async def started(process: LuaProcess, other_than: int | None = None) -> int:
     return process.pid
 
 
-@in_event_loop
+@in_uvloop
 async def test_the_process_starts_on_demand_without_secrets_and_ends_on_close(monkeypatch):
     monkeypatch.setenv("ZDYNAMO_TOKEN", "secret")
     async with lua_process() as process:
@@ -67,7 +73,7 @@ async def test_the_process_starts_on_demand_without_secrets_and_ends_on_close(mo
         await process.run(None, [INCREMENT], 0)
 
 
-@in_event_loop
+@in_uvloop
 async def test_every_kind_of_entry_returns_unchanged_and_is_a_new_object_only_after_a_write():
     values = [b"\xff", 2**64 - 1, {b"b": b"1", b"a": b""}, (b"b", b"a"), frozenset([b"a", b"b"])]
     entries = [*(Entry(value, 5) for value in values), Entry(b"[1]", 5, "application/msgpack", b"\x91\x01")]
@@ -82,7 +88,7 @@ async def test_every_kind_of_entry_returns_unchanged_and_is_a_new_object_only_af
         assert await process.run(entries[0], [call("redis.call('DEL', KEYS[1])"), read], 0) == (None, [None, 0])
 
 
-@in_event_loop
+@in_uvloop
 async def test_a_script_at_the_time_limit_writes_nothing_and_all_other_scripts_run_once():
     async with lua_process() as process:
         batch = process.run(None, [INCREMENT, ENDLESS, INCREMENT, SLOW_C_FUNCTION, INCREMENT], 0)
@@ -94,7 +100,7 @@ async def test_a_script_at_the_time_limit_writes_nothing_and_all_other_scripts_r
     assert results == [(Entry(number + 1), [number + 1]) for number in range(2 * REQUESTS_MAX)]
 
 
-@in_event_loop
+@in_uvloop
 async def test_a_killed_process_is_replaced_and_a_script_fails_only_after_two_exits():
     async with lua_process(cpu_limit_s=200) as process:
         await process.run(None, [INCREMENT], 0)
@@ -111,7 +117,17 @@ async def test_a_killed_process_is_replaced_and_a_script_fails_only_after_two_ex
     assert failure.text.startswith(b"ERR the script wrote nothing, because the Lua process ended with SIGKILL")
 
 
-@in_event_loop
+@in_uvloop
+async def test_the_process_is_replaced_while_large_requests_are_unsent():
+    large = Entry(bytes(2**20))
+    length = call("return redis.call('STRLEN', KEYS[1])")
+    async with lua_process() as process:
+        results = await asyncio.gather(*(process.run(large, [each], 0) for each in (length, ENDLESS, length, length)))
+
+    assert [replies for _, replies in results] == [[2**20], [AT_LIMIT], [2**20], [2**20]]
+
+
+@in_uvloop
 async def test_the_response_to_a_cancelled_call_reaches_no_other_caller():
     async with lua_process() as process:
         cancelled = asyncio.create_task(process.run(Entry(10), [INCREMENT], 0))
@@ -121,13 +137,13 @@ async def test_the_response_to_a_cancelled_call_reaches_no_other_caller():
         assert await process.run(None, [INCREMENT], 0) == (Entry(1), [1])
 
 
-@in_event_loop
+@in_uvloop
 async def test_a_script_does_not_start_after_its_deadline():
     async with lua_process(timeout_ms=-1) as process:
         assert await process.run(None, [ENDLESS], 0) == (None, [OVERDUE])
 
 
-@in_event_loop
+@in_uvloop
 async def test_closing_fails_a_running_script():
     async with lua_process(cpu_limit_s=200) as process:
         running = asyncio.create_task(process.run(None, [ENDLESS], 0))

@@ -2,7 +2,7 @@
 
 The only argument is the CPU time in seconds that a script may use. At that limit, the kernel ends this process with
 SIGPROF, which works even during a long call of a C function. The process also exits when the gateway's end of either
-pipe closes, so it outlives the gateway by at most one script.
+stream closes, so it outlives the gateway by at most one script.
 """
 
 import secrets

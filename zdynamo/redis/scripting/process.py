@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import socket
 import subprocess
 from collections import deque
 from contextlib import ExitStack, suppress
@@ -89,7 +90,7 @@ class LuaProcess:
         return await job.future
 
     def _send(self, job: _Job) -> None:
-        if self._input and not self._input.is_closing():  # Otherwise the next process receives the job.
+        if self.pid and self._input and not self._input.is_closing():  # Otherwise the next process receives the job.
             self._input.write(job.frame)
 
     async def _serve(self) -> None:
@@ -103,38 +104,40 @@ class LuaProcess:
                 self._on_exit(exit_code)
 
     async def _use_process(self) -> int:
-        """Start a process, serve jobs until it exits, and return its exit code."""
-        loop, output = asyncio.get_running_loop(), asyncio.StreamReader()
+        """Start a process, serve jobs until it exits, and return its exit code.
+
+        Each direction has its own socket, so that a failed write cannot discard unread responses. Sockets replace
+        pipes because uvloop's pipe transports close their descriptors late, when the numbers may be in use again.
+        """
+        output = asyncio.StreamReader()
         with ExitStack() as cleanup:
-            process = cleanup.enter_context(self._start())
-            cleanup.callback(self._kill, process)
+            cleanup.callback(self._forget_process)
+            with ExitStack() as child_ends:
+                self._input, stdin = await _open_channel(asyncio.Protocol(), cleanup, child_ends)
+                _, stdout = await _open_channel(asyncio.StreamReaderProtocol(output), cleanup, child_ends)
+                process = cleanup.enter_context(self._start(stdin, stdout))
+            cleanup.callback(process.kill)
             self.pid = process.pid
-            reading, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(output), process.stdout)
-            cleanup.callback(reading.close)
-            self._input, _ = await loop.connect_write_pipe(asyncio.BaseProtocol, process.stdin)
             for job in self._jobs:
                 self._send(job)
             with suppress(asyncio.IncompleteReadError):
                 while True:
                     (size,) = HEADER.unpack(await output.readexactly(HEADER.size))
                     self._on_response(messages.decode_response(await output.readexactly(size)))
-            while process.poll() is None:  # The pipes close shortly before the exit code is available.
+            while process.poll() is None:  # The sockets close shortly before the exit code is available.
                 await asyncio.sleep(EXIT_POLL_S)
             return process.returncode
 
-    def _start(self) -> "subprocess.Popen[bytes]":
+    def _start(self, stdin: socket.socket, stdout: socket.socket) -> "subprocess.Popen[bytes]":
         return subprocess.Popen(
             command("zdynamo.redis.scripting", str(self._cpu_limit_s)),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
+            stdin=stdin.fileno(),
+            stdout=stdout.fileno(),
             env={name: value for name, value in os.environ.items() if name.startswith(_INHERITED)},
             start_new_session=True,  # Ctrl-C is for the gateway, which first finishes its commands.
         )
 
-    def _kill(self, process: "subprocess.Popen[bytes]") -> None:
-        process.kill()
-        if self._input and (not self._input.is_closing() or self._input.get_write_buffer_size()):
-            self._input.abort()
+    def _forget_process(self) -> None:
         self.pid = self._input = None
 
     def _on_response(self, response: Response) -> None:
@@ -174,6 +177,17 @@ class LuaProcess:
             if not (future := self._jobs[0].future).done():
                 future.set_exception(CommandError(text))
             self._finish_oldest()
+
+
+async def _open_channel(
+    protocol: asyncio.Protocol, cleanup: ExitStack, child_ends: ExitStack
+) -> tuple[asyncio.WriteTransport, socket.socket]:
+    """Create a socket pair, and return the transport of one end and the socket of the child's end."""
+    own_end, child_end = socket.socketpair()
+    child_ends.enter_context(child_end)
+    transport, _ = await asyncio.get_running_loop().create_unix_connection(lambda: protocol, sock=own_end)
+    cleanup.callback(transport.abort)
+    return transport, child_end
 
 
 def _failure(reason: str) -> Response:
