@@ -144,6 +144,16 @@ async def test_a_script_does_not_start_after_its_deadline():
 
 
 @in_uvloop
+async def test_a_process_that_cannot_start_fails_only_the_waiting_scripts(monkeypatch, tmp_path):
+    async with lua_process() as process:
+        with monkeypatch.context() as patch, pytest.raises(CommandError, match="TRYAGAIN the gateway cannot start"):
+            patch.setattr(sys, "executable", str(tmp_path / "missing"))
+            await process.run(None, [INCREMENT], 0)
+
+        assert await process.run(None, [INCREMENT], 0) == (Entry(1), [1])
+
+
+@in_uvloop
 async def test_closing_fails_a_running_script():
     async with lua_process(cpu_limit_s=200) as process:
         running = asyncio.create_task(process.run(None, [ENDLESS], 0))
