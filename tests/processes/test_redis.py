@@ -31,6 +31,11 @@ def scrape(port, tls=None):
         return dict(line.rsplit(" ", 1) for line in response.read().decode().splitlines() if line[0] != "#")
 
 
+def serial_at(port, tls):
+    with RedisClient(port, tls) as redis:
+        return redis.socket.getpeercert()["serialNumber"]
+
+
 def redis_processes(parent):
     found = []
     for process in psutil.Process(parent).children():
@@ -63,6 +68,10 @@ def test_a_secured_node_serves_redis_over_tls_and_restarts_a_killed_process(tmp_
             assert redis.pipeline(f"AUTH {WRITER}", "INCR visits") == [OK, 2]
             metrics = scrape(port + 3, tls)
         (second,) = redis_processes(node["pid"])
+        before = serial_at(port + 4, tls)
+        authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "renewed.pem")
+        (tmp_path / "renewed.pem").replace(tmp_path / "node.pem")
+        wait_until(lambda: serial_at(port + 4, tls) != before)
 
     assert (node["redis"], node["http"]) == (f"rediss://127.0.0.1:{port + 4}", f"https://127.0.0.1:{port + 3}")
     assert (metrics[INCREMENTS], metrics["zdynamo_redis_connections"]) == ("2.0", "1.0")
