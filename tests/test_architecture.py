@@ -41,9 +41,9 @@ ALLOWED = name_sets({
     "__init__": "client merge",
     "simulation": "client core errors keyspace protocol storage system",
     "backup": "admin client compat console core errors keyspace parsing protocol server storage system",
-    "devtools": "admin client compat console errors gateway keyspace merge protocol server system",
+    "devtools": "admin client compat console errors gateway keyspace merge protocol redis server system",
     "gateway": "client config errors security server system",
-    "redis": "admin client config errors gateway keyspace parsing protocol security system",
+    "redis": "admin client config errors gateway protocol security system",
     "http": "admin client compat errors gateway keyspace parsing protocol redis security system tracing",
     "compat": "admin client config core errors keyspace protocol simulation system",
     "testing": "compat simulation",
@@ -83,6 +83,19 @@ ALLOWED_IN_CORE = name_sets({
     "peer_links": "congestion node peers",
     "turn": "coordinator events node peers store",
 })  # fmt: skip
+ALLOWED_IN_REDIS = name_sets({
+    "metrics": "",
+    "replies": "",
+    "tls": "",
+    "resp": "replies",
+    "commands": "replies",
+    "values": "commands",
+    "database": "commands metrics replies values",
+    "setup": "database",
+    "scripting": "commands database replies resp",
+    "session": "commands database metrics replies resp scripting",
+    "server": "metrics session tls",
+})  # fmt: skip
 PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.", "zdynamo.client.values.")
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}
 MODULE_LINES_MAX = 600
@@ -115,6 +128,15 @@ def test_a_core_package_imports_only_lower_packages(path: Path) -> None:
     assert rooms_used(path) <= ALLOWED_IN_CORE[room_of(path)]
 
 
+def test_the_parts_of_the_redis_gateway_import_only_lower_parts() -> None:
+    parts = {part: set[str]() for part in ALLOWED_IN_REDIS}
+
+    for path in (PACKAGE / "redis").rglob("[!_]*.py"):
+        parts[room_of(path)] |= rooms_used(path)
+
+    assert parts == ALLOWED_IN_REDIS
+
+
 def test_every_allowed_import_is_used() -> None:
     layers = {layer: set[str]() for layer in ALLOWED}
     rooms = {room: set[str]() for room in ALLOWED_IN_CORE}
@@ -124,7 +146,7 @@ def test_every_allowed_import_is_used() -> None:
     for path in (PACKAGE / "core").rglob("[!_]*.py"):
         rooms[room_of(path)] |= rooms_used(path)
 
-    assert layers | {"redis": ALLOWED["redis"]} == ALLOWED  # The Redis gateway does not use all of its imports yet.
+    assert layers == ALLOWED
     assert rooms == ALLOWED_IN_CORE
 
 
@@ -138,11 +160,12 @@ def layers_used(path: Path) -> set[str]:
 
 
 def room_of(path: Path) -> str:
-    return path.relative_to(PACKAGE / "core").parts[0].removesuffix(".py")
+    return path.relative_to(PACKAGE).parts[1].removesuffix(".py")
 
 
 def rooms_used(path: Path) -> set[str]:
-    return {name.split(".")[2] for name in imports_of(path) if name.startswith("zdynamo.core.")} - {room_of(path)}
+    prefix = f"zdynamo.{layer_of(path)}."
+    return {name.split(".")[2] for name in imports_of(path) if name.startswith(prefix)} - {room_of(path)}
 
 
 @pytest.mark.parametrize("folder", ["zdynamo", "tools"])

@@ -3,8 +3,10 @@
 import asyncio
 import os
 
+import pytest
 from structlog.testing import capture_logs
-from support.clusters import WITHIN_S, running
+from support.clusters import running
+from support.redis_gateway import WITHIN_S
 from support.secured import secured_node, token
 
 from zdynamo.client.io.loop import LoopClient
@@ -33,6 +35,17 @@ def test_creation_is_retried_until_a_member_that_was_down_returns():
     assert created == set(BUCKETS)
     assert (logs[0]["event"], logs[0]["retrying"]) == ("redis.buckets_missing", True)
     assert logs[-1]["event"] == "redis.buckets_ready"
+
+
+@pytest.mark.slow
+def test_a_node_creates_the_buckets_if_the_creating_node_has_no_redis_port(tmp_path):
+    with secured_node(tmp_path) as address, capture_logs() as logs:
+        pipe = begin_setup([address], token(writes=("*",)), ProcessLog("b"), node="127.0.0.1:9")
+
+        wait_for_close(pipe, within_s=WITHIN_S)
+        os.close(pipe)
+
+    assert [log["event"] for log in logs if log["event"].startswith("redis.")] == ["redis.buckets_ready"]
 
 
 def test_a_token_without_the_right_ends_the_setup_with_a_warning(tmp_path):

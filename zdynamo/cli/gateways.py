@@ -27,7 +27,9 @@ def plan_workers(
         from zdynamo.redis.setup import begin_setup
 
         files = tuple(create_file() for _ in range(count))
-        setup = begin_setup(settings.members, token, ProcessLog(log_as))
+        setup = begin_setup(
+            settings.members, token, ProcessLog(log_as), node=settings.served_by if settings.node else ""
+        )
         settings = replace(settings, redis_metrics=files, redis_setup=setup)
         for file in files:
             yield "redis", _program("zdynamo.redis", replace(settings, redis_metrics=(file,)), sockets["redis"])

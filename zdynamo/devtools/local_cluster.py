@@ -12,7 +12,7 @@ import string
 import subprocess
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
@@ -96,16 +96,15 @@ class Child:
         """Return True if the Redis sidecar responds before the monotonic time `deadline`."""
         return self._wait_for(self._responds_to_redis, "redis.ended", deadline)
 
-    def has_buckets(self, names: Collection[str], deadline: float) -> bool:
-        """Return True if these linearizable buckets are active before the monotonic time `deadline`."""
+    def has_redis_buckets(self, deadline: float) -> bool:
+        """Return True if the node sees the buckets of the Redis gateway before the monotonic time `deadline`."""
+        from zdynamo.redis.database.buckets import has_buckets
 
         def are_active() -> bool:
             try:
-                buckets = topology_of(self.address, deadline_ms=200).layout.buckets
+                return has_buckets(topology_of(self.address, deadline_ms=200))
             except RequestError:
                 return False
-            usable = (each for each in buckets if each.state == "active" and each.consistency == "linearizable")
-            return {bucket.name for bucket in usable}.issuperset(names)
 
         return self._wait_for(are_active, '"retrying": false', deadline)
 

@@ -11,24 +11,26 @@ from threading import Thread
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import NotAllowed, RequestError
 from zdynamo.gateway.log import ProcessLog
-from zdynamo.redis.database.buckets import BucketConflict, create_buckets
+from zdynamo.redis.database.buckets import BucketConflict, create_buckets, creating_node, has_buckets
 
-POLL_S = 0.1  # Interval between checks whether the cluster has formed.
+POLL_S = 0.1  # Interval between checks of the topology.
+DEFER_POLLS = 20  # A node leaves the creation to the creating node for this many checks.
 RETRY_S = 0.25  # Initial delay after a failed attempt. It doubles after each failure.
 RETRY_MAX_S = 10.0
 
 
-def begin_setup(members: Sequence[str], token: str | None, log: ProcessLog) -> int:
+def begin_setup(members: Sequence[str], token: str | None, log: ProcessLog, *, node: str = "") -> int:
     """Start a thread that creates the missing buckets, and return a pipe that closes after its first attempt.
 
     Readiness waits for that pipe. It must not wait for success: a rolling upgrade, for example, has to finish before
-    the cluster can create buckets.
+    the cluster can create buckets. `node` is the public address of the calling node, or empty for a gateway.
     """
     reading, writing = os.pipe()
 
     async def run() -> None:
         with open(writing, "wb") as pipe:
             async with LoopClient(*members, token=token) as client:
+                await _wait_for_turn(client, node)
                 await create_when_possible(client, log, on_attempt=pipe.close)
 
     Thread(target=lambda: asyncio.run(run()), name="redis-setup", daemon=True).start()
@@ -39,7 +41,6 @@ async def create_when_possible(client: LoopClient, log: ProcessLog, *, on_attemp
     """Create the missing buckets. Retry until they exist, unless only an operator can remove the obstacle."""
     reason, delay_s = "", RETRY_S
     while True:
-        await _wait_until_formed(client)
         try:
             await create_buckets(client)
         except RequestError as error:
@@ -58,14 +59,22 @@ async def create_when_possible(client: LoopClient, log: ProcessLog, *, on_attemp
         delay_s = min(2 * delay_s, RETRY_MAX_S)
 
 
-async def _wait_until_formed(client: LoopClient) -> None:
-    """Wait until the cluster has formed, or rejects the token. The parent already logs unresponsive seeds."""
-    while True:
+async def _wait_for_turn(client: LoopClient, node: str) -> None:
+    """Wait until the cluster has formed, or rejects the token. The parent already logs unresponsive seeds.
+
+    Nodes that start together would overload the creating node with identical requests, so the others defer to it. They
+    do so only briefly, because that node may have no Redis port.
+    """
+    deferred = 0
+    while deferred < DEFER_POLLS:
         try:
-            if not (await client.topology()).is_forming:
-                return
+            topology = await client.topology()
         except NotAllowed:
             return
         except RequestError:
             pass
+        else:
+            if not topology.is_forming and (node in ("", creating_node(topology)) or has_buckets(topology)):
+                return
+            deferred += not topology.is_forming
         await asyncio.sleep(POLL_S)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 WATCH_SECONDS = 0.2
 HTTP_SECONDS = 10.0  # Startup timeout of the HTTP sidecars.
-REDIS_SECONDS = 30.0  # Startup timeout of the Redis sidecars, including the creation of their buckets.
+REDIS_SECONDS = 60.0  # Startup timeout of the Redis sidecars, including the creation of their buckets.
 DEFAULT_DATA = Path("zdynamo-data")
 
 
@@ -128,10 +128,8 @@ def _load_settings(config: Path | None) -> "Config":
 
 def _wait_for_redis(cluster: "LocalCluster") -> dict[str, str]:
     """Wait for the Redis sidecars and their buckets, report problems, and return each responding node's URL."""
-    from zdynamo.redis.database.buckets import BUCKETS
-
     deadline, urls = time.monotonic() + REDIS_SECONDS, {}
-    if lacking := next((child for child in cluster.children if not child.has_buckets(BUCKETS, deadline)), None):
+    if lacking := next((child for child in cluster.children if not child.has_redis_buckets(deadline)), None):
         note(f"the Redis gateway lacks some of its buckets: see redis.buckets_missing in {lacking.log}")
     for child in cluster.children:
         if child.serves_redis(deadline):

@@ -7,7 +7,7 @@ from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import Refused
-from zdynamo.protocol.client import BucketChanged, ChangeBucket
+from zdynamo.protocol.client import BucketChanged, ChangeBucket, Topology
 
 DATABASES = 16
 META_BUCKET = "redis-meta"  # Stores scripts.
@@ -23,6 +23,20 @@ class BucketConflict(Refused):
 def bucket_of(number: int) -> str:
     """Return the bucket of a database."""
     return BUCKETS[number]
+
+
+def has_buckets(topology: Topology) -> bool:
+    """Return True if all buckets of the gateway are linearizable and active."""
+    usable = (each for each in buckets_of(topology) if each.consistency == "linearizable" and each.state == "active")
+    return {bucket.name for bucket in usable}.issuperset(BUCKETS)
+
+
+def creating_node(topology: Topology) -> str:
+    """Return the address of the node that all callers ask to create the buckets.
+
+    A node combines concurrent requests into one layout change, whereas several nodes would compete for the layout.
+    """
+    return min(topology.members, key=lambda each: (each.state != "alive", each.record.id)).record.addresses.client
 
 
 async def create_buckets(client: LoopClient, *, deadline_ms: int = CREATION_MS) -> None:
@@ -43,9 +57,8 @@ async def create_buckets(client: LoopClient, *, deadline_ms: int = CREATION_MS) 
         for name in BUCKETS
         if name not in conflicts and ((bucket := existing.get(name)) is None or bucket.state != "active")
     ]
-    # A node combines concurrent requests into one layout change, whereas several nodes would compete for the layout.
-    node = next(member.record for member in topology.members if member.record.id == topology.answered_by)
-    outcomes = await asyncio.gather(*(client.ask(each, deadline_ms, at=node.addresses.client) for each in requests))
+    node = creating_node(topology)
+    outcomes = await asyncio.gather(*(client.ask(each, deadline_ms, at=node) for each in requests))
     for request, outcome in zip(requests, outcomes, strict=True):
         try:
             answer_of(outcome, BucketChanged)
