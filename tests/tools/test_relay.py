@@ -1,13 +1,16 @@
 """The effect of each link impairment on relayed traffic."""
 
+import os
 import socket
+import sys
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from subprocess import PIPE, Popen
 
 import pytest
-from fault_tests.relay.links import ImpairedLink, Impairment
+from fault_tests.relay.links import SOURCE_VARIABLE, ImpairedLink, Impairment
 from fault_tests.relay.process import LoopbackNetwork, RelayProcess
 from harness.cluster import wait_until
 
@@ -18,8 +21,8 @@ SILENCE_S = 0.3  # The wait before concluding that no data arrives.
 class Wires:
     """A relay in front of a listening socket that stands in for node b."""
 
-    def __init__(self, stack: ExitStack) -> None:
-        self.network = LoopbackNetwork(["a", "b"], 1)
+    def __init__(self, stack: ExitStack, has_gateways: bool = False) -> None:
+        self.network = LoopbackNetwork(["a", "b"], 1, has_gateways=has_gateways)
         setup = self.network.setup(seed=1)
         self.port = next(port for port in setup.ports if port.node == "b")
         self.stack = stack
@@ -195,3 +198,18 @@ def test_relay_refuses_connections_while_the_node_is_not_listening(wires: Wires)
     wait_until(is_shut)
     wires.listener = wires.listening()
     wait_until(opens)
+
+
+def test_sidecar_shares_the_links_of_its_node() -> None:
+    with ExitStack() as stack:
+        wires = Wires(stack, has_gateways=True)
+        host, port = wires.port.address.split(":")
+        program = f"import socket; socket.create_connection(({host!r}, {port})).recv(1)"
+        environment = os.environ | {SOURCE_VARIABLE: "a"}
+        sidecar = stack.enter_context(Popen([sys.executable, "-c", program], env=environment, stderr=PIPE))
+        stack.callback(sidecar.kill)
+        stack.enter_context(wires.listener.accept()[0])
+
+        wires.relay.impair([ImpairedLink("a", "b", Impairment(cut="refused"))])
+
+        assert b"ConnectionResetError" in sidecar.communicate(timeout=30)[1]

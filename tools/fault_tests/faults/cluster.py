@@ -20,8 +20,8 @@ from harness.disks import records_on
 from harness.observer import Observer
 
 from fault_tests.faults.tmpfs import FREE_MIN_MIB, SmallDisks
-from fault_tests.relay.links import ImpairedLink
-from fault_tests.relay.process import PORT, LoopbackNetwork, RelayProcess
+from fault_tests.relay.links import SOURCE_VARIABLE, ImpairedLink
+from fault_tests.relay.process import PORT, REDIS_PORT, LoopbackNetwork, RelayProcess
 from zdynamo.devtools.local_cluster import Child
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import NodeDescription
@@ -31,7 +31,7 @@ TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is kille
 HAS_LEFT = "has left the cluster"  # A node's last message after a successful leave.
 NOT_VOTING = ("linearizable.catching_up", "linearizable.owners_incomplete")  # Counters of partitions.
 
-Facility = Literal["relay", "clocks", "mounts"]  # Facilities that a fault can require.
+Facility = Literal["relay", "clocks", "mounts", "gateways"]  # Facilities that a run can require.
 
 
 class ChaosCluster(KillableCluster):
@@ -54,7 +54,7 @@ class ChaosCluster(KillableCluster):
         self._leaving: set[str] = set()  # Nodes that were asked to leave.
         all_names = node_names(nodes + joining)
         self._to_join = iter(all_names[nodes:])
-        self.network = LoopbackNetwork(all_names, clients)
+        self.network = LoopbackNetwork(all_names, clients, has_gateways="gateways" in needs)
         self.disks = SmallDisks()
         self.lost_disk = False  # in this step
         self.lost_disks = 0
@@ -293,6 +293,9 @@ class ChaosCluster(KillableCluster):
             own = self.network.node(child.name)
             node = settings.setdefault("node", {})
             node |= {"host": self.network.advertised(child.name), "bind": own, "connect_from": own}
+            if self.network.has_gateways:
+                node["redis_port"] = REDIS_PORT
+                child.environment[SOURCE_VARIABLE] = child.name
         if "clocks" in self._needs:
             child.environment[TEST_CLOCK] = str(self._clock_of(child.name))
             self._clock_of(child.name).write_bytes(SHIFT.pack(0))

@@ -23,7 +23,7 @@ from itertools import count
 
 import msgspec
 
-from fault_tests.relay.connections import Connection, Endpoint, Flow, is_closed_by_peer
+from fault_tests.relay.connections import Address, Connection, Endpoint, Flow, find_sidecars, is_closed_by_peer
 from fault_tests.relay.links import ForwardedPort, ImpairedLink, Impairment, Setup
 
 CHUNK_BYTES = 256 * 1024  # read at a time
@@ -41,6 +41,8 @@ class RelayServer:
     def __init__(self, setup: Setup) -> None:
         """Listen on all forwarded ports. Raises: OSError."""
         self._sources = setup.sources
+        self._has_sidecars = setup.has_sidecars
+        self._unidentified: dict[Connection, Address] = {}  # The callers from unknown hosts since the last update.
         self._rng = random.Random(setup.seed)
         self._impairments: dict[tuple[str, str], Impairment] = {}
         self._connections: dict[Connection, tuple[str, ForwardedPort]] = {}  # Source name and destination.
@@ -73,6 +75,7 @@ class RelayServer:
 
     def _set_impairments(self, links: list[ImpairedLink]) -> None:
         self._impairments = {(link.source, link.target): link.impairment for link in links}
+        self._identify_sidecars()
         for connection, (source, port) in list(self._connections.items()):
             for flow, impairment in zip(connection.flows, self._between(source, port.node), strict=True):
                 if flow.impairment != impairment:
@@ -80,6 +83,14 @@ class RelayServer:
                     self._schedule_losses(flow)
             self._advance(connection)
         reply()
+
+    def _identify_sidecars(self) -> None:
+        """Name the sources of the connections that sidecars have opened. The search is too slow to run on accept."""
+        names = find_sidecars() if self._unidentified else {}
+        for connection, caller in self._unidentified.items():
+            port = self._connections[connection][1]
+            self._connections[connection] = (names.get((caller, split_address(port.address)), ""), port)
+        self._unidentified.clear()
 
     def _between(self, source: str, target: str) -> tuple[Impairment, Impairment]:
         """Return the impairments from `source` to `target` and in the reverse direction."""
@@ -119,15 +130,17 @@ class RelayServer:
         if listener is None:  # Closed earlier in this loop iteration.
             return
         try:
-            sock, (host, _) = listener.accept()
+            sock, caller = listener.accept()
         except OSError:  # The caller has already disconnected.
             return
         if len(self._connections) >= CONNECTIONS_MAX and not self._evict_deferred():
             sock.close()
             return
-        source = self._sources.get(host, "")
+        source = self._sources.get(caller[0], "")
         connection = Connection(sock, *self._between(source, port.node))
         self._connections[connection] = (source, port)
+        if self._has_sidecars and not source:
+            self._unidentified[connection] = caller
         for flow in connection.flows:
             self._schedule_losses(flow)
         self._advance(connection)
@@ -245,6 +258,7 @@ class RelayServer:
         if connection.closed:
             return
         del self._connections[connection]
+        self._unidentified.pop(connection, None)
         for end in (connection.near, connection.far):
             if end.mask:
                 self._selector.unregister(end.socket)

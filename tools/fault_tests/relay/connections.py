@@ -1,15 +1,20 @@
 """The state of a relayed connection: two sockets and one flow per direction."""
 
 import contextlib
+import os
 import random
 import select
 import socket
 import struct
 from collections import deque
 
-from fault_tests.relay.links import Impairment
+import psutil
+
+from fault_tests.relay.links import SOURCE_VARIABLE, Impairment
 
 RESET = struct.pack("ii", 1, 0)  # SO_LINGER: close by a reset
+
+Address = tuple[str, int]
 
 
 class Flow:
@@ -85,3 +90,13 @@ def is_closed_by_peer(connected: socket.socket) -> bool:
     poller = select.poll()
     poller.register(connected, select.POLLRDHUP)
     return bool(poller.poll(0))
+
+
+def find_sidecars() -> dict[tuple[Address, Address], str]:
+    """Return the `SOURCE_VARIABLE` of each descendant of the relay's parent, by its sockets' two addresses."""
+    names: dict[tuple[Address, Address], str] = {}
+    for process in psutil.Process(os.getppid()).children(recursive=True):
+        with contextlib.suppress(psutil.Error):  # The process has exited.
+            if name := process.environ().get(SOURCE_VARIABLE):
+                names |= {(each.laddr, each.raddr): name for each in process.net_connections("tcp4")}
+    return names

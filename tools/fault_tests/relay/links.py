@@ -6,6 +6,8 @@ from typing import Literal
 
 from msgspec import Struct
 
+SOURCE_VARIABLE = "RELAY_SOURCE"  # The environment variable that contains the name of a sidecar's node.
+
 
 class Impairment(Struct, frozen=True, forbid_unknown_fields=True):
     """The faults of one direction of a link. The default is a healthy link."""
@@ -54,6 +56,7 @@ class Setup(Struct, frozen=True):
     ports: list[ForwardedPort]
     sources: dict[str, str]  # Node or client name, by source host.
     seed: int = 0
+    has_sidecars: bool = False  # Identify connections from other hosts by the `SOURCE_VARIABLE` of their process.
 
 
 def both_ways(some: Iterable[str], others: Iterable[str], impairment: Impairment) -> list[ImpairedLink]:

@@ -1,7 +1,8 @@
 """Control of the relay process, and the addresses by which the relay identifies both ends of a connection.
 
 Each node listens on and connects from a separate loopback address, and advertises an address of the relay. Each client
-also connects from a separate address.
+also connects from a separate address. A sidecar cannot choose its source address, so the relay identifies its process.
+That happens at the next update of the impairments. Until then, the source of a sidecar's connection has an empty name.
 """
 
 import random
@@ -17,6 +18,7 @@ from zdynamo.devtools.local_cluster import ClusterFailed
 
 PORT = 7400  # The same for all nodes, because their hosts differ.
 PORTS = 3  # for clients, peers and gossip
+REDIS_PORT = PORT + 4
 NODES_MAX = 100
 STOP_SECONDS = 2.0
 
@@ -24,10 +26,11 @@ STOP_SECONDS = 2.0
 class LoopbackNetwork:
     """The addresses of one run: a loopback /24, chosen at random to avoid collisions between runs."""
 
-    def __init__(self, nodes: list[str], clients: int) -> None:
+    def __init__(self, nodes: list[str], clients: int, *, has_gateways: bool = False) -> None:
         assert len(nodes) <= NODES_MAX, f"at most {NODES_MAX} nodes, not {len(nodes)}"
         self.prefix = f"127.{random.randrange(64, 255)}.{random.randrange(256)}"
         self.nodes = nodes
+        self.has_gateways = has_gateways  # Each node has a Redis gateway on `REDIS_PORT`.
         self.clients = [f"client-{number}" for number in range(clients)]
 
     def node(self, name: str) -> str:
@@ -44,13 +47,14 @@ class LoopbackNetwork:
 
     def setup(self, seed: int) -> Setup:
         """Build the relay's configuration."""
+        numbers = [*range(PORT, PORT + PORTS), *([REDIS_PORT] if self.has_gateways else [])]
         ports = [
             ForwardedPort(name, f"{self.advertised(name)}:{port}", f"{self.node(name)}:{port}")
             for name in self.nodes
-            for port in range(PORT, PORT + PORTS)
+            for port in numbers
         ]
         sources = {self.node(name): name for name in self.nodes}
-        return Setup(ports, sources | {self.client(name): name for name in self.clients}, seed)
+        return Setup(ports, sources | {self.client(name): name for name in self.clients}, seed, self.has_gateways)
 
 
 class RelayProcess:
