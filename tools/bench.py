@@ -23,6 +23,12 @@ Run a benchmark. Use an otherwise idle machine.
   refill        effect of recovering a lost disk on clients
   drain         effect of hinted handoff on clients
   backup        effect of a backup on clients
+
+The Redis gateway compared with Redis:
+
+  failover          lost writes and write gap when a server fails
+  redis-benchmark   GET and SET throughput
+  idle-connections  memory use of idle connections
 """
 
 import sys
@@ -32,7 +38,8 @@ from harness.runner import dispatch
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",
     "bookkeeping", "memory", "reclaim", "balance", "scale", "consensus.linearizable", "consensus.locks",
-    "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
+    "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup", "redis_gateway.failover",
+    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
 ]  # fmt: skip
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ import psutil
 from harness.cluster import running_cluster
 from harness.measurement import Rounds, Seconds, ValueBytes, alternate, percentile
 from harness.output import show_rows
+from harness.resources import cpu_seconds
 from msgspec import Struct
 
 from zdynamo.client import Client
@@ -166,11 +167,6 @@ def measure(cluster: LocalCluster, options: Options) -> dict[str, Any]:
     rows = [sorted(rounds, key=lambda row: row.ops_s)[len(rounds) // 2] for rounds in results.values()]
     node_mib, http_mib = (round(process.memory_info().rss / 2**20, 1) for process in (nodes[0], http))
     return {"rows": rows, "idle": Idle(round(percent, 2), node_mib, http_mib)}
-
-
-def cpu_seconds(process: psutil.Process) -> float:
-    times = process.cpu_times()
-    return float(times.user + times.system)
 
 
 def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

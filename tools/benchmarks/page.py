@@ -10,6 +10,9 @@ from msgspec import Struct
 from peers import Comparison
 
 from benchmarks.consensus import linearizable as consensus
+from benchmarks.redis_gateway.failover import Comparison as FailoverComparison
+from benchmarks.redis_gateway.idle_connections import Result as IdleResult
+from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
 from zdynamo.console import counted
 
 Figures = dict[str, dict[str, float]]  # By row and column.
@@ -25,6 +28,16 @@ LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in fl
 use {in_flight} connections, and a compare-and-swap loop on etcd. The write gap is the longest interval between
 acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts). Ratios
 divide zdynamo's figure by etcd's."""
+FAILOVER = """`tools/bench.py failover` runs Redis {version} with Sentinel (`down-after-milliseconds {down_after_ms}`,
+`appendfsync always`) and zdynamo on three servers, each with a sentinel or a gateway. The server with the primary, or
+the key's first owner, is killed or cut off. Four clients each send INCR every 20 ms, and reconnect after an error or a
+{timeout_ms:,} ms timeout. A cut isolates one client with the failed server; the gaps are those of the other three."""
+FAILOVER_NOTES = """A client of a cut-off gateway waits for its own timeout. Redis can limit its losses with
+`min-replicas-to-write`, which is off by default."""
+REDIS = """`tools/bench.py redis-benchmark` uses {connections} connections to one gateway. The ratio divides its
+requests per second by those of `AsyncClient` on the same bucket. Redis {version} is one server without replicas."""
+IDLE_CONNECTIONS = """{connections:,} idle connections add {zdynamo} MiB of resident memory to a gateway, and {redis}
+MiB to Redis (`tools/bench.py idle-connections`, one run)."""
 DURABILITY = {
     "zdynamo, fsync": "**On disk.** A put completes after fsync on two nodes. Only etcd's reads are linearizable.",
     "zdynamo, memory": "**In memory.** A put completes on two nodes. Redis reads one node, and zdynamo reads two.",
@@ -54,10 +67,13 @@ class Section(Struct, omit_defaults=True):
     figures: Figures = {}
     comparison: Comparison | None = None
     linearizable: consensus.Comparison | None = None
+    failover: FailoverComparison | None = None
+    redis: RateComparison | None = None
+    idle_connections: IdleResult | None = None
 
     @property
     def is_valid(self) -> bool:
-        comparison = self.comparison or self.linearizable
+        comparison = self.comparison or self.linearizable or self.failover or self.idle_connections
         return comparison.holds if comparison else all(all(row.values()) for row in self.figures.values())
 
     @property
@@ -72,12 +88,16 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     """
     method = mode([section.method for section in sections.values()] or [""])
     blocks = ["# Benchmarks", INTRODUCTION.format(method=method)]
-    for name in filter(sections.__contains__, ["peers", "linearizable", *TABLES]):
+    for name in filter(sections.__contains__, ["peers", "linearizable", "failover", "redis", *TABLES]):
         section = sections[name]
         if section.comparison:
             blocks += _comparison(section.comparison)
         elif section.linearizable:
             blocks += _linearizable(section.linearizable)
+        elif section.failover:
+            blocks += _failover(section.failover)
+        elif section.redis and section.idle_connections:
+            blocks += _redis(section.redis, section.idle_connections)
         else:
             blocks += _figures(name, section.figures, folder)
         if section.method != method:
@@ -118,6 +138,25 @@ def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:
     )
     yield _table(["Measurement", "zdynamo", f"etcd {comparison.etcd_version}", "Ratio"], rows)
     yield from (f"Error in {problem}." for problem in comparison.problems)
+
+
+def _failover(comparison: FailoverComparison) -> Iterator[str]:
+    yield "## Redis gateway failover"
+    yield FAILOVER.format(
+        version=comparison.redis_version, down_after_ms=comparison.down_after_ms, timeout_ms=comparison.timeout_ms
+    )
+    header, *rows = ([format_cell(cell) for cell in row] for row in comparison.tabulate())
+    yield from (_table(header, rows), FAILOVER_NOTES)
+    yield from (f"Error in {problem}." for problem in comparison.problems)
+
+
+def _redis(rates: RateComparison, memory: IdleResult) -> Iterator[str]:
+    yield "## Redis gateway throughput"
+    yield REDIS.format(connections=rates.connections, version=rates.redis_version)
+    header, *rows = ([format_cell(cell) for cell in row] for row in rates.tabulate())
+    yield _table(header, rows)
+    zdynamo, redis = format_cell(memory.zdynamo_mib), format_cell(memory.redis_mib)
+    yield IDLE_CONNECTIONS.format(connections=memory.connections, zdynamo=zdynamo, redis=redis)
 
 
 def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:

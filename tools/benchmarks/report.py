@@ -5,6 +5,7 @@ that are not measured keep their saved figures.
 
     tools/bench.py report
     tools/bench.py report --only peers --rounds 5 --etcd etcd ~/etcd/bin/etcd
+    tools/bench.py report --only failover redis --seconds 2
     tools/bench.py report --render                       measure nothing
     tools/bench.py report --render --peers-json FILE     use the saved output of tools/peers.py --json
 """
@@ -32,6 +33,7 @@ from msgspec import Struct
 from benchmarks import ceiling, throughput
 from benchmarks.consensus import linearizable
 from benchmarks.page import Figures, Section, write_page
+from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
 from zdynamo import __version__
 from zdynamo.console import WrongUsage, note
 from zdynamo.devtools.load import LoadGenerator
@@ -45,7 +47,12 @@ KEYS_BY_VALUE_BYTES = {100: KEYS, 1_000: KEYS, 10_000: 100, 100_000: 100, 1_000_
 YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # Share of gets, by workload.
 ZIPFIAN = 0.99  # YCSB's exponent.
 SEQUENCE_LENGTH = 200_000  # A workload repeats after this many operations.
-SECTIONS = ("peers", "linearizable", "engines", "workloads", "nodes", "sizes", "bare")
+SECTIONS = ("peers", "linearizable", "failover", "redis", "engines", "workloads", "nodes", "sizes", "bare")
+REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.
+    ("linearizable", "etcd", "etcd"),
+    ("failover", "redis", "redis-server"),
+    ("redis", "redis", "redis-server"),
+]
 
 
 class Options(Struct):
@@ -92,9 +99,10 @@ def run(options: Options) -> Report:
         for name in SECTIONS
         if (name in options.only and not options.render) or (name == "peers" and options.peers_json)
     ]
-    if "linearizable" in names and options.only == SECTIONS and not (options.etcd or which("etcd")):
-        note("etcd was not found, so the section linearizable is not measured: install etcd, or pass --etcd PATH")
-        names.remove("linearizable")
+    for name, flag, program in REQUIRED_PROGRAMS:
+        if name in names and options.only == SECTIONS and not (getattr(options, flag) or which(program)):
+            note(f"{program} was not found, so the section {name} is not measured: install it, or pass --{flag} PATH")
+            names.remove(name)
     report = _read_json(path, Report) if path.exists() or not names else Report()
     options.folder.mkdir(parents=True, exist_ok=True)
     for name in names:
@@ -123,6 +131,16 @@ def measure_section(name: str, options: Options) -> Section:
     if name == "linearizable":
         chosen = linearizable.Options(seconds=options.seconds, rounds=options.rounds, etcd=[*options.etcd, "etcd"][0])
         return Section(environment, options.rounds, options.seconds, linearizable=linearizable.run(chosen))
+    redis = [*options.redis, "redis-server"][0]
+    if name == "failover":
+        failures = failover.Options(rounds=options.rounds, redis=redis)
+        return Section(environment, failures.rounds, failures.seconds, failover=failover.run(failures))
+    if name == "redis":
+        rates = redis_benchmark.run(
+            redis_benchmark.Options(seconds=options.seconds, rounds=options.rounds, redis=redis)
+        )
+        memory = idle_connections.run(idle_connections.Options(redis=redis))
+        return Section(environment, options.rounds, options.seconds, redis=rates, idle_connections=memory)
     if name != "peers":
         measure = {"engines": engines, "workloads": workloads, "nodes": nodes, "sizes": sizes, "bare": bare}[name]
         return Section(environment, options.rounds, options.seconds, measure(options))

@@ -75,6 +75,11 @@ def processes_of(cluster: KillableCluster) -> list[NodeProcess]:
     return [NodeProcess(child.name, child.process.pid, child.log) for child in cluster.children if child.process]
 
 
+def cpu_seconds(process: psutil.Process) -> float:
+    times = process.cpu_times()
+    return float(times.user + times.system)
+
+
 def cores_used(before: Sample, after: Sample) -> float:
     """Return the average number of cores used between two samples."""
     return (after.cpu_s - before.cpu_s) / max(0.001, after.at_s - before.at_s)

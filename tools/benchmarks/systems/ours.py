@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import cycle
@@ -43,7 +43,7 @@ class Zdynamo:
                 return sample(partial(_run_generator, load, workload), seconds)
         client = AsyncClient(self._address)
         try:
-            return sample(lambda duration: asyncio.run(_run_tasks(client, workload, duration)), seconds)
+            return sample(lambda duration: asyncio.run(run_tasks(client, workload, duration)), seconds)
         finally:
             asyncio.run(client.close())
 
@@ -57,10 +57,12 @@ def _run_generator(load: LoadGenerator, workload: Workload, seconds: float) -> t
     return load.latencies, sum(measured.errors.values())
 
 
-async def _run_tasks(client: AsyncClient, workload: Workload, seconds: float) -> tuple[list[float], int]:
+async def run_tasks(
+    client: AsyncClient, workload: Workload, seconds: float, keys: Sequence[str] = NAMES, bucket: str = BUCKET
+) -> tuple[list[float], int]:
     """Run one task per request in flight. Return the latencies and the number of errors."""
     latencies: list[float] = []
-    names, end = cycle(NAMES), time.perf_counter() + seconds
+    names, end = cycle(keys), time.perf_counter() + seconds
     ops = cycle(["put", "get"] if workload.op == "mixed" else [workload.op])
 
     async def run_task() -> int:
@@ -68,9 +70,9 @@ async def _run_tasks(client: AsyncClient, workload: Workload, seconds: float) ->
         while (started := time.perf_counter()) < end:
             try:
                 if next(ops) == "put":
-                    await client.put(next(names), VALUE, bucket=BUCKET)
+                    await client.put(next(names), VALUE, bucket=bucket)
                 else:
-                    await client.get(next(names), bucket=BUCKET)
+                    await client.get(next(names), bucket=bucket)
                 latencies.append(time.perf_counter() - started)
             except RequestError:
                 errors += 1

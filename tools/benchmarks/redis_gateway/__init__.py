@@ -1,0 +1,1 @@
+"""Comparisons of the Redis gateway with Redis."""
