@@ -4,7 +4,7 @@ import re
 
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.errors import NotAllowed, Refused, RequestError
+from zdynamo.errors import NotAllowed, Overloaded, Refused, RequestError
 from zdynamo.redis.replies import CommandError
 from zdynamo.security.tokens import claimed_grant
 
@@ -23,6 +23,8 @@ def read_failure_of(error: RequestError) -> CommandError:
     reason = str(error)
     if isinstance(error, NotAllowed):
         return CommandError(f"{'WRONGPASS' if error.unknown else 'NOPERM'} {reason}")
+    if isinstance(error, Overloaded):  # Its own remedy is for Python programs.
+        return CommandError("TRYAGAIN the cluster or this gateway is overloaded: send fewer concurrent commands")
     if _DISK_FULL in reason:
         return CommandError(f"OOM {reason}")
     if match := _NOT_LINEARIZABLE.match(reason):
