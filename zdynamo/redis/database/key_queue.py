@@ -19,7 +19,7 @@ from msgspec import Struct
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import ConditionFailed, Get, Mutate, Mutated, WrongType
-from zdynamo.redis.commands import Operation, State
+from zdynamo.redis.commands import Operation, State, type_name
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, unknown
 from zdynamo.redis.database.hot_keys import HotKeys
@@ -31,6 +31,7 @@ from zdynamo.system import monotonic
 
 BATCH_OPERATIONS_MAX = 256  # Further jobs wait for the next batch. A job is never divided.
 BATCH_SCRIPTS_MAX = 32  # Scripts are slow, and a slow batch is likely to have a conflict.
+BATCH_WORK_BYTES_MAX = 4 * 2**20  # Each operation may copy the whole value, which blocks the event loop.
 BACKOFF_MS_MAX = 100
 WRITE_RESERVE = 0.1  # With less than this fraction of its time left, a write fails rather than risk an unknown outcome.
 TIMED_OUT = "TRYAGAIN the command timed out before it could be written: the key is contended or the cluster is slow"
@@ -169,7 +170,8 @@ class KeyQueue:
         now_ms = self._context.clock.now_ms()
         if state is not None and state.expires_ms:  # Only nodes expire a key, so that all gateways agree.
             now_ms = min(now_ms, state.expires_ms - 1)
-        jobs = _finish_reads(self._batch, state, version, now_ms)
+        collection_bytes = 0 if state is None or type_name(state) == b"string" else len(outcome.siblings[0].value)
+        jobs = _finish_reads(_limit_work(self._batch, collection_bytes), state, version, now_ms)
         if not jobs:
             return
         if any(job.scripts for job in jobs):
@@ -220,6 +222,18 @@ def _result_of(task: "asyncio.Future[Any]") -> Any:
     if task.cancelled() or isinstance(task.exception(), TimeoutError):
         raise CommandError(TIMED_OUT)
     return task.result()
+
+
+def _limit_work(batch: list[Job], value_bytes: int) -> list[Job]:
+    """Return the leading jobs that fit in the work limit, but at least one. Any write may enlarge the value."""
+    work_bytes = 0
+    for position, job in enumerate(batch[:-1], 1):
+        for operation in job.operations:
+            value_bytes += sum(map(len, operation.arguments)) if operation.writes else 0
+            work_bytes += value_bytes
+        if work_bytes >= BATCH_WORK_BYTES_MAX:
+            return batch[:position]
+    return batch
 
 
 def _finish_reads(batch: list[Job], state: State, version: int, now_ms: int) -> list[Job]:
