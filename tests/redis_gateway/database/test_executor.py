@@ -21,8 +21,8 @@ from zdynamo.core.coordinator.mutations import NEARLY_FULL
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.protocol.client import Found, Get, Mutate, OutcomeUnknown, Refused, Stale
 from zdynamo.redis.commands import Entry, Operation, State
+from zdynamo.redis.database.batches import apply_all
 from zdynamo.redis.database.executor import QUEUED_MAX
-from zdynamo.redis.database.native import apply_all
 from zdynamo.redis.replies import OK, CommandError
 from zdynamo.security.tokens import credentials_of
 from zdynamo.testkit.cluster import InProcessCluster

@@ -1,11 +1,14 @@
 """The effect of deadlines and large values on batches."""
 
 import asyncio
+from typing import Any
 
+import pytest
 from support.clusters import running
 from support.redis_database import Relay, caller_of, in_event_loop, operations, reply_of
 
-from zdynamo.redis.database.key_queue import BATCH_WORK_BYTES_MAX, Job, KeyQueue
+from zdynamo.redis.database.batches import apply_all, apply_in_turns
+from zdynamo.redis.database.key_queue import BATCH_WORK_BYTES_MAX, JOB_OPERATIONS_MAX, WRITE_RESERVE, Job, KeyQueue
 from zdynamo.redis.database.requests import Target
 from zdynamo.system.monotonic import now_ms
 
@@ -42,3 +45,40 @@ async def test_few_commands_on_a_large_collection_share_a_batch() -> None:
             assert await caller.pipeline("LLEN k", f"RPUSH k {element}", *pushes) == list(range(242))
 
     assert relay.steps() == ["get", *["get", "put?"] * 3]
+
+
+@pytest.mark.parametrize("command", ["SADD k a", "SET k v", "SMEMBERS k"])
+@in_event_loop
+async def test_other_keys_are_served_while_a_long_block_is_applied(relay: Relay, command: str) -> None:
+    block, other_replies = [command] * (JOB_OPERATIONS_MAX + 1), []
+
+    async def run_batch(*arguments: Any) -> Any:
+        other_replies.append(await caller.call("EXISTS unused"))
+        return await apply_in_turns(*arguments)
+
+    async with caller_of(relay, run_batch=run_batch) as caller:
+        assert await caller.submit(*block) == apply_all(None, operations(*block), 0)[1]
+
+    assert other_replies == [0]
+
+
+@in_event_loop
+async def test_a_long_block_can_be_cancelled_between_turns() -> None:
+    task = asyncio.create_task(apply_in_turns(None, operations(*["INCR k"] * 3), 0, turn_ms=0))
+    await asyncio.sleep(0)
+
+    assert task.cancel()
+
+
+@in_event_loop
+async def test_a_block_that_leaves_too_little_time_for_its_write_fails_alone(relay: Relay) -> None:
+    async def run_batch(*arguments: Any) -> Any:
+        (queue,) = caller.database._context.queues.values()
+        queue._batch[0].due_ms = now_ms() + int(WRITE_RESERVE * TIMEOUT_MS)
+        return apply_all(*arguments)
+
+    async with caller_of(relay, timeout_ms=TIMEOUT_MS, run_batch=run_batch) as caller:
+        block = ["RPUSH k a"] * (JOB_OPERATIONS_MAX + 1)
+        futures = [caller.submit("LLEN k"), caller.submit(*block), caller.submit("RPUSH k b")]
+
+        assert [await reply_of(future) for future in futures] == [0, "TRYAGAIN", 1]

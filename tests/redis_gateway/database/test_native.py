@@ -7,7 +7,7 @@ from support.redis_database import Relay, caller_of, in_event_loop, operations
 
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.protocol.client import MSGPACK, Mutate
-from zdynamo.redis.database.native import apply_all
+from zdynamo.redis.database.batches import apply_all
 from zdynamo.testkit.cluster import InProcessCluster
 
 MAX = 2**63 - 1

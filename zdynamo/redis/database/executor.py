@@ -7,11 +7,12 @@ from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.completions import complete
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.redis.commands import Arguments, Operation
+from zdynamo.redis.database.batches import apply_in_turns
 from zdynamo.redis.database.buckets import bucket_of
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.failures import check_write_right
 from zdynamo.redis.database.hot_keys import HotKeys
-from zdynamo.redis.database.key_queue import Context, Job, KeyQueue, RunBatch
+from zdynamo.redis.database.key_queue import JOB_OPERATIONS_MAX, Context, Job, KeyQueue, RunBatch
 from zdynamo.redis.database.keyspace import Keyspace
 from zdynamo.redis.database.requests import Target
 from zdynamo.redis.metrics import Metrics
@@ -30,9 +31,9 @@ class Database:
     """
 
     def __init__(
-        self, client: LoopClient, *, timeout_ms: int, metrics: Metrics, run_batch: RunBatch | None = None
+        self, client: LoopClient, *, timeout_ms: int, metrics: Metrics, run_batch: RunBatch = apply_in_turns
     ) -> None:
-        """Create the databases. `run_batch` applies the batches that contain scripts."""
+        """Create the databases. `run_batch` applies the batches that contain scripts or long jobs."""
         clock = ClusterClock(client, timeout_ms // 3)  # The first commands wait for the first measurement.
         self._context = Context(client, timeout_ms, metrics, run_batch, clock, HotKeys(), {})
 
@@ -50,6 +51,7 @@ class Database:
             is_script = type(operation) is not Operation
             job.writes |= operation.writes or is_script
             job.scripts += is_script
+        job.is_slow = job.scripts > 0 or len(operations) > JOB_OPERATIONS_MAX
         target = Target(token, bucket_of(number), operations[0].key)
         try:
             if job.writes:

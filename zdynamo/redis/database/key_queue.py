@@ -20,10 +20,11 @@ from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import ConditionFailed, Get, Mutate, Mutated, WrongType
 from zdynamo.redis.commands import Operation, State, type_name
+from zdynamo.redis.database.batches import apply_all
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, unknown
 from zdynamo.redis.database.hot_keys import HotKeys
-from zdynamo.redis.database.native import apply_all, native_write
+from zdynamo.redis.database.native import native_write
 from zdynamo.redis.database.requests import Target, state_in
 from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.replies import CommandError, Reply
@@ -32,9 +33,11 @@ from zdynamo.system import monotonic
 BATCH_OPERATIONS_MAX = 256  # Further jobs wait for the next batch. A job is never divided.
 BATCH_SCRIPTS_MAX = 32  # Scripts are slow, and a slow batch is likely to have a conflict.
 BATCH_WORK_BYTES_MAX = 4 * 2**20  # Each operation may copy the whole value, which blocks the event loop.
+JOB_OPERATIONS_MAX = 16  # A longer job is applied by `RunBatch`, which does not block the event loop.
 BACKOFF_MS_MAX = 100
 WRITE_RESERVE = 0.1  # With less than this fraction of its time left, a write fails rather than risk an unknown outcome.
 TIMED_OUT = "TRYAGAIN the command timed out before it could be written: the key is contended or the cluster is slow"
+TOO_SLOW = "TRYAGAIN the script or MULTI block timed out, and wrote nothing: do less work in each script or block"
 
 RunBatch = Callable[[State, Sequence[Any], int], Awaitable[tuple[State, Sequence[Reply]]]]
 # Yields a request, a delay in milliseconds or an awaitable. Receives the outcome, None or the finished task.
@@ -49,7 +52,8 @@ class Job(Struct, eq=False):
     future: "asyncio.Future[list[Reply] | None]"
     due_ms: int
     writes: bool = False
-    scripts: int = 0  # The number of operations that `RunBatch` must apply.
+    scripts: int = 0  # The number of operations that are scripts.
+    is_slow: bool = False  # The job has a script or many operations, so `RunBatch` must apply it.
     is_isolated: bool = False  # The job shared a write that was refused, and now runs alone.
     is_finished: bool = False  # Unlike `future.done()`, this ignores cancellation.
 
@@ -69,7 +73,7 @@ class Context(Struct):
     client: LoopClient
     timeout_ms: int
     metrics: Metrics
-    run_batch: RunBatch | None
+    run_batch: RunBatch
     clock: ClusterClock
     hot_keys: HotKeys
     queues: "dict[Target, KeyQueue]"  # Only keys that have work. The client's limit on requests in flight bounds them.
@@ -134,7 +138,7 @@ class KeyQueue:
         operations = scripts = 0
         while jobs and operations < BATCH_OPERATIONS_MAX and scripts < BATCH_SCRIPTS_MAX:
             job = jobs[0]
-            if job.due_ms - now_ms <= job.writes * WRITE_RESERVE * self._context.timeout_ms:
+            if self._is_overdue(job, now_ms):
                 jobs.popleft().finish(CommandError(TIMED_OUT))
                 continue
             # A batch has the deadline of its first job, which must not cost another job more than half of its time.
@@ -145,17 +149,20 @@ class KeyQueue:
             scripts += job.scripts
         return bool(batch)
 
+    def _is_overdue(self, job: Job, now_ms: int) -> bool:
+        return job.due_ms - now_ms <= job.writes * WRITE_RESERVE * self._context.timeout_ms
+
     def _attempt(self) -> Steps:
         """Try to execute the batch. Jobs that remain unfinished return to the queue."""
         context, batch = self._context, self._batch
         if not context.clock.measured.is_set():
-            _result_of((yield context.clock.measured.wait()))
+            _result_of((yield context.clock.measured.wait()), TIMED_OUT)
         if any([job.writes for job in batch]):  # noqa: C419 - faster
             now_ms = context.clock.now_ms()
             if not self._conflicts and (delay_ms := context.hot_keys.delay_ms(self._hash(), now_ms)):
                 yield delay_ms
                 return
-            is_plain = all([job.version is None and not job.scripts for job in batch])  # noqa: C419 - faster
+            is_plain = all([job.version is None and not job.is_slow for job in batch])  # noqa: C419 - faster
             if is_plain and (native := native_write(self._target, _operations_of(batch), now_ms)):
                 outcome = yield from self._write(native.request)
                 if isinstance(outcome, Mutated | ConditionFailed):
@@ -174,15 +181,17 @@ class KeyQueue:
         jobs = _finish_reads(_limit_work(self._batch, collection_bytes), state, version, now_ms)
         if not jobs:
             return
-        if any(job.scripts for job in jobs):
-            assert self._context.run_batch, "a script requires run_batch"
+        if any(job.is_slow for job in jobs):
+            task = yield self._context.run_batch(state, _operations_of(jobs), now_ms)
             try:
-                after, replies = _result_of((yield self._context.run_batch(state, _operations_of(jobs), now_ms)))
+                after, replies = _result_of(task, TOO_SLOW)
             except CommandError as failure:
-                return _fail_scripts(jobs, failure)
+                return _fail_slow_jobs(jobs, failure)
         else:
             after, replies = apply_all(state, _operations_of(jobs), now_ms)
         if after is not state:
+            if self._is_overdue(jobs[0], monotonic.now_ms()):  # The job fails when it returns to the queue.
+                return
             outcome = yield from self._write(self._target.write(after, version))
             if isinstance(outcome, ConditionFailed):
                 return (yield from self._back_off())
@@ -217,10 +226,10 @@ def _operations_of(jobs: list[Job]) -> list[Operation]:
     return [operation for job in jobs for operation in job.operations]
 
 
-def _result_of(task: "asyncio.Future[Any]") -> Any:
+def _result_of(task: "asyncio.Future[Any]", timeout_error: str) -> Any:
     """Return the result of a step that was awaited. Raises: CommandError if it did not complete."""
     if task.cancelled() or isinstance(task.exception(), TimeoutError):
-        raise CommandError(TIMED_OUT)
+        raise CommandError(timeout_error)
     return task.result()
 
 
@@ -237,14 +246,14 @@ def _limit_work(batch: list[Job], value_bytes: int) -> list[Job]:
 
 
 def _finish_reads(batch: list[Job], state: State, version: int, now_ms: int) -> list[Job]:
-    """Finish the leading jobs that need no write. Return the following jobs that can share one write."""
+    """Finish the leading quick jobs that need no write. Return the following jobs that can share one write."""
     jobs: list[Job] = []
     for job in batch:
         if jobs and job.version is not None:  # Its condition depends on whether the earlier jobs write.
             break
         if job.version not in (None, version):
             job.finish(None)
-        elif jobs or job.writes:
+        elif jobs or job.writes or job.is_slow:
             jobs.append(job)
         else:
             job.finish(apply_all(state, job.operations, now_ms)[1])
@@ -259,9 +268,9 @@ def _finish(jobs: list[Job], replies: Sequence[Reply]) -> None:
         start = end
 
 
-def _fail_scripts(jobs: list[Job], failure: CommandError) -> None:
+def _fail_slow_jobs(jobs: list[Job], failure: CommandError) -> None:
     for job in jobs:
-        if job.scripts:
+        if job.is_slow:
             job.finish(failure)
 
 

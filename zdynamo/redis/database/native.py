@@ -10,7 +10,8 @@ from msgspec import Struct
 
 from zdynamo.protocol.client import ANY_VERSION, ConditionFailed, Mutate, Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
-from zdynamo.redis.commands import Entry, Operation, State, apply
+from zdynamo.redis.commands import Entry, Operation, apply
+from zdynamo.redis.database.batches import apply_all
 from zdynamo.redis.database.requests import Target
 from zdynamo.redis.replies import OK, Reply
 
@@ -24,15 +25,6 @@ class NativeWrite(Struct, frozen=True):
 
     request: Mutate
     replies: Callable[[Mutated | ConditionFailed], list[Reply]]
-
-
-def apply_all(state: State, operations: Sequence[Operation], now_ms: int) -> tuple[State, list[Reply]]:
-    """Apply operations in order. Return the final state and the replies."""
-    replies = []
-    for operation in operations:
-        state, reply = apply(operation, state, now_ms)
-        replies.append(reply)
-    return state, replies
 
 
 def native_write(target: Target, operations: Sequence[Operation], now_ms: int) -> NativeWrite | None:

@@ -7,9 +7,10 @@ from itertools import groupby
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
-from zdynamo.redis.commands import Arguments, Operation, Plan, State, apply
+from zdynamo.redis.commands import Arguments, Operation, Plan, State
 from zdynamo.redis.commands.integers import parse_integer
 from zdynamo.redis.commands.operations import EMPTY_KEY
+from zdynamo.redis.database.batches import apply_in_turns
 from zdynamo.redis.database.buckets import META_BUCKET, bucket_of
 from zdynamo.redis.database.failures import check_write_right
 from zdynamo.redis.replies import OK, CommandError, Error, Reply
@@ -69,12 +70,10 @@ class Scripts:
         for _, group in groupby(operations, type):
             adjacent = list(group)
             if calls := [each.call for each in adjacent if isinstance(each, ScriptOperation)]:
-                state, script_replies = await self._process.run(state, calls, now_ms)
-                replies += script_replies
-                continue
-            for operation in adjacent:
-                state, reply = apply(operation, state, now_ms)
-                replies.append(reply)
+                state, new_replies = await self._process.run(state, calls, now_ms)
+            else:
+                state, new_replies = await apply_in_turns(state, adjacent, now_ms)
+            replies += new_replies
         return state, replies
 
     async def command(self, token: bytes, arguments: Arguments) -> Reply:
