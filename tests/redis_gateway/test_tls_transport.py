@@ -11,6 +11,7 @@ import pytest
 from support.redis_gateway import RedisClient, tls_contexts
 from support.redis_peers import in_event_loop, until
 
+from zdynamo.redis.replies import Error
 from zdynamo.redis.tls import TlsListener
 
 SERVING, TRUSTING = tls_contexts()
@@ -64,6 +65,14 @@ async def test_a_failed_or_late_handshake_closes_the_connection(sent: bytes, han
         await asyncio.to_thread(read_until_closed, client.socket)
 
     assert recorder.events == []
+
+
+@in_event_loop
+async def test_a_client_without_tls_receives_an_error_with_the_remedy() -> None:
+    with listening(Recorder()) as port, RedisClient(port) as client:
+        reply = await asyncio.to_thread(client.call, "PING")
+
+    assert reply == Error(b"ERR this port requires TLS: use a rediss:// URL, or redis-cli --tls")
 
 
 @in_event_loop

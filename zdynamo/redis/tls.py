@@ -5,6 +5,7 @@ directly, and releases its buffers after each record.
 """
 
 import asyncio
+import os
 import socket
 import ssl
 from collections.abc import Callable
@@ -15,6 +16,7 @@ HANDSHAKE_S = 3.0  # A connection that takes longer to complete its handshake is
 RETRY_S = 0.1  # The pause after a failure to accept, and while too many handshakes are in progress.
 RECORD_BYTES = 16 * 2**10  # The largest TLS record. Reading less would leave data that the event loop cannot see.
 TURN_RECORDS_MAX = 16  # After this many records, other connections get a turn.
+TLS_REQUIRED = b"-ERR this port requires TLS: use a rediss:// URL, or redis-cli --tls\r\n"
 
 
 class TlsListener:
@@ -84,6 +86,8 @@ class TlsListener:
         except ssl.SSLWantWriteError:
             self._loop.add_writer(connection.fileno(), self._continue_handshake, connection)
         except OSError:  # Includes SSLError.
+            with suppress(OSError):  # Only a client without TLS reads this reply. A TLS client stops at the alert.
+                os.write(connection.fileno(), TLS_REQUIRED)
             self._drop(connection)
         else:
             self._handshakes.pop(connection).cancel()
