@@ -128,3 +128,11 @@ def test_an_unsupported_name_is_logged_once_and_without_arguments(cluster: InPro
 
     assert [each["command"] for each in logs if "command" in each] == ["zadd", "client|list", "(not a command name)"]
     assert "secret" not in str(logs)
+
+
+def test_the_optional_command_in_the_redis_py_handshake_is_refused_without_a_warning(cluster: InProcessCluster) -> None:
+    with capture_logs() as logs, redis_gateway(cluster) as gateway, gateway.connect() as client:
+        reply = client.call("CLIENT", "MAINT_NOTIFICATIONS", "ON")
+
+    assert reply == Error(b"ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try CLIENT HELP.")
+    assert not [each for each in logs if "command" in each]

@@ -17,6 +17,7 @@ from zdynamo.redis.session.state import Gateway, Session
 QUOTED_BYTES_MAX = 128  # An error quotes this much of an unknown command's name, and of its arguments.
 LOG_REPEAT_S = 600  # An unsupported name is logged at most this often, because some clients send one at each connect.
 LOGGED_NAMES_MAX = 256  # The table of logged names is cleared when it has this many.
+NOT_LOGGED = {b"client|maint_notifications"}  # redis-py sends this command at each connect, and ignores the error.
 
 Handler = Callable[[Session, Arguments], "Reply | Coroutine[Any, Any, Reply]"]
 
@@ -121,6 +122,8 @@ def report_unsupported(gateway: Gateway, arguments: Arguments) -> CommandError:
 
 
 def _log_unsupported(gateway: Gateway, name: bytes) -> None:
+    if name in NOT_LOGGED:
+        return
     if not _looks_like_a_command(name):  # The text may be a value or a password that a client sent by mistake.
         name = b"(not a command name)"
     logged_at_s, now_s = gateway.unsupported_logged_at_s, time.monotonic()
