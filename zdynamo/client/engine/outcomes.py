@@ -117,7 +117,7 @@ def _deadline_error(passed: DeadlinePassed) -> errors.DeadlineExceeded:
     if not passed.attempts:
         return errors.DeadlineExceeded(
             f"nothing was sent within {passed.deadline_ms} ms because the client was still connecting or resolving "
-            "a host: increase the deadline",
+            "a host: check that the address is a node's client port, or increase the deadline",
             may_be_applied=False,
         )
     detail = f"; the last response was: {passed.last}" if passed.last else ""
