@@ -19,7 +19,8 @@ def test_mutation_applies_and_names_existing_tests_and_a_guarantee(mutation: Mut
     mutated = mutation.applied(ROOT)
 
     assert mutated is not None, f"not exactly once in {mutation.file}: the list has to follow the code"
-    compile(mutated, mutation.file, "exec")
+    if mutation.file.endswith(".py"):
+        compile(mutated, mutation.file, "exec")
     assert mutated != (ROOT / mutation.file).read_text()
     assert [test for test in mutation.tests if not (ROOT / test).is_file()] == []
     assert mutation.promise in PROMISES
