@@ -12,7 +12,7 @@ import trustme
 from harness.cluster import wait_until
 from support.cli import ENVIRONMENT
 from support.local import WITHIN_SECONDS, local
-from support.redis_gateway import RedisClient, code_of
+from support.redis_gateway import TIMEOUT_MS, RedisClient, code_of
 from support.secured import SECRET, secured_node, token
 
 from zdynamo.devtools.local_cluster import free_ports
@@ -21,6 +21,7 @@ from zdynamo.redis.replies import OK
 pytestmark = pytest.mark.slow
 
 WRITER = token(writes=("redis0",))
+PATIENT = {"ZDYNAMO_REDIS_TIMEOUT_MS": str(TIMEOUT_MS)}
 INCREMENTS = 'zdynamo_redis_commands_total{command="incr",outcome="ok"}'
 
 
@@ -50,13 +51,13 @@ def test_a_secured_node_serves_redis_over_tls_and_restarts_a_killed_process(tmp_
     authority.configure_trust(tls)
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "node.pem")
     (tmp_path / "cluster.key").write_text(f"zdynamo-key-{SECRET.hex()}\n")
-    security = {
+    settings = PATIENT | {
         "ZDYNAMO_SECURITY_KEYS": str(tmp_path / "cluster.key"),
         "ZDYNAMO_SECURITY_HTTP_CERTIFICATE": str(tmp_path / "node.pem"),
         "ZDYNAMO_TOKEN": token(),
     }
 
-    with local("--memory", f"--port={port}", f"--redis-port={port + 4}", nodes=1, http=True, **security) as cluster:
+    with local("--memory", f"--port={port}", f"--redis-port={port + 4}", nodes=1, http=True, **settings) as cluster:
         (node,) = cluster.nodes
         (first,) = redis_processes(node["pid"])
         with RedisClient(port + 4, tls) as redis:
@@ -82,7 +83,7 @@ def test_a_secured_node_serves_redis_over_tls_and_restarts_a_killed_process(tmp_
 def test_a_gateway_creates_the_buckets_and_serves_redis_from_several_workers(tmp_path):
     port = free_ports(1)
     flags = [f"--port={port}", f"--redis-port={port + 1}", "--workers=2", "--json"]
-    environment = ENVIRONMENT | {"ZDYNAMO_TOKEN": token(writes=("*",))}
+    environment = ENVIRONMENT | PATIENT | {"ZDYNAMO_TOKEN": token(writes=("*",))}
 
     with secured_node(tmp_path) as seed:
         command = [sys.executable, "-m", "zdynamo", "gateway", f"--seed={seed}", *flags]

@@ -1,9 +1,8 @@
 """A `Database` whose requests pass through a relay, in which a test can observe, delay or replace them."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from functools import wraps
 from typing import Any
 
 from msgspec.structs import replace
@@ -19,11 +18,6 @@ from zdynamo.redis.replies import CommandError
 from zdynamo.testkit.cluster import InProcessCluster
 
 TIMEOUT_MS = 60_000  # Long enough that a client never resends a request to a slow relay.
-
-
-def in_event_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    """Make an asynchronous test runnable by pytest."""
-    return wraps(test)(lambda **fixtures: asyncio.run(test(**fixtures)))
 
 
 class Relay(ScriptedNode):

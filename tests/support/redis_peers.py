@@ -90,6 +90,8 @@ async def unbound_server(
 
 
 def in_event_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Make an asynchronous test runnable by pytest."""
+
     @functools.wraps(test)
     def run(**fixtures: Any) -> None:
         asyncio.run(test(**fixtures))

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 from support.clusters import running
-from support.redis_database import caller_of, in_event_loop
+from support.redis_database import caller_of
+from support.redis_peers import in_event_loop
 
 from zdynamo.errors import RequestError
 from zdynamo.redis.database.buckets import BUCKETS, DATABASES, BucketConflict, create_buckets

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from support.redis_database import Caller, Relay, in_event_loop
+from support.redis_database import Caller, Relay
+from support.redis_peers import in_event_loop
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import Mutate, NodeDescription

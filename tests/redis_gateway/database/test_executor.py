@@ -13,7 +13,8 @@ import pytest
 from msgspec.structs import replace
 from support import secured
 from support.clusters import running
-from support.redis_database import Caller, Relay, caller_of, in_event_loop, operations, reply_of
+from support.redis_database import Caller, Relay, caller_of, operations, reply_of
+from support.redis_peers import in_event_loop
 
 from zdynamo.client import Client
 from zdynamo.client.io.loop import LoopClient
@@ -211,18 +212,24 @@ async def test_the_default_ttl_of_a_bucket_does_not_apply(cluster: InProcessClus
 @in_event_loop
 async def test_two_gateways_lose_no_write_while_a_node_is_killed() -> None:
     async def push_and_count(caller: Caller) -> list[tuple[int, int]]:
-        return [tuple(await caller.pipeline("RPUSH list x", "INCR counter")) for _ in range(10)]
+        pairs, remaining = [], 3
+        while remaining:
+            remaining -= killed.is_set()
+            pairs.append(tuple(await caller.pipeline("RPUSH list x", "INCR counter")))
+        return pairs
 
+    killed = asyncio.Event()
     with running(3, buckets={"redis0": {"consistency": "linearizable"}}) as cluster:
         async with caller_of(cluster, timeout_ms=20_000) as one, caller_of(cluster, timeout_ms=20_000) as other:
             load = asyncio.gather(*(push_and_count(caller) for caller in (one, other) * 4))
             owner = (await one.client.explain("list", bucket="redis0")).owners[0]
             names = {member.record.id: member.record.name for member in await one.client.members()}
             await asyncio.to_thread(cluster.kill, names[owner])
+            killed.set()
 
             lengths, counts = zip(*(pair for pairs in await load for pair in pairs), strict=True)
 
-    assert sorted(lengths) == sorted(counts) == list(range(1, 81))
+    assert sorted(lengths) == sorted(counts) == list(range(1, len(counts) + 1))
 
 
 class Script(Operation):

@@ -1,7 +1,8 @@
 """The quiet windows of hot keys."""
 
 import pytest
-from support.redis_database import Relay, caller_of, in_event_loop
+from support.redis_database import Relay, caller_of
+from support.redis_peers import in_event_loop
 
 from zdynamo.client import Client
 from zdynamo.redis.database.clock import ClusterClock

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 from support.clusters import running
-from support.redis_database import Relay, caller_of, in_event_loop, operations, reply_of
+from support.redis_database import Relay, caller_of, operations, reply_of
+from support.redis_peers import in_event_loop
 
 from zdynamo.redis.database.batches import apply_all, apply_in_turns
 from zdynamo.redis.database.key_queue import BATCH_WORK_BYTES_MAX, JOB_OPERATIONS_MAX, WRITE_RESERVE, Job, KeyQueue

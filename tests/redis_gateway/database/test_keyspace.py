@@ -3,7 +3,8 @@
 from typing import Any
 
 import pytest
-from support.redis_database import Caller, Relay, caller_of, in_event_loop
+from support.redis_database import Caller, Relay, caller_of
+from support.redis_peers import in_event_loop
 
 from zdynamo.client import Client
 from zdynamo.keyspace import partition_of

@@ -3,7 +3,8 @@
 import asyncio
 
 import pytest
-from support.redis_database import Relay, caller_of, in_event_loop, operations
+from support.redis_database import Relay, caller_of, operations
+from support.redis_peers import in_event_loop
 
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.protocol.client import MSGPACK, Mutate
