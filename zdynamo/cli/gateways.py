@@ -19,7 +19,7 @@ def plan_workers(
         settings: The settings that all processes share. The file descriptors are filled in here.
         sockets: The listening sockets of `http` and `redis`. Either may be absent.
         count: The number of processes that share each socket.
-        token: The token that creates the buckets. It is not passed to any process. Defaults to `ZDYNAMO_TOKEN`.
+        token: The token that creates the buckets. Defaults to `ZDYNAMO_TOKEN`. The plan does not include it.
         log_as: The `node` field of log events.
     """
     if "redis" in sockets:

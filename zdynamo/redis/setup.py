@@ -1,6 +1,6 @@
 """Creates the buckets of the Redis gateway in the background, once the cluster can accept them.
 
-This runs in the parent, so that the processes that serve clients never receive a token that may write.
+This runs in the parent, so that a node's sidecar processes need no token that may write.
 """
 
 import asyncio

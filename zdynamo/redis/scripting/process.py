@@ -22,11 +22,8 @@ CPU_LIMIT_S = 1.0  # A script that needs more CPU time fails, and writes nothing
 REQUESTS_MAX = 64  # Requests that the process has not finished. Further callers wait until their deadline.
 EXIT_POLL_S = 0.002
 CLOSED = "TRYAGAIN the gateway is shutting down"
-_INHERITED = (
-    "PYTHON",
-    "LD_LIBRARY_PATH",
-    "HOME",
-)  # Prefixes of the variables that locate modules. Others may be secret.
+# Prefixes of the environment variables that locate modules. Other variables may be secret.
+_INHERITED = ("PYTHON", "LD_LIBRARY_PATH", "HOME")
 
 
 class _Job(Struct):

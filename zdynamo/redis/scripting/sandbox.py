@@ -1,6 +1,6 @@
 """Runs one script as a function of one key's state, in a new Lua runtime. Only the Lua process imports this module.
 
-The sandbox contains mistakes. It is not a security boundary, which is why scripts need write rights.
+The sandbox protects against faulty scripts. It is not a security boundary, which is why scripts need write rights.
 """
 
 from functools import cache
