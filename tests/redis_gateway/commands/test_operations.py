@@ -8,6 +8,7 @@ from support.redis_requests import Episode
 
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
 from zdynamo.redis.commands import Entry, apply, plan
+from zdynamo.redis.commands.entry import COLLECTION_BYTES_MAX
 from zdynamo.redis.replies import OK, CommandError, Error, SetReply
 from zdynamo.redis.values import stored_form
 
@@ -76,20 +77,27 @@ def test_an_expired_entry_is_absent_and_reading_it_writes_nothing():
 
 
 @pytest.mark.parametrize(
-    ("command", "overhead"), [("SET k", 0), ("APPEND k", 0), ("HSET k f", 9), ("SADD k", 6), ("RPUSH k", 6)]
+    ("command", "overhead", "limit"),
+    [
+        ("SET k", 0, VALUE_BYTES_MAX),
+        ("APPEND k", 0, VALUE_BYTES_MAX),
+        ("HSET k f", 9, COLLECTION_BYTES_MAX),
+        ("SADD k", 6, COLLECTION_BYTES_MAX),
+        ("RPUSH k", 6, COLLECTION_BYTES_MAX),
+    ],
 )
-def test_a_value_may_fill_the_limit_but_not_exceed_it(command, overhead):
-    fitting = bytes(VALUE_BYTES_MAX - overhead)
+def test_a_value_may_fill_the_limit_but_not_exceed_it(command, overhead, limit):
+    fitting = bytes(limit - overhead)
 
     full, _ = run(None, command, fitting)
     state, reply = run(None, command, fitting + b"x")
 
-    assert len(stored_form(full)[1]) == VALUE_BYTES_MAX
-    assert state is None and b"would have 1048577 bytes, but the limit is 1048576" in reply.text
+    assert len(stored_form(full)[1]) == limit
+    assert state is None and b"would have %d bytes, but the limit is %d" % (limit + 1, limit) in reply.text
 
 
 def test_a_full_collection_is_unchanged_by_a_refused_write_and_can_shrink():
-    full, _ = run(None, "RPUSH k a", bytes(VALUE_BYTES_MAX - 9))
+    full, _ = run(None, "RPUSH k a", bytes(COLLECTION_BYTES_MAX - 9))
 
     state, reply = run(full, "RPUSH k b")
 
@@ -97,12 +105,20 @@ def test_a_full_collection_is_unchanged_by_a_refused_write_and_can_shrink():
     assert run(full, "RPOP k")[0] == Entry((b"a",))
 
 
+def test_an_oversized_collection_from_another_client_can_shrink_but_not_grow():
+    large = bytes(2 * COLLECTION_BYTES_MAX)
+    oversized = Entry((b"a", large))
+
+    assert run(oversized, "LPOP k") == (Entry((large,)), b"a")
+    assert run(oversized, "RPUSH k b")[0] is oversized
+
+
 @pytest.mark.parametrize(
     ("request_", "error"),
     [
         ([b"GET", b""], "the key is empty"),
         ([b"DEL", b"a", b""], "the key is empty"),
-        ([b"MSET", b"a", b"1", b"b", bytes(VALUE_BYTES_MAX + 1)], "the string would have 1048577 bytes"),
+        ([b"MSET", b"a", b"1", b"b", bytes(VALUE_BYTES_MAX + 1)], "the string would have 8388609 bytes"),
     ],
 )
 def test_a_request_with_an_invalid_part_is_refused_before_any_part_runs(request_, error):

@@ -48,6 +48,19 @@ async def test_few_commands_on_a_large_collection_share_a_batch() -> None:
     assert relay.steps() == ["get", *["get", "put?"] * 3]
 
 
+@in_event_loop
+async def test_reads_of_a_large_string_share_a_batch_but_appends_do_not() -> None:
+    size = BATCH_WORK_BYTES_MAX // 100
+
+    with running(1, buckets={"redis0": {"consistency": "linearizable"}}) as cluster, Relay(cluster) as relay:
+        async with caller_of(relay) as caller:
+            await caller.call("SET k " + "x" * size)
+            assert await caller.pipeline(*["STRLEN k"] * 240) == [size] * 240
+            assert (await caller.pipeline(*["APPEND k a"] * 240))[-1] == size + 240
+
+    assert relay.steps() == ["put", "get", "get", *["get", "put?"] * 4]
+
+
 @pytest.mark.parametrize("command", ["SADD k a", "SET k v", "SMEMBERS k"])
 @in_event_loop
 async def test_other_keys_are_served_while_a_long_block_is_applied(relay: Relay, command: str) -> None:

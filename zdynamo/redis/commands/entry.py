@@ -9,6 +9,7 @@ from msgspec import Struct
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
 from zdynamo.redis.replies import CommandError, Reply
 
+COLLECTION_BYTES_MAX = 2**20  # Each change decodes and encodes the whole collection. Growth beyond this is refused.
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
 Hash: TypeAlias = dict[bytes, bytes]
@@ -64,11 +65,16 @@ def with_collection(state: State, collection: Hash | List | Set) -> State:
     return Entry(collection, state.expires_ms if state else 0) if collection else None
 
 
-def check_size(value: bytes | int | Hash | List | Set) -> None:
-    """Raise CommandError if the stored form of a value would not fit in a linearizable bucket."""
-    size = len(value if isinstance(value, bytes) else msgspec.msgpack.encode(value))
-    if size > VALUE_BYTES_MAX:
+def check_size(value: bytes | int | Hash | List | Set, before: State = None) -> None:
+    """Raise CommandError if a value grows beyond the limit of its type. Other clients can store larger collections."""
+    size = _stored_size(value)
+    limit = VALUE_BYTES_MAX if isinstance(value, bytes) else COLLECTION_BYTES_MAX
+    if size > limit and (before is None or size > _stored_size(before.value)):
         raise CommandError(
-            f"ERR the {_TYPE_NAMES[type(value)].decode()} would have {size} bytes, but the limit is "
-            f"{VALUE_BYTES_MAX}: split it across several keys"
+            f"ERR the {_TYPE_NAMES[type(value)].decode()} would have {size} bytes, but the limit is {limit}: "
+            "split it across several keys"
         )
+
+
+def _stored_size(value: bytes | int | Hash | List | Set) -> int:
+    return len(value if isinstance(value, bytes) else msgspec.msgpack.encode(value))

@@ -70,7 +70,7 @@ def apply(operation: Operation, state: State, now_ms: int) -> Result:
         if after is before:
             return state, reply
         if after is not None and (before is None or after.value is not before.value):
-            check_size(after.value)
+            check_size(after.value, before)
     except CommandError as error:
         return state, error.reply
     return _unless_expired(after, now_ms), reply

@@ -177,8 +177,8 @@ class KeyQueue:
         now_ms = self._context.clock.now_ms()
         if state is not None and state.expires_ms:  # Only nodes expire a key, so that all gateways agree.
             now_ms = min(now_ms, state.expires_ms - 1)
-        collection_bytes = 0 if state is None or type_name(state) == b"string" else len(outcome.siblings[0].value)
-        jobs = _finish_reads(_limit_work(self._batch, collection_bytes), state, version, now_ms)
+        copied_bytes = len(outcome.siblings[0].value) if _copies_value(self._batch, state) else 0
+        jobs = _finish_reads(_limit_work(self._batch, copied_bytes), state, version, now_ms)
         if not jobs:
             return
         if any(job.is_slow for job in jobs):
@@ -231,6 +231,15 @@ def _result_of(task: "asyncio.Future[Any]", timeout_error: str) -> Any:
     if task.cancelled() or isinstance(task.exception(), TimeoutError):
         raise CommandError(timeout_error)
     return task.result()
+
+
+def _copies_value(batch: list[Job], state: State) -> bool:
+    """Return True if the operations may copy the stored value. Only APPEND copies a string."""
+    if state is None:
+        return False
+    return type_name(state) != b"string" or any(
+        each.arguments[0].lower() == b"append" for each in _operations_of(batch)
+    )
 
 
 def _limit_work(batch: list[Job], value_bytes: int) -> list[Job]:
