@@ -29,7 +29,8 @@ CATCH_UP = (FetchRegisters, RegisterPage)
 class Owners:
     """A cluster with one partition. Node names are letters, and a string of letters is a set of nodes."""
 
-    def __init__(self, owners="abc", members=""):
+    def __init__(self, owners="abc", members="", **limits):
+        self.limits = NodeLimits(repair_interval_ms=0, **limits)
         self.names = sorted(members or owners)
         self.time_ms = 1_000
         self.clock_offsets_ms = dict.fromkeys(self.names, 0)
@@ -194,7 +195,7 @@ class Owners:
     def _start(self, name, *, had_data):
         store, seed = self.stores[name], next(self._numbers)
         self.nodes[name] = Node(
-            store=store, limits=NodeLimits(repair_interval_ms=0), random=Random(seed), now=self._now(name),
+            store=store, limits=self.limits, random=Random(seed), now=self._now(name),
             had_data=had_data, machine_boot=f"boot {seed}", place=store.place,
         )  # fmt: skip
         store.commit()

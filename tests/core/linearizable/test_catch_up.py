@@ -1,13 +1,14 @@
 """Voting across layout changes and lost disks."""
 
 import pytest
-from support.owners import CATCH_UP, KEY, Owners
+from support.owners import BUCKET, CATCH_UP, KEY, Owners
 
 from zdynamo.core.linearizable.catch_up import PAGE_RECORDS_MAX
+from zdynamo.keyspace import storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
 from zdynamo.protocol.client import Mutated
 from zdynamo.protocol.internal import Readmit
-from zdynamo.protocol.linearizable import Accept, RegisterVote
+from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, Accept, RegisterVote
 
 
 def test_votes_count_only_under_one_layout():
@@ -199,3 +200,16 @@ def test_a_register_never_returns_from_quarantine():
     owners.nodes["c"].replica.restore(KEY, owners.stores["a"].get(KEY))
 
     assert owners.register("c").stamp == 0
+
+
+def test_a_node_catches_up_on_values_that_are_larger_than_a_page():
+    owners = Owners("abc", "abcd")
+    values = {b"large": bytes(VALUE_BYTES_MAX), b"small": b"x"}
+    for key, value in values.items():
+        owners.run(owners.put("a", value, key), "abc")
+    owners.decide("abc", "abd", step="taking")
+
+    owners.catch_up("d", "abc")
+
+    for key, value in values.items():
+        assert owners.register("d", storage_key(BUCKET.encode(), key, 1)).value == value

@@ -87,6 +87,14 @@ def test_an_operation_that_does_not_fit_the_value_changes_nothing(content_type, 
     assert (owners.register("a").version, owners.register("a").value) == (written.version, value)
 
 
+def test_appends_stop_at_a_lower_configured_limit():
+    owners = Owners(value_bytes_max=4)
+
+    assert run(owners, "append", value=b"abcd").result == 4
+    assert "would exceed 4 bytes" in run(owners, "append", value=b"e").reason
+    assert owners.read("bc") == b"abcd"
+
+
 def test_append_creates_the_key_and_only_then_applies_its_ttl():
     owners = Owners()
 

@@ -3,7 +3,8 @@
 import pytest
 from support.owners import BUCKET, Owners
 
-from zdynamo.core.congestion import CONNECTION_BYTES_MAX
+from zdynamo.core.congestion import CONNECTION_BYTES_MAX, LARGE_BYTES
+from zdynamo.core.coordinator.pending import SCAN_MS
 from zdynamo.core.events import PeerUnreachable
 from zdynamo.protocol.client import Found, Get, Mutated, OutcomeUnknown, Overloaded, QuorumNotMet
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, Accept, Prepare, RegisterVote
@@ -253,6 +254,31 @@ def test_a_lost_message_is_sent_again():
     owners.advance(250, "a")
 
     assert type(owners.run(write, "ab")) is Mutated
+
+
+@pytest.mark.parametrize(("size", "delay_ms"), [(1, 200), (LARGE_BYTES, 202), (VALUE_BYTES_MAX, 2_488)])
+def test_a_large_proposal_is_sent_again_only_after_the_time_to_store_it(size, delay_ms):
+    owners = Owners()
+    owners.run(owners.put("a", b"claims the term"), "abc")
+    write = owners.put("a", bytes(size))
+    owners.in_flight.clear()
+
+    owners.advance(delay_ms - 1, "a")
+    assert Accept not in kinds_sent(owners)
+    owners.advance(SCAN_MS, "a")
+
+    assert type(owners.run(write, "ab")) is Mutated
+
+
+def test_a_batch_of_the_largest_writes_proposes_only_the_last_value():
+    owners = Owners()
+    writes = [owners.put("a", b"first"), *(owners.put("a", each * VALUE_BYTES_MAX) for each in (b"x", b"y", b"z"))]
+
+    owners.flow("ab")
+
+    assert [type(owners.response(each)) for each in writes] == [Mutated] * 4
+    assert owners.nodes["a"].counters["linearizable.proposals"] == 2
+    assert owners.read("cb") == b"z" * VALUE_BYTES_MAX
 
 
 @pytest.mark.parametrize("is_known_down", [True, False])

@@ -135,7 +135,7 @@ def append(
         The new length of the value, in bytes.
 
     Raises:
-        WrongType: The value is not text or bytes, or the result would exceed 1 MiB.
+        WrongType: The value is not text or bytes, or the result would exceed the size limit (at most 8 MiB).
         Refused: The bucket is not linearizable.
         RequestError: The request failed. `Client` lists the subclasses.
 

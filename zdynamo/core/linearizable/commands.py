@@ -58,7 +58,7 @@ REASONS = {
     Status.NOT_AN_INTEGER: "the value is not an integer: increment only integers and decimal text",
     Status.OVERFLOW: "the result would exceed the range of a signed 64-bit integer: use a smaller increment",
     Status.NOT_APPENDABLE: "the data cannot be appended to this value: append to bytes, or append UTF-8 to text",
-    Status.TOO_LARGE: f"the value would exceed {VALUE_BYTES_MAX} bytes: append to another key",
+    Status.TOO_LARGE: "the value would exceed {result} bytes: append to another key",
 }
 
 Continuation = Callable[[DataAnswer, Placement, Now], list[Effect]]
@@ -95,6 +95,7 @@ class Executor:
     def __init__(self, clock: HybridClock, limits: NodeLimits) -> None:
         self._clock = clock
         self._limits = limits
+        self._value_bytes_max = min(VALUE_BYTES_MAX, limits.value_bytes_max)
 
     def execute(self, commands: list[Command], register: Register, key: bytes, draw: Callable[[], int]) -> None:
         """Apply the commands in order and set their responses. `draw` returns a new version."""
@@ -124,7 +125,7 @@ class Executor:
             return Stale(command.request, suggested_ms)
         status, result = Status.CONDITION_FAILED, 0
         if mutate.version in (ANY_VERSION, register.version):
-            status, result = _apply(mutate, register, clock, draw)
+            status, result = _apply(mutate, register, clock, draw, self._value_bytes_max)
         insort(receipts, prefix + _RESULT.pack(status, register.version, result))
         command.may_be_applied = True
         return _response(command, key, status, register.version, result)
@@ -145,13 +146,15 @@ def _response(command: Command, key: bytes, status: int, version: int, result: i
             return Done(command.request, version_context(version, key), changed=False)
         return ConditionFailed(command.request, version_context(version, key))
     if status != Status.APPLIED:
-        return WrongType(command.request, REASONS[Status(status)])
+        return WrongType(command.request, REASONS[Status(status)].format(result=result))
     if command.expects_done:
         return Done(command.request, version_context(version, key), changed=bool(result))
     return Mutated(command.request, version, result)
 
 
-def _apply(mutate: Mutate, register: Register, clock: HybridClock, draw: Callable[[], int]) -> tuple[Status, int]:
+def _apply(
+    mutate: Mutate, register: Register, clock: HybridClock, draw: Callable[[], int], value_bytes_max: int
+) -> tuple[Status, int]:
     """Change the register, whose version meets the condition. Return the status and the result."""
     exists, expires_ms = int(register.version > 0), _expires_ms(mutate, clock)
     if mutate.operation == "delete":
@@ -164,9 +167,13 @@ def _apply(mutate: Mutate, register: Register, clock: HybridClock, draw: Callabl
     if mutate.operation == "put":
         register.content_type, register.value, result = mutate.content_type, mutate.value, 1
     else:
-        status, result = (_increment if mutate.operation == "increment" else _append)(mutate, register)
+        status, result = (
+            _increment(mutate, register)
+            if mutate.operation == "increment"
+            else _append(mutate, register, value_bytes_max)
+        )
         if status != Status.APPLIED:
-            return status, 0
+            return status, result
     if mutate.operation == "put" or not exists:
         register.expires_ms = expires_ms
     register.version, register.written_ms = draw(), clock.wall_ms
@@ -200,12 +207,12 @@ def _increment(mutate: Mutate, register: Register) -> tuple[Status, int]:
     return Status.APPLIED, number
 
 
-def _append(mutate: Mutate, register: Register) -> tuple[Status, int]:
+def _append(mutate: Mutate, register: Register, value_bytes_max: int) -> tuple[Status, int]:
     content_type = register.content_type if register.version else mutate.content_type
     if MSGPACK in (content_type, mutate.content_type) or (content_type == TEXT and not _is_utf8(mutate.value)):
         return Status.NOT_APPENDABLE, 0
-    if len(register.value) + len(mutate.value) > VALUE_BYTES_MAX:
-        return Status.TOO_LARGE, 0
+    if len(register.value) + len(mutate.value) > value_bytes_max:
+        return Status.TOO_LARGE, value_bytes_max
     register.content_type, register.value = content_type, register.value + mutate.value
     return Status.APPLIED, len(register.value)
 

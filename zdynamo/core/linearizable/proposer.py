@@ -11,7 +11,7 @@ election and no lease. The holder of a term needs one round trip for most operat
 """
 
 from zdynamo.core.component import Handlers
-from zdynamo.core.congestion import RETRY_READ_MS, SMALL_BYTES
+from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.pending import answer
 from zdynamo.core.events import Effect, Now, Randomness, Send
@@ -29,6 +29,7 @@ from zdynamo.protocol.peer import DataAnswer, ReplicaRefused
 
 BATCH_COMMANDS_MAX = 128  # Further commands wait for the next round.
 BACKOFF_MS_MIN, BACKOFF_MS_MAX = 2, 100  # The random delay before a claim, after two consecutive terms were lost.
+STORED_BYTES_PER_MS = 8 * 2**10  # Assumed speed at which a busy voter merges and fsyncs a large value.
 LOSSES_KEPT_MS = 1_000
 REWRITES_MAX = 256  # Concurrent rewrites for tombstone GC. Further ones are left to a later pass.
 REWRITE_DEADLINE_MS = 5_000
@@ -144,11 +145,16 @@ class Proposer(Service):
         term = round.term
         peers = term.peers_up
         round.waiting, round.resends, round.has_other_layout = set(peers), 0, False
-        self._track(round, now.monotonic_ms + 2 * self._peer_timeouts.timeout_ms(peers, round.size))
+        self._track(round, now.monotonic_ms + 2 * self._timeout_ms(round))
         header = round.number, placement.layout, round.reaping_round, round.key, term.number
         round.message = Accept(*header, proposal) if proposal else Prepare(*header, term.is_held, round.register.stamp)
         effects: list[Effect] = [Send(peer, round.message) for peer in peers]
         return effects if term.needs_peers else effects + self._advance(round, placement, now)
+
+    def _timeout_ms(self, round: Round) -> int:
+        """Return the time in which the awaited voters should respond. A resend would delay a voter of a large value."""
+        storing_ms = max(0, len(round.register.value) - LARGE_BYTES) // STORED_BYTES_PER_MS
+        return self._peer_timeouts.timeout_ms(round.waiting, round.size) + storing_ms
 
     def _track(self, round: Round, retry_at_ms: int) -> None:
         round.retry_at_ms, round.answered, round.extended_ms = retry_at_ms, False, 0
@@ -276,8 +282,7 @@ class Proposer(Service):
         else:
             if now_ms >= round.retry_at_ms:
                 round.resends += 1
-                timeout_ms = self._peer_timeouts.timeout_ms(round.waiting, round.size)
-                round.retry_at_ms = now_ms + (timeout_ms << round.resends)
+                round.retry_at_ms = now_ms + (self._timeout_ms(round) << round.resends)
                 effects = [Send(peer, round.message) for peer in sorted(round.waiting)]
             round.deadline_at_ms = min(command.deadline_at_ms for command in round.batch + round.queue)
             self._pending.reschedule(round, min(round.retry_at_ms, round.deadline_at_ms))
