@@ -86,7 +86,8 @@ ALLOWED_IN_CORE = name_sets({
 ALLOWED_IN_REDIS = name_sets({
     "metrics": "",
     "replies": "",
-    "tls": "",
+    "listener": "",
+    "tls": "listener",
     "resp": "replies",
     "commands": "replies",
     "values": "commands",
@@ -94,7 +95,7 @@ ALLOWED_IN_REDIS = name_sets({
     "setup": "database",
     "scripting": "commands database replies resp",
     "session": "commands database metrics replies resp scripting",
-    "server": "metrics session tls",
+    "server": "listener metrics session tls",
 })  # fmt: skip
 PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.", "zdynamo.client.values.")
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}

@@ -8,6 +8,7 @@ from functools import partial
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
+from zdynamo.redis.listener import Listener, PlainListener
 from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.session.connection import Connection
 from zdynamo.redis.session.state import Gateway
@@ -37,7 +38,7 @@ class Server:
     async def run(self, listening: socket.socket, tls: ssl.SSLContext | None = None) -> None:
         """Serve until `end` is called, then close the socket, the connections, the scripts and the client."""
         self.gateway.metrics.connections = 0  # The metrics outlive a process that crashed.
-        listener = await self._listen(listening, tls)
+        listener = self._listen(listening, tls)
         watchers = [asyncio.create_task(self._close_stuck()), asyncio.create_task(self.gateway.stalls.watch())]
         try:
             await self._ended.wait()
@@ -50,13 +51,13 @@ class Server:
                 connection.transport.abort()
             await self.gateway.close()
 
-    async def _listen(self, listening: socket.socket, tls: ssl.SSLContext | None) -> asyncio.Server | TlsListener:
+    def _listen(self, listening: socket.socket, tls: ssl.SSLContext | None) -> Listener:
         _enable_keepalive(listening)
         new_connection = partial(Connection, self.gateway, self.connections)
         backlog = min(BACKLOG, files_max() // 16)  # This many are accepted before the connection limit applies.
         if tls is not None:
             return TlsListener(new_connection, listening, tls, backlog=backlog)
-        return await asyncio.get_running_loop().create_server(new_connection, sock=listening, backlog=backlog)
+        return PlainListener(new_connection, listening, backlog=backlog)
 
     async def _finish_commands(self) -> None:
         loop = asyncio.get_running_loop()

@@ -12,14 +12,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from zdynamo.redis.listener import Listener
+
 HANDSHAKE_S = 3.0  # A connection that takes longer to complete its handshake is closed.
-RETRY_S = 0.1  # The pause after a failure to accept, and while too many handshakes are in progress.
 RECORD_BYTES = 16 * 2**10  # The largest TLS record. Reading less would leave data that the event loop cannot see.
 TURN_RECORDS_MAX = 16  # After this many records, other connections get a turn.
 TLS_REQUIRED = b"-ERR this port requires TLS: use a rediss:// URL, or redis-cli --tls\r\n"
 
 
-class TlsListener:
+class TlsListener(Listener):
     """Accepts connections, and attaches a protocol to each one that completes its handshake."""
 
     def __init__(
@@ -32,46 +33,22 @@ class TlsListener:
         handshake_s: float = HANDSHAKE_S,
     ) -> None:
         """Start accepting. While `backlog` handshakes are in progress, further connections wait in the kernel."""
-        self._loop = asyncio.get_running_loop()
-        self._new_protocol = new_protocol
-        self._listening = listening
+        super().__init__(new_protocol, listening, backlog=backlog)
         self._context = context
-        self._handshakes_max = backlog
         self._handshake_s = handshake_s
         self._handshakes: dict[ssl.SSLSocket, asyncio.TimerHandle] = {}
-        listening.setblocking(False)
-        listening.listen(backlog)
-        self._listen()
 
     def close(self) -> None:
         """Close the listening socket and the incomplete handshakes."""
-        self._loop.remove_reader(self._listening.fileno())
-        self._listening.close()
+        super().close()
         for connection in list(self._handshakes):
             self._drop(connection)
 
-    def _listen(self) -> None:
-        if self._listening.fileno() >= 0:
-            self._loop.add_reader(self._listening.fileno(), self._accept)
+    def _count_pending(self) -> int:
+        return len(self._handshakes)
 
-    def _pause(self) -> None:
-        self._loop.remove_reader(self._listening.fileno())
-        self._loop.call_later(RETRY_S, self._listen)
-
-    def _accept(self) -> None:
-        if len(self._handshakes) >= self._handshakes_max:
-            self._pause()
-            return
-        try:
-            plain, _ = self._listening.accept()
-        except (BlockingIOError, ConnectionAbortedError):  # Another worker was faster, or the client has left.
-            return
-        except OSError:  # For example, the process has no free descriptor.
-            self._pause()
-            return
+    def _attach(self, plain: socket.socket) -> None:
         with plain, suppress(OSError):  # Wrapping detaches the descriptor from `plain`.
-            plain.setblocking(False)
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection = self._context.wrap_socket(plain, server_side=True, do_handshake_on_connect=False)
             self._handshakes[connection] = self._loop.call_later(self._handshake_s, self._drop, connection)
             self._continue_handshake(connection)
