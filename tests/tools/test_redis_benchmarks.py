@@ -27,23 +27,23 @@ def test_replies_are_checked_against_the_final_value(replies, unknown, total, lo
     assert list(find_violations(replies, unknown, total)) == violations
 
 
-def history(ends_by_value: dict[int, float], unknown: int = 0, refused: int = 0) -> History:
-    return History([Increment(value, ended, ended) for value, ended in ends_by_value.items()], unknown, refused)
+def history(ends_by_value: dict[int, float], unknown: int = 0) -> History:
+    return History([Increment(value, ended, ended) for value, ended in ends_by_value.items()], unknown)
 
 
 def test_isolated_client_counts_toward_lost_writes_but_not_toward_gaps() -> None:
-    majority = [history({1: 9, 5: 11}), history({2: 9, 6: 12}, unknown=1), history({3: 9, 7: 13}, refused=2)]
+    majority = [history({1: 9, 5: 11}), history({2: 9, 6: 12}, unknown=1), history({3: 9, 7: 13})]
     isolated = history({4: 9, 5: 11, 6: 12, 7: 13, 8: 60})
 
     figures, _ = failover.evaluate([*majority, isolated], total=7, failed_at=10)
 
-    assert figures == Figures(11, lost=4, lost_in_majority=0, unknown=1, refused=2, gap_ms=3000, reconnect_gap_ms=4000)
+    assert figures == Figures(11, lost=4, lost_in_majority=0, unknown=1, gap_ms=3000, reconnect_gap_ms=4000)
 
 
 def failover_comparison(*problems: str) -> failover.Comparison:
     rows = [
-        failover.Row("cut", "zdynamo", Figures(1500, 0, 0, 9, 0, 400, 1200), []),
-        failover.Row("cut", "Redis", Figures(1000, 450, 0, 3, 0, 6000, 6100), []),
+        failover.Row("cut", "zdynamo", Figures(1500, 0, 0, 9, 400, 1200), []),
+        failover.Row("cut", "Redis", Figures(1000, 450, 0, 3, 6000, 6100), []),
     ]
     return failover.Comparison(rows, "7.0", 5000, 1000, problems=list(problems))
 

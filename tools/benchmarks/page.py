@@ -28,12 +28,13 @@ LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in fl
 use {in_flight} connections, and a compare-and-swap loop on etcd. The write gap is the longest interval between
 acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts). Ratios
 divide zdynamo's figure by etcd's."""
-FAILOVER = """`tools/bench.py failover` runs Redis {version} with Sentinel (`down-after-milliseconds {down_after_ms}`,
-`appendfsync always`) and zdynamo on three servers, each with a sentinel or a gateway. The server with the primary, or
-the key's first owner, is killed or cut off. Four clients each send INCR every 20 ms, and reconnect after an error or a
-{timeout_ms:,} ms timeout. A cut isolates one client with the failed server; the gaps are those of the other three."""
-FAILOVER_NOTES = """A client of a cut-off gateway waits for its own timeout. Redis can limit its losses with
-`min-replicas-to-write`, which is off by default."""
+FAILOVER = """`tools/bench.py failover` runs zdynamo and Redis {version} with Sentinel (`down-after-milliseconds
+{down_after_ms}`, `appendfsync always`) on three servers. The server with the primary, or the key's first owner, is
+killed or cut off. Four clients each send INCR every 20 ms, and switch to another server's sentinel or gateway after an
+error or a {timeout_ms:,} ms timeout. A cut isolates one client with the failed server. The gaps are those of the other
+three, one of which began via that server."""
+FAILOVER_NOTES = """A client of a cut-off gateway waits for its timeout. Redis's `min-replicas-to-write`, off by
+default, would limit its losses."""
 REDIS = """`tools/bench.py redis-benchmark` uses {connections} connections to one gateway. The ratio divides its
 requests per second by those of `AsyncClient` on the same bucket. Redis {version} is one server without replicas."""
 IDLE_CONNECTIONS = """{connections:,} idle connections add {zdynamo} MiB of resident memory to a gateway, and {redis}

@@ -47,7 +47,7 @@ GAP_RATIO_MAX = 0.2
 RECOVERY_SECONDS = 60.0  # The run fails if writes have not resumed this long after Sentinel's detection time.
 LABELS = (  # One for each field of `Figures`.
     "Acknowledged writes", "Lost acknowledged writes", "Lost, excluding the isolated client", "Unknown outcomes",
-    "Refused writes", "Write gap, ms", "Write gap if the client's sentinel or gateway fails, ms",
+    "Write gap, ms", "Write gap via the failed server, ms",
 )  # fmt: skip
 
 
@@ -66,7 +66,6 @@ class Figures(Struct):
     lost: float
     lost_in_majority: float  # By the three clients that stay with the majority.
     unknown: float
-    refused: float
     gap_ms: float  # The longer gap of the two clients that begin at a surviving server.
     reconnect_gap_ms: float  # The gap of the majority's client that begins at the failing server.
 
@@ -163,7 +162,6 @@ def evaluate(histories: Sequence[History], total: int, failed_at: float) -> tupl
         lost=count_lost(replies, total),
         lost_in_majority=count_lost(majority_replies, total),
         unknown=unknown,
-        refused=sum(history.refused for history in histories),
         gap_ms=max(gaps[:-1]),
         reconnect_gap_ms=gaps[-1],
     )

@@ -26,8 +26,7 @@ class History(Struct):
     """The outcomes of one client's commands."""
 
     acknowledged: list[Increment] = []
-    unknown: int = 0  # Timeouts, broken connections and UNKNOWN errors.
-    refused: int = 0  # Other errors, which guarantee that nothing was written.
+    unknown: int = 0  # Timeouts, broken connections and UNKNOWN errors. After other errors, nothing was written.
 
     def count_started_after(self, time_s: float) -> int:
         return sum(increment.started > time_s for increment in self.acknowledged)
@@ -54,8 +53,6 @@ def _increment_until_failure(stop: Event, connection: Connection, history: Histo
     except (OSError, ErrorReply) as error:
         if isinstance(error, OSError) or str(error).startswith("UNKNOWN"):
             history.unknown += 1
-        else:
-            history.refused += 1
 
 
 def count_lost(replies: Sequence[int], total: int) -> int:
