@@ -1,5 +1,7 @@
 """How a cluster reports and regains its voting majority, including after a restore."""
 
+from functools import partial
+
 import pytest
 from support.scenarios import NAMES, cluster, request_id, send_request
 
@@ -148,3 +150,21 @@ def test_a_node_that_rejoins_from_a_backup_catches_up_like_a_lost_disk(simulatio
 
     assert simulation.nodes["c"].node.replica.votes.incarnation != incarnation
     assert increment(simulation, "c").result == 3
+
+
+def test_competing_proposers_make_progress_on_slow_links(simulation):
+    simulation.network.delay_ms = (100, 200)
+    simulation.run(3_000)
+    responses = []
+
+    def send(node, response=None):
+        responses.append(response)
+        issued_ms = simulation.now(node).wall_ms
+        request = Mutate(request_id(), "", 3_000, "stock", b"k", "increment", issued_ms, by=1, attempt=2)
+        simulation.request(node, request, partial(send, node))  # Every owner proposes a second attempt itself.
+
+    for node in NAMES:
+        send(node)
+    simulation.run(20_000)
+
+    assert sum(type(each) is Mutated for each in responses) >= 15  # A single proposer would complete about 70.

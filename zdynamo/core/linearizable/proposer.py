@@ -28,7 +28,9 @@ from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVot
 from zdynamo.protocol.peer import DataAnswer, ReplicaRefused
 
 BATCH_COMMANDS_MAX = 128  # Further commands wait for the next round.
-BACKOFF_MS_MIN, BACKOFF_MS_MAX = 2, 100  # The random delay before a claim, after two consecutive terms were lost.
+BACKOFF_MS_MIN = 2  # The shortest random delay before a claim, after two consecutive terms were lost.
+BACKOFF_LATENCIES_MAX = 10  # The longest, as a multiple of the latency of a vote.
+LATENCY_MS_MIN, LATENCY_MS_MAX = 10, 200  # A measured latency is clamped to this range.
 STORED_BYTES_PER_MS = 8 * 2**10  # Assumed speed at which a busy voter merges and fsyncs a large value.
 LOSSES_KEPT_MS = 1_000
 REWRITES_MAX = 256  # Concurrent rewrites for tombstone GC. Further ones are left to a later pass.
@@ -175,10 +177,11 @@ class Proposer(Service):
     ) -> list[Effect]:
         if not self._pending.stop_waiting(round, voter):
             return []
+        latency_ms = round.term.latency_ms = now.monotonic_ms - round.began_ms
         if vote.result == "outbid":
             self._counters["linearizable.outbid"] += 1
             return self._back_off(round.term, placement, now)
-        if (latency_ms := now.monotonic_ms - round.began_ms) > self._peer_timeouts.quick_ms:
+        if latency_ms > self._peer_timeouts.quick_ms:
             self._peer_timeouts.answered(voter, latency_ms)
         if vote.result != "granted":
             round.has_other_layout |= vote.result == "other layout"
@@ -317,11 +320,15 @@ class Proposer(Service):
         return QuorumNotMet(command.request, needed, got, f"no vote from: {absent}" if absent else "")
 
     def _back_off(self, term: Term, placement: Placement, now: Now) -> list[Effect]:
-        """Give up a term, and claim the next one immediately the first time and after a random delay thereafter."""
-        if now.monotonic_ms - term.retry_at_ms > LOSSES_KEPT_MS:
+        """Give up a term, and claim the next one immediately the first time and after a random delay thereafter.
+
+        The delay must let a competitor finish two round trips, or slow proposers would outbid each other indefinitely.
+        """
+        latency_ms = min(max(LATENCY_MS_MIN, term.latency_ms), LATENCY_MS_MAX)
+        if now.monotonic_ms - term.retry_at_ms > LOSSES_KEPT_MS + 4 * latency_ms:
             term.losses, term.retry_at_ms = 0, now.monotonic_ms
         if term.losses:
-            limit_ms = min(BACKOFF_MS_MAX, 10 << min(term.losses, 4))
+            limit_ms = latency_ms * min(BACKOFF_LATENCIES_MAX, 1 << min(term.losses, 4))
             term.retry_at_ms = now.monotonic_ms + max(BACKOFF_MS_MIN, self._random.getrandbits(16) % limit_ms)
         term.losses += 1
         return self._give_up(term, placement, now)

@@ -28,6 +28,7 @@ class Term:
         self.sequence = 0
         self.highest_seen = 0
         self.losses = 0  # Consecutive terms that were lost before a round completed.
+        self.latency_ms = 0  # The response time of the latest vote.
         self.retry_at_ms = 0  # No term is claimed before this time.
         self.rounds: dict[bytes, Round] = {}  # By storage key.
         self.adopt(placement)
