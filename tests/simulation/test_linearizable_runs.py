@@ -79,10 +79,16 @@ def _roll_back_undetected(faults: FaultSchedule) -> ActiveFault:
 
 
 def test_an_undetected_rollback_violates_the_history_and_the_invariants() -> None:
-    broken = LinearizableRun(plan(1, seconds=12))
-    broken.faults = FaultSchedule(broken.simulation, Random(1), {"rollback": _roll_back_undetected}, losses=1)
+    wanted, violated = {"linearizable", "majorities-remember"}, set[str]()
 
-    assert {"linearizable", "majorities-remember"} <= {each.promise for each in broken.result().violations}
+    for seed in range(1, 10):  # Not every rollback breaks both. A few seeds are enough.
+        broken = LinearizableRun(plan(seed, seconds=12))
+        broken.faults = FaultSchedule(broken.simulation, Random(seed), {"rollback": _roll_back_undetected}, losses=1)
+        violated |= {each.promise for each in broken.result().violations}
+        if wanted <= violated:
+            break
+
+    assert wanted <= violated
 
 
 @pytest.mark.parametrize(("sender", "invariant"), [("other", "one-holder"), ("holder", "proposals-include-answers")])
