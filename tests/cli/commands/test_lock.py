@@ -246,4 +246,4 @@ def test_no_thread_can_take_a_signal_from_the_supervisor_and_the_command_blocks_
         others = [each for each in Path(f"/proc/{process.pid}/task").iterdir() if each.name != str(process.pid)]
         masks = [int(re.search(r"SigBlk:\s*(\w+)", (each / "status").read_text())[1], 16) for each in others]
 
-    assert {mask >> (signal.SIGINT - 1) & 1 for mask in masks} == {1}
+    assert {mask >> (signal.SIGTERM - 1) & 1 for mask in masks} == {1}
