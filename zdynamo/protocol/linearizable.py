@@ -96,3 +96,12 @@ def version_context(version: int, key: bytes) -> bytes:
 def version_in(context: bytes) -> int | None:
     """Return the version in a context without verifying it, or None for the context of an ordinary bucket."""
     return int.from_bytes(context[5:], "big") if context[:1] == FORMAT and len(context) == CONTEXT_BYTES else None
+
+
+def is_utf8(data: bytes) -> bool:
+    """Return True if the data may be part of a text value."""
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return False
+    return True

@@ -34,7 +34,7 @@ from zdynamo.protocol.client import (
     Stale,
     WrongType,
 )
-from zdynamo.protocol.linearizable import INTEGER_MAX, VALUE_BYTES_MAX, version_context
+from zdynamo.protocol.linearizable import INTEGER_MAX, VALUE_BYTES_MAX, is_utf8, version_context
 from zdynamo.protocol.peer import DataAnswer
 
 DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
@@ -209,17 +209,9 @@ def _increment(mutate: Mutate, register: Register) -> tuple[Status, int]:
 
 def _append(mutate: Mutate, register: Register, value_bytes_max: int) -> tuple[Status, int]:
     content_type = register.content_type if register.version else mutate.content_type
-    if MSGPACK in (content_type, mutate.content_type) or (content_type == TEXT and not _is_utf8(mutate.value)):
+    if MSGPACK in (content_type, mutate.content_type) or (content_type == TEXT and not is_utf8(mutate.value)):
         return Status.NOT_APPENDABLE, 0
     if len(register.value) + len(mutate.value) > value_bytes_max:
         return Status.TOO_LARGE, value_bytes_max
     register.content_type, register.value = content_type, register.value + mutate.value
     return Status.APPLIED, len(register.value)
-
-
-def _is_utf8(data: bytes) -> bool:
-    try:
-        data.decode()
-    except UnicodeDecodeError:
-        return False
-    return True

@@ -4,6 +4,7 @@ from collections.abc import Container
 
 from msgspec import Struct
 
+from zdynamo.protocol.linearizable import is_utf8
 from zdynamo.redis.commands.entry import Arguments, Entry, Result, State, string_in, type_name
 from zdynamo.redis.commands.expiry import TIME_OPTIONS, TimeFormat, expiring_at, persist
 from zdynamo.redis.commands.floats import add_floats, parse_float
@@ -149,13 +150,5 @@ def _edited(state: State, value: bytes) -> Entry:
     """Replace a string and keep its expiry. The content type remains if the stored bytes were and still are text."""
     if state is None:
         return Entry(value)
-    keeps_type = state.content_type and state.packed is None and _is_utf8(value)
+    keeps_type = state.content_type and state.packed is None and is_utf8(value)
     return Entry(value, state.expires_ms, state.content_type if keeps_type else "")
-
-
-def _is_utf8(data: bytes) -> bool:
-    try:
-        data.decode()
-    except UnicodeDecodeError:
-        return False
-    return True
