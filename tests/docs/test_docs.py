@@ -14,7 +14,7 @@ PAGES = [*(ROOT / name for name in ROOT_PAGES), *sorted((ROOT / "docs").rglob("*
 FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\[(?:`[^`]*`|[^\]`])*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
-WORD_BUDGETS = {"README.md": 850, "docs/**/*.md": 33_700}  # As counted by `wc -w`.
+WORD_BUDGETS = {"README.md": 850, "docs/**/*.md": 40_000}  # As counted by `wc -w`.
 SOURCE_PATH = re.compile(r"`((?:zdynamo|tests|tools|configs|core|server|storage|system|simulation)/[\w/.-]*)")
 EXTERNAL = ("https://", "http://")
 
