@@ -96,11 +96,11 @@ def python_facts() -> Facts:
     _, schemas = msgspec.json.schema_components([protocol.ClientRequest, protocol.ClientAnswer])
     for module in available(*MESSAGE_MODULES):
         for name, value in vars(module).items():
-            # `zdynamo.messages` re-exports classes; the other modules merely import those they do not define.
+            # `zdynamo.messages` re-exports classes, and `client` those of `admin`. Other imports are not re-exports.
             if (
                 inspect.isclass(value)
                 and value.__name__ in schemas
-                and module.__name__ in (value.__module__, MESSAGE_MODULES[0])
+                and module.__name__ in (value.__module__.replace(".admin", ".client"), MESSAGE_MODULES[0])
             ):
                 yield from (f"python {module.__name__}.{name}.{field}" for field in public_names(value))
 

@@ -85,7 +85,7 @@ from zdynamo.security.tokens import Grant, credentials_of, token_for
 ROOT = Path(__file__).resolve().parents[2]
 VECTORS = ROOT / "docs" / "vectors.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
-SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "client")]
+SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "admin", "client")]
 # The messages that every client needs. Their tables are in the page, whereas the site renders the others from source.
 DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, DescribeCluster, ListKeys, GetDigest)
 DATA_RESPONSES = (Found, Absent, Done, Mutated, Topology, KeysListed, Vote)

@@ -1,28 +1,20 @@
 """Client requests and their responses.
 
-Class docstrings and trailing field comments here, in `cluster.py` and in `statistics.py` are copied to
+Class docstrings and trailing field comments here and in `admin.py`, `cluster.py` and `statistics.py` are copied to
 `docs/reference/protocol.md`.
 """
 
-from typing import Annotated, Literal, final
+from typing import Literal, final
 
-from msgspec import Meta, Struct
+from msgspec import Struct
 
-from zdynamo.protocol.cluster import (
-    Bucket,
-    CheckpointFile,
-    ClusterBucket,
-    Consistency,
-    Constants,
-    Dot,
-    Layout,
-    MemberView,
-    NodeId,
-)
+from zdynamo.protocol.admin import *  # noqa: F403 - clients import every message from this module
+from zdynamo.protocol.admin import AdminRequest, AdminResponse
+from zdynamo.protocol.admin import RequestId as RequestId
+from zdynamo.protocol.cluster import Bucket, Constants, Dot, Layout, MemberView, NodeId
 from zdynamo.protocol.levels import OLDEST_LEVEL, FeatureLevel
 from zdynamo.protocol.statistics import HintsHeld, Statistics
 
-RequestId = Annotated[bytes, Meta(min_length=16, max_length=16)]  # 8 random bytes per client, then an 8-byte counter
 CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 OTHER_CLUSTER = "this node is of cluster "  # In every release, this begins the refusal of another cluster's request.
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
@@ -146,25 +138,6 @@ class Mutate(Struct, array_like=True, tag=15, frozen=True):
     token: bytes = b""
 
 
-class ChangeBucket(Struct, array_like=True, tag=16, frozen=True):
-    """Create a bucket or change its settings on all nodes. A nil field is left unchanged. Requires feature level 2."""
-
-    request: RequestId
-    cluster: str
-    deadline_ms: int
-    bucket: str
-    action: Literal["create", "set"]
-    consistency: Consistency = "eventual"  # only for `create`
-    r: int | None = None
-    w: int | None = None
-    pr: int | None = None
-    pw: int | None = None
-    expiry_ms: int | None = None
-    conflict: str | None = None
-    revision: int = 0  # `set` is refused unless this is the bucket's revision, or 0 for a bucket not in the layout
-    token: bytes = b""
-
-
 class DescribeCluster(Struct, array_like=True, tag=3, frozen=True):
     """Request the topology. Clients use it for routing, and new nodes use it to join."""
 
@@ -204,82 +177,6 @@ class Explain(Struct, array_like=True, tag=6, frozen=True):
     deadline_ms: int
     bucket: str
     key: bytes
-    token: bytes = b""
-
-
-class ChangeMember(Struct, array_like=True, tag=8, frozen=True):
-    """Let a member own data (`join`), decommission it (`leave`), or permanently remove a dead member (`remove`)."""
-
-    request: RequestId
-    cluster: str
-    member: NodeId
-    wish: Literal["join", "leave", "remove"]
-    force: bool = False  # leave even if fewer than N replicas remain
-    token: bytes = b""
-    accept_data_loss: bool = False  # Remove the member even without a majority of owners or another replica.
-
-
-class Repair(Struct, array_like=True, tag=7, frozen=True):
-    """Start anti-entropy between this node and the other owners immediately, or poll its progress."""
-
-    request: RequestId
-    cluster: str
-    partition: int = -1  # -1 selects all partitions that this node owns
-    run: int = 0  # 0 starts a repair; otherwise, the `run` of the repair to poll
-    token: bytes = b""
-
-
-class Compact(Struct, array_like=True, tag=13, frozen=True):
-    """Start a compaction of this node's whole store, or poll its progress. Requires feature level 2."""
-
-    request: RequestId
-    cluster: str
-    start: bool  # if false, only report the progress
-    token: bytes = b""
-
-
-class RecoverPartitions(Struct, array_like=True, tag=17, frozen=True):
-    """Make this node a voter by copying from all remaining owners, or poll its progress. Requires feature level 2."""
-
-    request: RequestId
-    cluster: str
-    layout: int  # the number of the layout under which the partitions lack a majority of complete owners
-    partitions: tuple[int, ...]
-    min_token: int = 0  # later versions and fencing tokens in these partitions exceed this number
-    token: bytes = b""
-
-
-class Checkpoint(Struct, array_like=True, tag=9, frozen=True):
-    """Perform a backup step.
-
-    `hold` suspends the removal of records, `make` creates a checkpoint and resumes removal, and `drop` deletes the
-    checkpoint.
-    """
-
-    request: RequestId
-    cluster: str
-    backup: str  # an ID that the client chooses; a node serves only the latest backup that it accepted
-    step: Literal["hold", "make", "drop"]
-    token: bytes = b""
-
-
-class ReadCheckpoint(Struct, array_like=True, tag=10, frozen=True):
-    """Read part of a checkpoint file, starting at `offset`."""
-
-    request: RequestId
-    cluster: str
-    backup: str
-    file: str
-    offset: int
-    token: bytes = b""
-
-
-class FinalizeUpgrade(Struct, array_like=True, tag=12, frozen=True):
-    """Raise the cluster's feature level permanently. Send it only to a node whose `highest_level` is at least 2."""
-
-    request: RequestId
-    cluster: str
-    level: int
     token: bytes = b""
 
 
@@ -348,14 +245,6 @@ class Stale(Struct, array_like=True, tag=21, frozen=True):
 
     request: RequestId
     issued_ms: int  # a time that the key accepts now
-
-
-class BucketChanged(Struct, array_like=True, tag=22, frozen=True):
-    """The cluster has agreed on the bucket's settings, and the bucket is active."""
-
-    request: RequestId
-    bucket: ClusterBucket
-    created: bool  # false if the bucket already existed
 
 
 class QuorumNotMet(Struct, array_like=True, tag=3, frozen=True):
@@ -506,76 +395,10 @@ class ConditionFailed(Struct, array_like=True, tag=11, frozen=True):
     context: bytes
 
 
-class RepairProgress(Struct, array_like=True, tag=12, frozen=True):
-    """The progress of a repair. Each partition counts once per other owner."""
-
-    request: RequestId
-    run: int  # pass this in `Repair` to poll again
-    done: bool
-    total: int
-    compared: int
-    differing: int  # comparisons that found a difference
-    stored_here: int  # keys repaired on this node
-    stored_there: int
-    failed: tuple[tuple[str, int], ...]  # the reason and count of failed comparisons
-    waits: str = ""  # a human-readable reason why the repair is waiting, or empty
-
-
-class MemberChanged(Struct, array_like=True, tag=13, frozen=True):
-    """The node accepted the change. Gossip and rebalancing continue in the background."""
-
-    request: RequestId
-
-
-class CheckpointStepped(Struct, array_like=True, tag=14, frozen=True):
-    """The backup step is complete. After `make`, `files` lists the files of the checkpoint."""
-
-    request: RequestId
-    files: tuple[CheckpointFile, ...] = ()
-    term: int = 0  # after `make`, the highest term that the node has promised in linearizable buckets
-    not_voting: tuple[int, ...] = ()  # after `make`, as in `NodeDescription`
-
-
-class CheckpointPart(Struct, array_like=True, tag=15, frozen=True):
-    """Part of a checkpoint file. `data` is empty at the end of the file."""
-
-    request: RequestId
-    data: bytes
-
-
-class FinalizeStarted(Struct, array_like=True, tag=16, frozen=True):
-    """The node has accepted the request. Poll the `level` of each member to see when it is active."""
-
-    request: RequestId
-
-
-class CompactionProgress(Struct, array_like=True, tag=17, frozen=True):
-    """The progress of the latest compaction that a client started."""
-
-    request: RequestId
-    done: bool
-    ranges_done: int
-    ranges_total: int  # key ranges to compact; 0 until they are planned
-    store_bytes: int  # the current size of the store
-    error: str  # why a range was not compacted, or empty
-
-
-class RecoveryProgress(Struct, array_like=True, tag=23, frozen=True):
-    """The progress of `RecoverPartitions` on one node."""
-
-    request: RequestId
-    remaining: tuple[int, ...]  # the requested partitions that the node is still copying
-
-
 WriteRequest = Put | Delete | Touch | Mutate
 DataRequest = Get | WriteRequest
-CheckpointRequest = Checkpoint | ReadCheckpoint
-ClientRequest = (
-    DataRequest | DescribeCluster | DescribeNode | ListKeys | Explain | Repair | ChangeMember | CheckpointRequest
-    | FinalizeUpgrade | Compact | GetDigest | ChangeBucket | RecoverPartitions
-)  # fmt: skip
+ClientRequest = DataRequest | DescribeCluster | DescribeNode | ListKeys | Explain | GetDigest | AdminRequest
 ClientAnswer = (
     Found | Absent | Done | QuorumNotMet | OutcomeUnknown | Overloaded | Refused | Topology | NodeDescription
-    | KeysListed | Explained | ConditionFailed | RepairProgress | MemberChanged | CheckpointStepped | CheckpointPart
-    | FinalizeStarted | CompactionProgress | Vote | Mutated | WrongType | Stale | BucketChanged | RecoveryProgress
+    | KeysListed | Explained | ConditionFailed | Vote | Mutated | WrongType | Stale | AdminResponse
 )  # fmt: skip

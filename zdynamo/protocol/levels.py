@@ -12,7 +12,7 @@ RELEASES = {1: "0.2", 2: "0.3"}  # The first release that supports each level.
 
 # The level that introduced each feature that is not a message.
 STRIPPING_LEVEL = 2  # Expired values lose their bodies. Release 0.2 would never converge with such records.
-EPOCH_LEVEL = 2  # A replacement node starts a new epoch; see `protocol/epochs.py`.
+EPOCH_LEVEL = 2  # A replacement node starts a new epoch; see `protocol/cluster.py`.
 DIRECT_READS_LEVEL = 2  # Clients compare the votes of two owners; see `client/engine/direct_reads.py`.
 NEIGHBOURS_LEVEL = 2  # Large clusters monitor only neighbours. Release 0.2 expects every heartbeat.
 BUCKETS_LEVEL = 2  # Layouts carry bucket settings, and buckets may be linearizable.

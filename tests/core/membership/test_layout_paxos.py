@@ -14,8 +14,7 @@ from zdynamo.core.membership.layout_paxos import RECALL_MS, LayoutPaxos
 from zdynamo.core.ring.layout import NUMBER_MAX, build_layout
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import Topology
-from zdynamo.protocol.cluster import Constants, Layout, MemberView, NodeId
-from zdynamo.protocol.epochs import GENERATIONS_PER_EPOCH
+from zdynamo.protocol.cluster import GENERATIONS_PER_EPOCH, Constants, Layout, MemberView, NodeId
 from zdynamo.protocol.layouts import Ballot, LayoutAccept, LayoutPrepare, PaxosMessage
 from zdynamo.protocol.peer import Table
 

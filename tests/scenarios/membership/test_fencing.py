@@ -3,7 +3,7 @@
 import pytest
 from support.scenarios import all_own, cluster
 
-from zdynamo.protocol.epochs import epoch_of
+from zdynamo.protocol.cluster import epoch_of
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.simulator import Simulation

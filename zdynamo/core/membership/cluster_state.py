@@ -9,8 +9,7 @@ from zdynamo.core.membership.member_table import MemberTable
 from zdynamo.core.membership.validation import LEAP_MAX, is_valid_record
 from zdynamo.core.ring.layout import NUMBER_MAX, first_layout, is_valid_layout
 from zdynamo.protocol.client import Topology
-from zdynamo.protocol.cluster import Layout, MemberRecord, MemberStatus, NodeId
-from zdynamo.protocol.epochs import GENERATIONS_PER_EPOCH, is_replaced
+from zdynamo.protocol.cluster import GENERATIONS_PER_EPOCH, Layout, MemberRecord, MemberStatus, NodeId, is_replaced
 from zdynamo.protocol.levels import EPOCH_LEVEL, FeatureLevel
 from zdynamo.protocol.peer import Table
 

@@ -1,6 +1,6 @@
 """Detects a second process that runs on a copy of this node's data directory.
 
-Neither copy has replaced the other (see `protocol/epochs.py`), so the later process stops. It stops only after
+Neither copy has replaced the other (see `protocol/cluster.py`), so the later process stops. It stops only after
 the other process has responded directly, never because of gossip alone.
 """
 

@@ -19,8 +19,7 @@ from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, SavedVote
 from zdynamo.core.membership.validation import LEAP_MAX
 from zdynamo.core.ring.layout import is_valid_layout
-from zdynamo.protocol.cluster import Layout, NodeId, is_quorum
-from zdynamo.protocol.epochs import is_replaced
+from zdynamo.protocol.cluster import Layout, NodeId, is_quorum, is_replaced
 from zdynamo.protocol.layouts import (
     Ballot,
     LayoutAccept,

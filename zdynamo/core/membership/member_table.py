@@ -6,8 +6,7 @@ import msgspec
 import xxhash
 
 from zdynamo.core.membership.validation import is_valid_record
-from zdynamo.protocol.cluster import MemberRecord, NodeId
-from zdynamo.protocol.epochs import epoch_of, is_replaced
+from zdynamo.protocol.cluster import MemberRecord, NodeId, epoch_of, is_replaced
 
 MEMBERS_MAX = 1_000  # Further members are ignored.
 REMOVED_MAX = 500  # Number of removed members to retain, preferring the most recently started.

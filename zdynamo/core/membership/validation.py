@@ -1,7 +1,6 @@
 """Range checks for member records received from peers."""
 
-from zdynamo.protocol.cluster import MemberRecord
-from zdynamo.protocol.epochs import epoch_of, starts_of
+from zdynamo.protocol.cluster import MemberRecord, epoch_of, starts_of
 
 NUMBER_MAX = 2**53  # Bound on versions, generations and times. A member must always be able to increment its numbers.
 LEAP_MAX = 2**20  # Largest accepted increase in a member's version or generation.

@@ -11,8 +11,7 @@ from zdynamo.core.component import Component, Handlers
 from zdynamo.core.events import Effect, LogEvent, Now, Send, SendToAddress, ToRouter
 from zdynamo.core.membership.validation import is_valid_record
 from zdynamo.core.ring.placement import Placement
-from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.epochs import is_replaced
+from zdynamo.protocol.cluster import NodeId, is_replaced
 from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.peer import Frame, Hello, IndirectPing, IndirectPong, PeerMessage, Ping, Pong, Refusal, Table
 
