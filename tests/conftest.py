@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, settings
 from zmq.utils.garbage import GarbageCollectorThread
 
 FIRST_SEEDS = 2  # Tests parametrized with later seeds are marked slow.
+THREAD_EXIT_S = 10  # A thread may still be exiting after it has signalled its result to a test.
 
 
 settings.register_profile("busy machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -45,10 +46,13 @@ def no_thread_is_left() -> Iterator[None]:
 
     yield
 
-    left = [
-        thread.name
+    started = [
+        thread
         for thread in threading.enumerate()
         if thread not in before and thread.is_alive() and not thread.name.startswith("look-up ")  # DNS thread.
         if not isinstance(thread, GarbageCollectorThread)  # pyzmq keeps one per process, to track sent frames.
     ]
+    for thread in started:
+        thread.join(THREAD_EXIT_S)
+    left = [thread.name for thread in started if thread.is_alive()]
     assert not left, f"threads left behind: {left}"
