@@ -1,11 +1,11 @@
 """Read repair updates stale replicas after the client's response. Healing repairs a key without a client."""
 
 import pytest
-from support.nodes import LoneNode, get, responses, sent, view
+from support.nodes import PARTITIONS, LoneNode, get, layout_owned_by, responses, sent, view
 
 from zdynamo.core.coordinator.get import HEALS_MAX, LINGER, LINGERING_MAX
 from zdynamo.core.coordinator.read_repair import REPAIRS_MAX
-from zdynamo.core.events import Effect, PeerUnreachable, Tick
+from zdynamo.core.events import Effect, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, decode_record, encode_record, merge, write
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key
@@ -66,6 +66,17 @@ def test_a_stale_replica_that_responds_late_is_repaired() -> None:
     assert stored(answered) == {}
     assert stored(late) == {"c": NEW}
     assert reading.node.node.counters["repairs.sent"] == 1
+
+
+def test_a_coordinator_that_lost_the_partition_during_the_read_repairs_only_the_others() -> None:
+    reading = ScriptedRead(owner_with(EMPTY))
+    reading.receive("b", OLD)
+    reading.node.step(ViewChanged(view(number=2, layout=layout_owned_by(*["bc"] * PARTITIONS, number=2))))
+
+    late = reading.receive("c", NEW)
+
+    assert stored(late) == {"b": NEW}
+    assert stored_record(reading.node) == b""
 
 
 def test_replicas_that_hold_different_writes_are_all_sent_both() -> None:

@@ -50,7 +50,11 @@ class ReadRepair(Service):
         *,
         spread_dead: bool,
     ) -> list[Effect]:
-        """Send the merged record to the owners whose responses differ from it."""
+        """Send the merged record to the owners whose responses differ from it.
+
+        `placement` is that of the read, so a replica may have lost the partition since. Such a replica must not store
+        the record, because no cleanup would remove it.
+        """
         if not record.siblings:
             return []
         encoded, writers = encode_record(record), placement.writers_of(key)
@@ -66,14 +70,14 @@ class ReadRepair(Service):
         if self._in_flight >= REPAIRS_MAX or self._bytes_in_flight >= REPAIR_BYTES_MAX:
             self._counters["repairs.skipped"] += len(outdated)
             return []
-        if placement.me in outdated:
-            outdated.remove(placement.me)
+        peers = [replica for replica in outdated if replica != placement.me]
+        if placement.me in outdated and self._partitions.of(key).owned:
             local = self._replica.merge(0, key, encoded, round)
             if isinstance(local, ReplicaRefused) and local.reason != "disk":  # Peers would refuse it too.
-                self._counters["repairs.skipped"] += len(outdated) + 1
+                self._counters["repairs.skipped"] += len(outdated)
                 return []
             self._counters["repairs.skipped" if isinstance(local, ReplicaRefused) else "repairs.sent"] += 1
-        return self._send(key, encoded, round, outdated, placement, now) if outdated else []
+        return self._send(key, encoded, round, peers, placement, now) if peers else []
 
     def on_response(
         self, replica: NodeId, message: ReplicaStored, operation: RecordRepair, placement: Placement, now: Now
