@@ -3,9 +3,16 @@
 import base64
 import json
 import math
-from typing import Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
+from zdynamo.errors import MergeFunctionError, SiblingsFound
 from zdynamo.protocol.linearizable import version_in
+
+if TYPE_CHECKING:
+    from zdynamo.client.values import Value
+
+Warn = Callable[[str], None]
 
 
 def json_value(value: Any) -> Any:
@@ -40,6 +47,26 @@ def json_text(value: object) -> str:
     if isinstance(value, float):
         return json.dumps(value)
     return value if isinstance(value, str) else json.dumps(json_value(value))
+
+
+def value_fields(found: "Value", warn: Warn | None = None) -> dict[str, Any]:
+    """Return the JSON fields `value`, `siblings` and `expires_ms` of a read, omitting those that do not apply."""
+    merged = merged_siblings(found, warn) if found.exists else []
+    fields = {"value": json_value(merged[0])} if len(merged) == 1 else {}
+    fields |= {"siblings": json_value(found.siblings)} if len(found.siblings) > 1 else {}
+    return fields | ({"expires_ms": found.expires_ms} if found.expires_ms else {})
+
+
+def merged_siblings(found: "Value", warn: Warn | None = None) -> list[Any]:
+    """Return the one value that the bucket's merge function produces, or all siblings if it has no usable function."""
+    try:
+        return [found.value]
+    except SiblingsFound:
+        return found.siblings
+    except MergeFunctionError as error:
+        if warn:
+            warn(f"showing unmerged siblings: {error}")
+        return found.siblings
 
 
 def encode_context(context: bytes) -> str:

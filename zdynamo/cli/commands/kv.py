@@ -7,7 +7,7 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from zdynamo.admin.json_values import decode_context, json_value, version_fields
+from zdynamo.admin.json_values import decode_context, json_value, merged_siblings, version_fields
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -164,7 +164,7 @@ def get(
         raise typer.Exit(NOT_FOUND)
     if as_json:
         return
-    siblings = many_keys.merge_siblings(found)
+    siblings = merged_siblings(found, note)
     if len(siblings) == 1:
         show_value(siblings[0])
         return

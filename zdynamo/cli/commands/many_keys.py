@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from zdynamo.admin.json_values import json_value, version_fields
+from zdynamo.admin.json_values import json_value, value_fields, version_fields
 from zdynamo.backup.jsonl import parse_key_line
 from zdynamo.cli.options import standard_input
 from zdynamo.cli.outcomes import is_linearizable
@@ -26,7 +26,7 @@ from zdynamo.console import (
     progress_bar,
     show_json,
 )
-from zdynamo.errors import MergeFunctionError, RequestError, SiblingsFound, ZdynamoError
+from zdynamo.errors import RequestError, ZdynamoError
 from zdynamo.parsing.text import read_lines
 
 if TYPE_CHECKING:
@@ -57,24 +57,7 @@ def result_document(found: Value | ZdynamoError) -> dict[str, object]:
     """Return the JSON fields for the result of a get. If `found` is an error, raise it."""
     if isinstance(found, ZdynamoError):
         raise found
-    context = version_fields(found.context)
-    if not found.exists:
-        return {"found": False, **context}
-    merged = merge_siblings(found)
-    fields = {"value": json_value(merged[0])} if len(merged) == 1 else {}
-    fields |= {"siblings": json_value(found.siblings)} if len(found.siblings) > 1 else {}
-    return {"found": True, **fields, **({"expires_ms": found.expires_ms} if found.expires_ms else {}), **context}
-
-
-def merge_siblings(found: Value) -> list[Any]:
-    """Return the one value that the bucket's merge function produces, or all siblings if it has no usable function."""
-    try:
-        return [found.value]
-    except SiblingsFound:
-        return found.siblings
-    except MergeFunctionError as error:
-        note(f"showing unmerged siblings: {error}")
-        return found.siblings
+    return {"found": found.exists, **value_fields(found, note), **version_fields(found.context)}
 
 
 def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
