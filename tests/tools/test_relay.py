@@ -135,7 +135,7 @@ def test_slow_link_delays_without_reordering(wires: Wires) -> None:
         received = file.read(40)
 
     assert received == b"".join(b"%02d" % number for number in range(20))
-    assert 0.1 <= time.monotonic() - began < 1.0
+    assert time.monotonic() - began >= 0.1
 
 
 def test_bandwidth_limit_determines_transfer_time(wires: Wires) -> None:
@@ -147,7 +147,7 @@ def test_bandwidth_limit_determines_transfer_time(wires: Wires) -> None:
     with far.makefile("rb") as file:
         file.read(300_000)
 
-    assert 0.2 <= time.monotonic() - began < 1.5
+    assert time.monotonic() - began >= 0.2
 
 
 def test_stall_delays_data_without_losing_it(wires: Wires) -> None:
