@@ -3,6 +3,10 @@
 Each peer has a main connection for small frames and a bulk connection for *pieces* (chunks of frames). Pings and
 acknowledgements always use the main connection, so they never wait behind a large record. At feature level 1 only the
 main connection is used.
+
+Large frames are split because ZeroMQ closes a connection if one message outlasts the heartbeat timeout or exceeds the
+size limit. A longer heartbeat timeout would let writes arrive long after their deadline. Replica timeouts grow with the
+measured transfer delay, so a record is not resent while it is in transit.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,8 @@
-"""The Redis wire protocol (RESP2 and RESP3): an incremental request parser and a reply encoder, without I/O."""
+"""The Redis wire protocol (RESP2 and RESP3): an incremental request parser and a reply encoder, without I/O.
+
+hiredis is unsuitable because it parses replies: it refuses inline commands, and allocates memory for a declared array
+length before the elements arrive.
+"""
 
 import re
 

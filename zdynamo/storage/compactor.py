@@ -4,6 +4,9 @@ RocksDB compacts only in response to new writes, which an idle node does not rec
 core counts the bytes that it makes obsolete, and the compactor rewrites the key ranges that contain enough of them.
 
 All state belongs to the store's thread. A worker thread makes only the blocking call, which releases the GIL.
+
+RocksDB's deletion-triggered compaction does not help, because a tombstone is an ordinary small value to RocksDB.
+Periodic full compactions would rewrite stores that have no garbage.
 """
 
 from collections import deque

@@ -3,6 +3,8 @@
 RocksDB opens a store whose write-ahead log is truncated or missing without reporting an error. Its sequence number is
 then below the one recorded here. The file is written after the log, so it is never ahead of an intact store: not after
 kill -9, and not after a release that ignores the file has used the store.
+
+Recovering after every unclean stop would be simpler, but would make kill -9 cost availability.
 """
 
 import os

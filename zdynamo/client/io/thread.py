@@ -3,6 +3,8 @@
 A signal handler can raise an exception anywhere in a caller's code. The I/O thread therefore acquires no lock that a
 caller may hold, and runs no user code. An interrupted caller's partial work is either invisible to the thread or
 repeated by the next caller.
+
+Deferring signals is not an alternative, because only the main thread can do that.
 """
 
 import sys

@@ -3,6 +3,8 @@
 A node with a lost disk or a stale data directory, or a replacement node, would accept writes under an obsolete round,
 and every owner would reject them. It therefore requests the rounds from the owners. One owner that knows its round is
 sufficient: live owners are at most one round apart, and none advances without this node.
+
+Retrying rejected hints is not an alternative, because they cannot be distinguished from writes that were reaped.
 """
 
 from collections.abc import Iterator

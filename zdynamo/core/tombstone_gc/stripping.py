@@ -2,6 +2,8 @@
 
 Tombstone GC needs every member, so expired values would fill the disks while one is down. Stripping is local and needs
 no proof: the version stays and still supersedes older ones, and a copy that `touch` has extended wins every merge.
+
+Writing a delete instead would supersede that extended copy.
 """
 
 from zdynamo.core.records.record import strip_expired
