@@ -77,9 +77,10 @@ class Section(Struct, omit_defaults=True):
         comparison = self.comparison or self.linearizable or self.failover or self.idle_connections
         return comparison.holds if comparison else all(all(row.values()) for row in self.figures.values())
 
-    @property
-    def method(self) -> str:
-        return f"Figures are medians of {counted(self.rounds, 'round')} of {self.seconds:g} s ({self.environment})."
+    def method(self, stated_environment: str = "") -> str:
+        """Describe the measurement, omitting the environment if the page has already stated the same one."""
+        environment = "" if self.environment == stated_environment else f" ({self.environment})"
+        return f"Figures are medians of {counted(self.rounds, 'round')} of {self.seconds:g} s{environment}."
 
 
 def write_page(sections: dict[str, Section], folder: Path) -> Path:
@@ -87,7 +88,7 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
 
     The introduction states the most common measurement settings. Only sections with other settings state their own.
     """
-    method = mode([section.method for section in sections.values()] or [""])
+    method, environment = mode([(section.method(), section.environment) for section in sections.values()] or [("", "")])
     blocks = ["# Benchmarks", INTRODUCTION.format(method=method)]
     for name in filter(sections.__contains__, ["peers", "linearizable", "failover", "redis", *TABLES]):
         section = sections[name]
@@ -101,8 +102,8 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
             blocks += _redis(section.redis, section.idle_connections)
         else:
             blocks += _figures(name, section.figures, folder)
-        if section.method != method:
-            blocks.append(section.method)
+        if section.method() != method:
+            blocks.append(section.method(environment))
     page = folder / "benchmarks.md"
     wrapped = (block if block.startswith("|") else fill(block, 120, break_on_hyphens=False) for block in blocks)
     page.write_text("\n\n".join(wrapped) + "\n")

@@ -105,8 +105,11 @@ def summary(option: Option) -> str:
     """Return the sentences that define an option and its special values, without the tuning advice."""
     first, *rest = re.split(r"(?<=\.) ", option.description)
     values = [sentence for sentence in rest if sentence.startswith(("If zero", "If empty", "`"))]
-    choices = [option.bounds] if option.bounds.startswith("One of") else []
-    return " ".join([first, *values, *choices])
+    text = " ".join([first, *values])
+    choices = option.bounds.removeprefix("One of ").removesuffix(".").split(", ")
+    if option.bounds.startswith("One of") and not all(f"`{choice}`" in text for choice in choices):
+        return f"{text} {option.bounds}"
+    return text
 
 
 def sections() -> Iterator[tuple[str, str]]:
