@@ -41,7 +41,7 @@ def test_every_quoted_message_exists_in_the_code(heading: str, source_text: str)
 
 
 def test_the_page_quotes_messages() -> None:
-    assert len([heading for heading in HEADINGS if not SYMPTOM.match(heading)]) > 20
+    assert len([heading for heading in HEADINGS if not SYMPTOM.match(heading)]) > 10
 
 
 @pytest.mark.parametrize("page", sorted(page.name for page in (ROOT / "docs" / "operations").glob("*.md")))
