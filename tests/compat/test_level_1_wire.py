@@ -19,7 +19,7 @@ GOLDEN = json.loads(Path(__file__).with_name("wire_0_2.json").read_text())
 # Release 0.2 stores or relays these, so it would silently drop a new trailing field.
 CLOSED = ("Addresses", "MemberRecord", "LayoutMember", "Layout", "Constants", "Bucket", "Record", "Clock", "Sibling")
 # Fields of those structures that keep their defaults until level 2, which excludes release 0.2.
-GATED_FIELDS = {"Layout": ("buckets", "incarnations", "amendments")}
+GATED_FIELDS = {"Layout": ("buckets", "voter_ids", "amendments")}
 # Responses that only linearizable buckets send. Those require level 2, and refuse the writes of older clients.
 LINEARIZABLE_ERRORS = {"WrongType", "Stale"}
 # These raise the level, and are exchanged only with nodes that report support for them.

@@ -45,7 +45,7 @@ STORED_FIELDS = {
     Constants: "partitions n hash_version min_members",
     MemberRecord: "id version name generation process_id started_ms addresses zone weight status",
     Addresses: "client peer gossip http",
-    Layout: "number digest step members places others buckets incarnations amendments",
+    Layout: "number digest step members places others buckets voter_ids amendments",
     ClusterBucket: "settings consistency state creator revision",
     Bucket: "name r w pr pw expiry_ms conflict",
     LayoutMember: "id zone weight",

@@ -139,7 +139,7 @@ def test_a_restored_cluster_serves_linearizable_buckets_without_recovery(simulat
 
 def test_a_node_that_rejoins_from_a_backup_catches_up_like_a_lost_disk(simulation):
     disk = as_rejoining(simulation.disks["c"].copy(), simulation.nodes["c"].view)
-    incarnation = simulation.nodes["c"].node.replica.votes.incarnation
+    voter_id = simulation.nodes["c"].node.replica.votes.voter_id
     assert type(increment(simulation, "a")) is Mutated
     simulation.kill("c")
     simulation.disks["c"] = disk
@@ -148,7 +148,7 @@ def test_a_node_that_rejoins_from_a_backup_catches_up_like_a_lost_disk(simulatio
     simulation.run_until(lambda: simulation.all_see(NAMES) and all_vote(simulation))
     simulation.kill("a")
 
-    assert simulation.nodes["c"].node.replica.votes.incarnation != incarnation
+    assert simulation.nodes["c"].node.replica.votes.voter_id != voter_id
     assert increment(simulation, "c").result == 3
 
 

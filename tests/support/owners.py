@@ -46,7 +46,7 @@ class Owners:
         self.decide(owners)
 
     def decide(self, readers, others="", *, step="rest", state="active", adopted_by=None):
-        """Decide the next layout, which names every node's current incarnation."""
+        """Decide the next layout, which names every node's current voter ID."""
         places, moving = (tuple(map(self.names.index, nodes)) for nodes in (readers, others))
         layout = build_layout(
             self.layout.number + 1 if self.layout else 1,
@@ -58,7 +58,7 @@ class Owners:
         self.layout = replace(
             layout,
             buckets=(ClusterBucket(Bucket(BUCKET), "linearizable", state),),
-            incarnations=tuple((name, self.nodes[name].replica.votes.incarnation) for name in self.names),
+            voter_ids=tuple((name, self.nodes[name].replica.votes.voter_id) for name in self.names),
         )
         self.adopt(self.names if adopted_by is None else adopted_by)
 

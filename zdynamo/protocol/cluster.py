@@ -120,7 +120,7 @@ class Layout(Struct, array_like=True, frozen=True):
     # An entry is empty if its partition is not moving.
     others: tuple[tuple[int, ...], ...] = ()  # like `places`, for the incoming or outgoing owners; empty at rest
     buckets: tuple[ClusterBucket, ...] = ()  # sorted by name
-    incarnations: tuple[tuple[NodeId, int], ...] = ()  # the store of each member that may vote in linearizable buckets
+    voter_ids: tuple[tuple[NodeId, int], ...] = ()  # the store of each member that may vote in linearizable buckets
     amendments: int = 0  # the number of consecutive layouts, up to this one, that changed only the two fields above
 
     @property

@@ -52,9 +52,9 @@ class PrepareLevel(Struct, array_like=True, tag=-1, frozen=True):
 
 
 class Readmit(Struct, array_like=True, tag=-2, frozen=True):
-    """Sent by the process thread to its router to request a layout that names this incarnation of the node's store."""
+    """Sent by the process thread to its router to request a layout that names the voter ID of the node's store."""
 
-    incarnation: int
+    voter_id: int
 
 
 class AmendLayout(Struct, array_like=True, tag=-3, frozen=True):
@@ -62,7 +62,7 @@ class AmendLayout(Struct, array_like=True, tag=-3, frozen=True):
 
     number: int
     buckets: tuple[ClusterBucket, ...]
-    incarnations: tuple[tuple[NodeId, int], ...]
+    voter_ids: tuple[tuple[NodeId, int], ...]
 
 
 MembershipMessage = (

@@ -100,7 +100,7 @@ class BucketStatusResponse(Struct, array_like=True, tag=56, frozen=True):
 
     request: bytes
     number: int
-    incarnation: int  # The incarnation of the sender's store.
+    voter_id: int  # The voter ID of the sender's store.
     records: Literal["unknown", "none", "some"]
 
 

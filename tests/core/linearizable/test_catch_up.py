@@ -150,7 +150,7 @@ def test_a_node_that_may_have_lost_votes_requests_readmission_and_then_catches_u
 
     owners.catch_up("b", "ac")
     assert not owners.can_vote("b")
-    assert ("b", Readmit(owners.nodes["b"].replica.votes.incarnation)) in owners.to_router
+    assert ("b", Readmit(owners.nodes["b"].replica.votes.voter_id)) in owners.to_router
 
     owners.decide("abc")
     assert not owners.can_vote("b")

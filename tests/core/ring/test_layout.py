@@ -165,7 +165,7 @@ def test_an_invalid_layout_is_detected(forged: Layout) -> None:
 LOCKS = ClusterBucket(Bucket("locks"), "linearizable")
 
 
-def test_every_transition_keeps_the_buckets_and_the_incarnations_of_its_members() -> None:
+def test_every_transition_keeps_the_buckets_and_the_voter_ids_of_its_members() -> None:
     start = amended(FIRST, (LOCKS,), ((A.id, 1), (C.id, 3)))
     taking = change_to([A, B], start, CONSTANTS)
     leaving = with_reads_moved(taking)
@@ -174,9 +174,9 @@ def test_every_transition_keeps_the_buckets_and_the_incarnations_of_its_members(
     last = without(C.id.__eq__, rest)
 
     for layout in (taking, roll_back({0}, taking), roll_back(range(4), taking), leaving, rest):
-        assert (layout.buckets, layout.incarnations, layout.amendments) == (start.buckets, start.incarnations, 0)
+        assert (layout.buckets, layout.voter_ids, layout.amendments) == (start.buckets, start.voter_ids, 0)
         assert is_valid_layout(layout, CONSTANTS)
-    assert (last.buckets, last.incarnations) == ((LOCKS,), ((A.id, 1),))
+    assert (last.buckets, last.voter_ids) == ((LOCKS,), ((A.id, 1),))
 
 
 @pytest.mark.parametrize(
@@ -192,7 +192,7 @@ def test_every_transition_keeps_the_buckets_and_the_incarnations_of_its_members(
         amended(FIRST, (LOCKS,), ((A.id, 1), (A.id, 2))),
         amended(replace(FIRST, amendments=1), (), ()),
     ],
-    ids=["digest", "order", "twice", "too many", "quorum", "state", "non-member", "two incarnations", "amendments"],
+    ids=["digest", "order", "twice", "too many", "quorum", "state", "non-member", "two voter IDs", "amendments"],
 )
 def test_an_invalid_amendment_is_detected(layout: Layout) -> None:
     assert not is_valid_layout(layout, CONSTANTS)

@@ -100,10 +100,8 @@ def configured(*sections: Bucket | ClusterBucket, **options: Any) -> Simulation:
 
 
 def are_admitted(simulation: Simulation) -> bool:
-    incarnations = {
-        each.membership.cluster.me.id: each.node.replica.votes.incarnation for each in simulation.nodes.values()
-    }
-    return all(each.view and dict(each.view.layout.incarnations) == incarnations for each in simulation.nodes.values())
+    voter_ids = {each.membership.cluster.me.id: each.node.replica.votes.voter_id for each in simulation.nodes.values()}
+    return all(each.view and dict(each.view.layout.voter_ids) == voter_ids for each in simulation.nodes.values())
 
 
 def test_every_node_uses_a_created_bucket_when_the_response_arrives() -> None:
@@ -268,7 +266,7 @@ def test_a_created_bucket_counts_as_named() -> None:
     assert isinstance(send_request(simulation, "a", put("carts")), Done)
 
 
-def test_the_first_linearizable_bucket_names_every_incarnation() -> None:
+def test_the_first_linearizable_bucket_names_every_voter_id() -> None:
     simulation = cluster()
 
     response = apply(simulation, "c", create_locks())

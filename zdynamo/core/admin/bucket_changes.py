@@ -59,7 +59,7 @@ class Edit(Struct, frozen=True):
     """A step that requires an amendment."""
 
     entry: ClusterBucket | None  # None removes the entry.
-    incarnations: tuple[tuple[NodeId, int], ...] = ()  # If not empty, replaces those of the layout.
+    voter_ids: tuple[tuple[NodeId, int], ...] = ()  # If not empty, replaces those of the layout.
 
 
 Response = BucketChanged | Refused | OutcomeUnknown
@@ -199,8 +199,8 @@ class BucketChanges(Service):
         if _is_complete(survey, change, placement):
             is_first = not placement.view.layout.has_linearizable("active")  # Later, only readmission names a store.
             members = [node for node in placement.layout_members if is_first and node in survey.reports]
-            incarnations = tuple((node, survey.reports[node].incarnation) for node in members)
-            return Edit(replace(entry, state="active"), incarnations)
+            voter_ids = tuple((node, survey.reports[node].voter_id) for node in members)
+            return Edit(replace(entry, state="active"), voter_ids)
         if now_ms - self._creating_since_ms[entry.name] >= CREATION_MS:
             change.cancellation = f"the creation of bucket {entry.name!r} was cancelled: {change.obstacle}"
             return Edit(None)
@@ -244,8 +244,8 @@ class BucketChanges(Service):
     def _amendment(self, edits: dict[str, Edit], placement: Placement) -> Effect:
         entries = self._buckets.entries | {name: edit.entry for name, edit in edits.items()}
         buckets = tuple(entry for name in sorted(entries) if (entry := entries[name]))
-        named = (edit.incarnations for edit in edits.values() if edit.incarnations)
-        amendment = AmendLayout(placement.layout, buckets, next(named, placement.view.layout.incarnations))
+        named = (edit.voter_ids for edit in edits.values() if edit.voter_ids)
+        amendment = AmendLayout(placement.layout, buckets, next(named, placement.view.layout.voter_ids))
         return ToRouter(placement.view.cluster, placement.me, amendment)
 
 

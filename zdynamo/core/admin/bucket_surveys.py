@@ -60,12 +60,12 @@ class BucketReports(Service):
 
     def report(self, request: BucketStatusRequest, placement: Placement) -> BucketStatusResponse:
         """Return this node's report. The record of a hint is stored like any other, and therefore counts."""
-        number, incarnation = placement.layout, self._replica.votes.incarnation
+        number, voter_id = placement.layout, self._replica.votes.voter_id
         is_recovering = bool(self._partitions.recovering)  # Records may be in quarantine, or may yet arrive.
         if not request.bucket or request.number != number or is_recovering:
-            return BucketStatusResponse(request.request, number, incarnation, "unknown")
+            return BucketStatusResponse(request.request, number, voter_id, "unknown")
         has_records = _has_records(self._store, request.bucket.encode(), placement.partitions)
-        return BucketStatusResponse(request.request, number, incarnation, "some" if has_records else "none")
+        return BucketStatusResponse(request.request, number, voter_id, "some" if has_records else "none")
 
 
 def _has_records(store: Store, bucket: bytes, partitions: int) -> bool:

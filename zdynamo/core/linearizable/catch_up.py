@@ -59,7 +59,7 @@ class CatchUp(Service):
         self._on_peer_round = on_peer_round
         self._votes = self._replica.votes
         self._timer = context.timers.add(self._on_timer)
-        self._votes.on_reincarnation = lambda: self._timer.by(0)
+        self._votes.on_new_voter_id = lambda: self._timer.by(0)
         self._queue: deque[Copy] = deque()
         self._blocked: list[Copy] = []  # Too few sources were available.
         self._active: dict[int, Copy] = {}
@@ -111,7 +111,7 @@ class CatchUp(Service):
             if not self._votes.incomplete(placement):
                 return []
             self._timer.set(now.monotonic_ms + READMIT_MS)
-            return [ToRouter(placement.view.cluster, placement.me, Readmit(self._votes.incarnation))]
+            return [ToRouter(placement.view.cluster, placement.me, Readmit(self._votes.voter_id))]
         if now.monotonic_ms >= self._retry_at_ms:
             for copy in self._blocked:
                 copy.failed.clear()

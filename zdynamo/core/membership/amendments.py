@@ -1,4 +1,4 @@
-"""Proposes amendments, which are layouts that keep the owners and change only the buckets or the incarnations.
+"""Proposes amendments, which are layouts that keep the owners and change only the buckets or the voter IDs.
 
 Each node proposes its own amendments, even if it is not a voter. A proposal that loses to another layout is not carried
 over: the process thread derives its next request from the layout that won.
@@ -23,14 +23,14 @@ class Amendments:
         self._cluster = cluster
         self._paxos = paxos
         self._random = random
-        self._incarnation = 0  # The incarnation that awaits readmission, or 0.
+        self._voter_id = 0  # The voter ID that awaits readmission, or 0.
         self._retry_ms = RETRY_MIN_MS
         self._propose_due_ms = 0
 
     @property
     def next_due_ms(self) -> int | None:
         """The time of the next proposal of a pending readmission."""
-        return self._propose_due_ms if self._incarnation else None
+        return self._propose_due_ms if self._voter_id else None
 
     def on_layout_change(self, now_ms: int) -> None:
         """Reset the backoff, because the next layout number has a new vote."""
@@ -41,25 +41,25 @@ class Amendments:
         layout = self._cluster.joined_layout
         if request.number != layout.number or now_ms < self._propose_due_ms:
             return []
-        return self._propose(amended(layout, request.buckets, request.incarnations), now_ms)
+        return self._propose(amended(layout, request.buckets, request.voter_ids), now_ms)
 
-    def on_readmit(self, incarnation: int, now_ms: int) -> list[MembershipEffect]:
-        """Propose layouts until one names this incarnation of the node's store."""
-        self._incarnation = incarnation
+    def on_readmit(self, voter_id: int, now_ms: int) -> list[MembershipEffect]:
+        """Propose layouts until one names this voter ID for the node."""
+        self._voter_id = voter_id
         return self.tick(now_ms)
 
     def tick(self, now_ms: int) -> list[MembershipEffect]:
         """Propose a pending readmission if it is due and still necessary."""
-        if not self._incarnation or now_ms < self._propose_due_ms:
+        if not self._voter_id or now_ms < self._propose_due_ms:
             return []
         layout, me = self._cluster.joined_layout, self._cluster.me.id
-        incarnations = dict(layout.incarnations)
+        voter_ids = dict(layout.voter_ids)
         is_member = any(member.id == me for member in layout.members)
-        if not (is_member and layout.has_linearizable("active")) or incarnations.get(me) == self._incarnation:
-            self._incarnation = 0
+        if not (is_member and layout.has_linearizable("active")) or voter_ids.get(me) == self._voter_id:
+            self._voter_id = 0
             return []
-        incarnations[me] = self._incarnation
-        return self._propose(amended(layout, layout.buckets, tuple(sorted(incarnations.items()))), now_ms)
+        voter_ids[me] = self._voter_id
+        return self._propose(amended(layout, layout.buckets, tuple(sorted(voter_ids.items()))), now_ms)
 
     def _propose(self, layout: Layout, now_ms: int) -> list[MembershipEffect]:
         self._propose_due_ms = now_ms + self._retry_ms + self._random.getrandbits(16) % self._retry_ms

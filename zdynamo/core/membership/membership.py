@@ -238,8 +238,8 @@ class Membership:
                 return self._adopt_level(FeatureLevel(prepared=level), now_ms)
             case AmendLayout() if is_local:
                 return self._adopt_decided(self._amendments.on_request(message, now_ms), now_ms)
-            case Readmit(incarnation) if is_local:
-                return self._adopt_decided(self._amendments.on_readmit(incarnation, now_ms), now_ms)
+            case Readmit(voter_id) if is_local:
+                return self._adopt_decided(self._amendments.on_readmit(voter_id, now_ms), now_ms)
             case Refusal() if record := self.cluster.table.get(sender):
                 return [self._query_seed(record.addresses.client)]  # The topology shows whether this node is fenced.
             case Table():

@@ -2,7 +2,7 @@
 
 An owner votes in a partition if both conditions hold:
 
-- The layout names the *incarnation* of its store. A store that may have lost a vote draws a new incarnation. The layout
+- The layout names the *voter ID* of its store. A store that may have lost a vote draws a new voter ID. The layout
   that names it has a new number, which ends every round that counted the lost vote.
 - Its copy is *complete*: the owner has caught up from a majority of voters (`linearizable/catch_up.py`) and has voted
   ever since. An incoming owner votes before it is complete, because rounds then also need a majority of the old owners.
@@ -21,7 +21,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.keyspace import PREFIX_BYTES
 
-VOTER_KEY = OWN_KEYS + b"incarnation"
+VOTER_KEY = OWN_KEYS + b"incarnation"  # Stores the voter ID. Existing stores depend on this spelling.
 PARTITION_KEY = OWN_KEYS + b"promise"  # Followed by the partition number.
 
 
@@ -34,7 +34,7 @@ class PartitionVote(Struct, array_like=True):
 
 
 class _Voter(Struct, array_like=True):
-    incarnation: int
+    voter_id: int
     layout: int = 0  # The last layout applied to the partitions.
 
 
@@ -42,7 +42,7 @@ class Votes:
     """This node's promises and its right to vote. Nothing is stored until a linearizable bucket exists."""
 
     def __init__(self, store: Store, *, nonce: int, has_lost_votes: bool) -> None:
-        """Load the state. `nonce` is random for each process, and seeds new incarnations."""
+        """Load the state. `nonce` is random for each process, and seeds new voter IDs."""
         self._store = store
         self._nonce = nonce
         self._partitions: defaultdict[int, PartitionVote] = defaultdict(PartitionVote)
@@ -50,17 +50,17 @@ class Votes:
         self._is_active = False  # A linearizable bucket has finished its creation.
         self._is_admitted = False
         self.round_jumps: Counter[int] = Counter()  # By partition. A jump invalidates a catch-up in progress.
-        self.on_reincarnation: Callable[[], None] = lambda: None
+        self.on_new_voter_id: Callable[[], None] = lambda: None
         for key, encoded in store.scan(PARTITION_KEY, PARTITION_KEY + b"\xff"):
             self._partitions[int.from_bytes(key[-PREFIX_BYTES:], "big")] = msgpack.decode(encoded, type=PartitionVote)
         saved = store.get(VOTER_KEY)
-        self._voter = msgpack.decode(saved, type=_Voter) if saved else self._draw_incarnation()
+        self._voter = msgpack.decode(saved, type=_Voter) if saved else self._draw_voter_id()
         if saved and has_lost_votes:
             self.reincarnate()
 
     @property
-    def incarnation(self) -> int:
-        return self._voter.incarnation
+    def voter_id(self) -> int:
+        return self._voter.voter_id
 
     @property
     def highest_term(self) -> int:
@@ -76,8 +76,8 @@ class Votes:
         return self._partitions[partition].majority > 0
 
     def is_admitted(self, placement: Placement) -> bool:
-        """Return True if the layout names this store's incarnation."""
-        return (placement.me, self.incarnation) in placement.view.layout.incarnations
+        """Return True if the layout names this store's voter ID."""
+        return (placement.me, self.voter_id) in placement.view.layout.voter_ids
 
     def can_vote(self, partition: int, placement: Placement) -> bool:
         if not (self._is_admitted and placement.view.is_verified):
@@ -144,28 +144,28 @@ class Votes:
 
     def reincarnate(self) -> None:
         """Stop voting until the node has been readmitted and has caught up, because votes may have been lost."""
-        self._voter, self._is_admitted = self._draw_incarnation(), False
+        self._voter, self._is_admitted = self._draw_voter_id(), False
         for number in self._partitions:
             self._mark(number, 0)
         if self._store.get(VOTER_KEY) is not None:
             self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
         if self._placement:
             self.adopt(self._placement, None)
-            self.on_reincarnation()
+            self.on_new_voter_id()
 
     def _majority_under(self, number: int, placement: Placement, before: Placement | None) -> int:
         """Return `PartitionVote.majority` under a new layout."""
         saved, majority = self._partitions[number].majority, majority_of(placement.readers[number])
         if not _is_acceptor(number, placement):
             return 0
-        if not self._is_active:  # No register exists yet, and activation will name the current incarnation.
+        if not self._is_active:  # No register exists yet, and activation will name the current voter ID.
             return majority
         if placement.takes_over(number) and not (before and placement.continues_move(number, before)):
             return 0
         # A smaller majority, after a forced removal, need not overlap the majorities that accepted earlier writes.
         return majority if self._is_admitted and 0 < saved <= majority else 0
 
-    def _draw_incarnation(self) -> _Voter:
+    def _draw_voter_id(self) -> _Voter:
         self._nonce += 1
         return _Voter(self._nonce % 2**62 + 1)
 

@@ -6,7 +6,7 @@ taking    New owners copy the data and receive all writes. The old owners serve 
 leaving   New owners have all data and serve reads. Old owners still receive writes, for nodes on the previous layout.
 rest      All nodes know the new owners. The old owners hand off their remaining records.
 
-Every transition keeps the buckets and incarnations. An *amendment* changes only those, in any step.
+Every transition keeps the buckets and voter IDs. An *amendment* changes only those, in any step.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -83,12 +83,10 @@ def without(is_gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
     return _successor(layout, "rest", members, table)
 
 
-def amended(layout: Layout, buckets: tuple[ClusterBucket, ...], incarnations: tuple[tuple[NodeId, int], ...]) -> Layout:
+def amended(layout: Layout, buckets: tuple[ClusterBucket, ...], voter_ids: tuple[tuple[NodeId, int], ...]) -> Layout:
     """Return the next layout, with the same owners and step."""
     number, amendments = layout.number + 1, layout.amendments + 1
-    return _with_digest(
-        replace(layout, number=number, buckets=buckets, incarnations=incarnations, amendments=amendments)
-    )
+    return _with_digest(replace(layout, number=number, buckets=buckets, voter_ids=voter_ids, amendments=amendments))
 
 
 def owners_min(layout: Layout) -> int:
@@ -119,7 +117,7 @@ def is_valid_layout(layout: Layout, constants: Constants) -> bool:
         and all(_are_distinct(places, len(ids), constants.n) for places in others)
         and (layout.step == "rest") == (not any(others))
         and is_valid_table(layout.buckets, constants.n)
-        and [node for node, _ in layout.incarnations] == sorted(dict(layout.incarnations).keys() & ids)
+        and [node for node, _ in layout.voter_ids] == sorted(dict(layout.voter_ids).keys() & ids)
         and 0 <= layout.amendments < layout.number
         and layout == _with_digest(layout)
     )
@@ -141,18 +139,18 @@ def _successor(
     *,
     number: int = 0,
 ) -> Layout:
-    """Build the next layout, with the same buckets and the incarnations of the remaining members."""
+    """Build the next layout, with the same buckets and the voter IDs of the remaining members."""
     ids = {member.id for member in members}
-    incarnations = tuple(entry for entry in layout.incarnations if entry[0] in ids)
+    voter_ids = tuple(entry for entry in layout.voter_ids if entry[0] in ids)
     return _with_digest(
-        Layout(number or layout.number + 1, 0, step, members, places, others, layout.buckets, incarnations)
+        Layout(number or layout.number + 1, 0, step, members, places, others, layout.buckets, voter_ids)
     )
 
 
 def _with_digest(layout: Layout) -> Layout:
     """Compute the digest. While the fields of feature level 2 are unused, it equals the digest of release 0.2."""
     fields = layout.number, layout.step, layout.members, layout.places, layout.others
-    added = layout.buckets, layout.incarnations, layout.amendments
+    added = layout.buckets, layout.voter_ids, layout.amendments
     return replace(layout, digest=xxhash.xxh3_64_intdigest(_encode((*fields, *added) if any(added) else fields)))
 
 

@@ -79,7 +79,7 @@ class FaultSchedule:
         self.joined = 0  # The number of nodes added so far.
         self.leaving: set[str] = set()  # Nodes that are being decommissioned.
         self.gone: dict[str, NodeId] = {}  # Removed nodes whose replicas may not have been rebuilt yet.
-        self._incarnations: dict[NodeId, int] = {}  # Those that the layout names, or that an activation may name.
+        self._voter_ids: dict[NodeId, int] = {}  # Those that the layout names, or that an activation may name.
         self._claimed: set[str] = set()  # Resources claimed by active faults.
         self._new_claims: list[str] = []  # The claims of the fault that is starting.
         self._pending: list[End] = []  # Scheduled callbacks that continue or end faults.
@@ -195,11 +195,11 @@ class FaultSchedule:
     def _awaiting_readmission(self, layout: Layout) -> set[str]:
         """Return the nodes that have lost their votes. A node that runs under an old layout may not know this yet."""
         current = {
-            name: (node.disk.kept.node, node.node.replica.votes.incarnation)
+            name: (node.disk.kept.node, node.node.replica.votes.voter_id)
             for name, node in self.simulation.nodes.items()
         }
-        self._incarnations = dict(layout.incarnations) or dict(current.values()) | self._incarnations
-        return {name for name, (node, number) in current.items() if self._incarnations.get(node, number) != number}
+        self._voter_ids = dict(layout.voter_ids) or dict(current.values()) | self._voter_ids
+        return {name for name, (node, number) in current.items() if self._voter_ids.get(node, number) != number}
 
     def span(self, low_ms: int, high_ms: int) -> int:
         return int(self.random.randint(low_ms, high_ms) * self._pace)
