@@ -100,7 +100,7 @@ def _records() -> dict[str, Callable[[], object]]:
         "merge: equal": lambda: merge(first, duplicate),
         "merge: one covers the other": lambda: merge(first, second),
         "merge: concurrent": lambda: merge(first, other),
-        "write over a sibling": lambda: write(first, first.clock, newer),
+        "overwrite a sibling": lambda: write(first, first.clock, newer),
         "encode a record": lambda: encode_record(first),
         "decode a record": lambda: decode_record(encoded),
         "adjust a hash tree": _tree_update(first, second),

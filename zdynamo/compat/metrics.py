@@ -36,7 +36,7 @@ def with_former_metrics(families: Iterable[Metric]) -> Iterator[Metric]:
     """Yield each metric with the labels that it had in 0.1, followed by its alias if it was renamed."""
     for family in families:
         name = family.name.removeprefix(PREFIX)
-        if name == "dropped":  # Both labels go on one series, because a second series would double sums.
+        if name == "dropped":  # One series has both labels, because a second series would double sums.
             family.samples = [
                 sample._replace(labels=sample.labels | _channel(DROPPED_CHANNELS, sample.labels["to"]))
                 for sample in family.samples

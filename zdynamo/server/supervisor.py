@@ -30,7 +30,7 @@ BACKLOG = 1_024  # Connections waiting to be accepted. Beyond this, clients retr
 
 
 class Program(NamedTuple):
-    """What a supervisor runs."""
+    """The sidecar program that a supervisor runs."""
 
     arguments: list[str]
     descriptors: tuple[int, ...]  # The open files that the process inherits, including its listening socket.

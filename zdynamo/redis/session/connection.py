@@ -179,7 +179,7 @@ class Connection(asyncio.Protocol):
                 self.transport.pause_reading()
 
     def _close(self) -> None:
-        """Close the transport. After an error, first discard the input that may still be on its way.
+        """Close the transport. After an error, first discard the input that may still be in flight.
 
         Closing a socket with unread input resets the connection, and the client would lose the error.
         """
