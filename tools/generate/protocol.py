@@ -90,6 +90,8 @@ SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", 
 DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, DescribeCluster, ListKeys, GetDigest)
 DATA_RESPONSES = (Found, Absent, Done, Mutated, Topology, KeysListed, Vote)
 ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale)
+KEY_FIELDS = ["deadline_ms", "bucket", "key"]  # The page describes these fields once, for all requests that share them.
+COLUMNS = ("Index", "Field", "Type", "Default", "Notes")
 
 ID = bytes(range(16))
 A, B = "0123456789abcdef", "fedcba9876543210"
@@ -281,10 +283,18 @@ def section(kind: type, common_fields: int = 0) -> str:
     """Render a struct's fields as a Markdown table, omitting the first `common_fields`, which messages share."""
     tag = kind.__struct_config__.tag  # type: ignore[attr-defined]
     title = f"### {kind.__name__}" + (f": {tag}" if tag is not None else "")
-    lines = [title, "", inspect.getdoc(kind) or "", "", "| Index | Field | Type | Default | Notes |", "|---" * 5 + "|"]
-    for index, field in list(enumerate(fields(kind), 0 if tag is None else 1))[common_fields:]:
-        lines.append(f"| {index} | `{field.name}` | {field.kind} | {field.default} | {field.meaning} |")
-    return "\n".join(lines) + "\n"
+    indexed = list(enumerate(fields(kind), 0 if tag is None else 1))[common_fields:]
+    if common_fields and [field.name for _, field in indexed[: len(KEY_FIELDS)]] == KEY_FIELDS:
+        indexed = indexed[len(KEY_FIELDS) :]
+    rows = [[str(index), f"`{field.name}`", field.kind, field.default, field.meaning] for index, field in indexed]
+    return "\n".join([title, "", inspect.getdoc(kind) or "", "", *table(rows)]) + "\n"
+
+
+def table(rows: list[list[str]]) -> list[str]:
+    """Render the lines of a table of fields, without its empty columns."""
+    columns = [column for column in zip(COLUMNS, *rows, strict=True) if any(column[1:])]
+    header, *body = ("| " + " | ".join(row) + " |" for row in zip(*columns, strict=True))
+    return [header, "|---" * len(columns) + "|", *body]
 
 
 def fields(kind: type) -> Iterator[Field]:
