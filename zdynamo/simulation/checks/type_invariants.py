@@ -1,0 +1,213 @@
+"""Invariants of counters, sets and maps.
+
+All three are checked as collections of named *elements*: members, fields or increments. The increments of a counter
+have the amounts 1, 4, 16 and so on, with either sign, so a total reveals how many times each increment was counted.
+
+Lost disks excuse nothing, because the fault schedule destroys at most W-1 replicas at a time.
+"""
+
+from collections.abc import Callable, Iterator
+from math import inf
+from typing import Any, Literal
+
+from msgspec import Struct
+
+from zdynamo.core.records.record import CLIENT_BYTES, Clock, covers
+from zdynamo.protocol.cluster import Dot
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.history import Key, OperationOutcome
+
+BASE = 4
+INCREMENTS_MAX = 30  # Per counter, so that every total fits in 64 bits.
+
+Kind = Literal["counter", "set", "map"]
+
+
+class Attempt(Struct, frozen=True):
+    """One application of an update by a coordinator."""
+
+    at_ms: int
+    dot: Dot
+    clock: Clock  # The clock of the resulting record, which covers every attempt that this one observed.
+
+
+class Update(Struct, kw_only=True, eq=False):
+    """One call that changes a key. The values of a map field are distinct."""
+
+    client: str
+    written: dict[str, Any] = {}  # Members with the value None, fields, or one increment with its amount.
+    removed: tuple[str, ...] = ()
+    is_delete: bool = False
+    ttl_ms: int = 0
+    strict: bool = False  # The update used pw=W, with R + W > N.
+    vouched: bool = True  # See `Operation.vouched`.
+    begin_ms: int
+    end_ms: int = -1
+    request: bytes = b""
+    outcome: OperationOutcome = ""
+    attempts: list[Attempt] = []
+
+    def __str__(self) -> str:
+        parts = [f"write {name}" if value is None else f"write {name}={value}" for name, value in self.written.items()]
+        parts += [f"remove {name}" for name in self.removed] + ["delete"] * self.is_delete
+        return f"[{', '.join(parts)}] by {self.client} at {self.begin_ms} ms"
+
+    def removes(self, name: str) -> bool:
+        return self.is_delete or name in self.removed
+
+    def is_later(self, other: "Update") -> bool:
+        """Return True if the same client started this update after `other`."""
+        return self.request > other.request and self.request[:CLIENT_BYTES] == other.request[:CLIENT_BYTES]
+
+    def may_have_observed(self, other: "Update") -> bool:
+        return any(covers(mine.clock, theirs.dot) for mine in self.attempts for theirs in other.attempts)
+
+    def has_observed(self, other: "Update") -> bool:
+        """Return True if every attempt of this update observed every attempt of `other`."""
+        observations = [covers(mine.clock, theirs.dot) for mine in self.attempts for theirs in other.attempts]
+        return bool(observations) and all(observations)
+
+
+class Reading(Struct, kw_only=True):
+    """The value that a get or an increment returned."""
+
+    client: str
+    value: Any  # None if the key was absent.
+    begin_ms: int
+    end_ms: int
+    strict: bool = False  # The get used pr=R, with R + W > N, and is vouched.
+    is_final: bool = False  # All updates had ended, and the replicas had converged.
+
+    def __str__(self) -> str:
+        return f"the {'final read' if self.is_final else f'read by {self.client}'} at {self.begin_ms} ms"
+
+    def must_reflect(self, update: Update) -> bool:
+        is_ordered = self.is_final or (self.strict and update.strict)
+        return update.outcome == "ok" and update.end_ms < self.begin_ms and is_ordered
+
+
+class TypedHistory(Struct, kw_only=True):
+    """The updates and readings of one key."""
+
+    place: Key
+    kind: Kind
+    updates: list[Update] = []
+    readings: list[Reading] = []
+
+
+class TypeChecker:
+    """Checks the readings of one key, and counts the obligations that it verified."""
+
+    def __init__(self, history: TypedHistory, tolerance_ms: Callable[[float], int]) -> None:
+        """`tolerance_ms` returns how far the clock errors until a given time may shift an expiry or a timestamp."""
+        self.kept = self.removed = self.expired = 0  # Elements that had to be present, or absent for either reason.
+        self._history = history
+        self._tolerance_ms = tolerance_ms
+        self._updates = [update for update in history.updates if update.outcome != "nothing"]
+        self._writes: dict[str, list[Update]] = {}  # by element name
+        for update in self._updates:
+            for name in update.written:
+                self._writes.setdefault(name, []).append(update)
+
+    def violations(self) -> Iterator[Violation]:
+        for reading in self._history.readings:
+            try:
+                elements = self._elements(reading.value)
+            except ValueError as error:
+                yield self._violation("counted-once", f"{reading} shows {reading.value}, {error}")
+                continue
+            for name in sorted(elements.keys() | self._writes.keys()):
+                yield from self._check_element(name, elements, reading)
+
+    def _check_element(self, name: str, elements: dict[str, Any], reading: Reading) -> Iterator[Violation]:
+        writes = [write for write in self._writes.get(name, ()) if write.begin_ms <= reading.end_ms]
+        sources = [write for write in writes if name in elements and write.written[name] == elements[name]]
+        ends = {write: self._certain_end(name, write, reading) for write in writes}
+        if name in elements and not sources:
+            yield self._violation("one-answer", f"{reading} shows {name}={elements[name]}, which was not written")
+        elif sources and all(ends[source] for source in sources):
+            yield self._violation("removes-hold", f"{reading} shows {name}, but {sources[-1]} {ends[sources[-1]]}")
+        self.expired += sum(end == _EXPIRED for end in ends.values())
+        self.removed += sum(end not in ("", _EXPIRED) for end in ends.values())
+        required = [write for write in writes if reading.must_reflect(write)]
+        excused = self._possibly_ended(name, writes, reading) if required else set()
+        for write in required:
+            if write not in excused:
+                self.kept += 1
+                if not any(self._may_stand_for(source, write, reading) for source in sources):
+                    yield self._violation("no-lost-update", f"{reading} lacks {name} of the acknowledged {write}")
+
+    def _elements(self, value: Any) -> dict[str, Any]:
+        """Return the elements of a value. Raises ValueError unless a total is a sum of distinct increments."""
+        if self._history.kind != "counter":
+            return dict(value or {}) if self._history.kind == "map" else dict.fromkeys(value or ())
+        amounts = {name: amount for update in self._history.updates for name, amount in update.written.items()}
+        elements, rest = {}, value or 0
+        for name, amount in sorted(amounts.items(), key=lambda item: abs(item[1])):
+            times = 0 if rest % amount else rest // amount % BASE
+            if times > 1:
+                raise ValueError(f"which counts {name} {times if times == 2 else '3 or -1'} times")
+            if times:
+                elements[name] = amount
+                rest -= amount
+        if rest:
+            raise ValueError("which is not a sum of increments")
+        return elements
+
+    def _may_stand_for(self, shown: Update, write: Update, reading: Reading) -> bool:
+        """Return True if a reader that sees `shown` has not lost `write`. In a map, the later timestamp wins."""
+        if shown is write or self._history.kind != "map" or _may_replace(shown, write):
+            return True
+        return _last_ms(shown) + self._tolerance_ms(reading.end_ms) >= write.begin_ms
+
+    def _possibly_ended(self, name: str, writes: list[Update], reading: Reading) -> set[Update]:
+        """Return the writes of an element that may have expired or been removed, or replaced by such a write."""
+        removals = [each for each in self._updates if each.removes(name) and each.begin_ms <= reading.end_ms]
+        by_ms = reading.end_ms + self._tolerance_ms(reading.end_ms)
+        ended = {
+            write
+            for write in writes
+            if any(removal.may_have_observed(write) for removal in removals)
+            or any(each.ttl_ms and each.begin_ms + each.ttl_ms <= by_ms for each in self._expiry_sources(write))
+        }
+        while replaced := {old for old in writes if old not in ended and any(_may_replace(new, old) for new in ended)}:
+            ended |= replaced
+        return ended
+
+    def _certain_end(self, name: str, write: Update, reading: Reading) -> str:
+        """Return the reason why the reading must not show this write of an element, or an empty string."""
+        for update in self._updates:
+            if update is write or not (update.removes(name) or name in update.written):
+                continue
+            if reading.must_reflect(update) and not write.is_later(update):
+                if update.has_observed(write):
+                    return f"was observed by {update}"
+                if self._must_observe(name, update, write):
+                    return f"was acknowledged before the strict {update}"
+        expires_ms = max(_last_ms(each) + each.ttl_ms if each.ttl_ms else inf for each in self._expiry_sources(write))
+        return _EXPIRED if expires_ms + self._tolerance_ms(reading.end_ms) < reading.begin_ms else ""
+
+    def _must_observe(self, name: str, update: Update, write: Update) -> bool:
+        """Return True if the update had to read the write from a quorum. A second attempt may surface later."""
+        reads_first = update.removes(name) or self._history.kind == "map"
+        is_earlier = write.outcome == "ok" and write.end_ms < update.begin_ms and len(write.attempts) == 1
+        return reads_first and is_earlier and update.strict and update.vouched and write.strict
+
+    def _expiry_sources(self, write: Update) -> list[Update]:
+        """Return the updates that may determine a write's expiry. An increment inherits the expiry of its counter."""
+        return [each for each in self._updates if each.written] if self._history.kind == "counter" else [write]
+
+    def _violation(self, invariant: str, description: str) -> Violation:
+        return Violation(invariant, description, self._history.place)
+
+
+_EXPIRED = "has expired"
+
+
+def _may_replace(new: Update, old: Update) -> bool:
+    """Return True if `new` observed `old`, or if `old` arrived late and yielded to its client's later write."""
+    return new is not old and (new.may_have_observed(old) or (new.is_later(old) and old.may_have_observed(new)))
+
+
+def _last_ms(update: Update) -> int:
+    return max((attempt.at_ms for attempt in update.attempts), default=update.end_ms)
