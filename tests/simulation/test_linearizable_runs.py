@@ -20,7 +20,7 @@ from zdynamo.simulation.simulator import Simulation
 
 
 def plan(seed: int, *faults: str, seconds: float = 8, nodes: int = 3) -> RunPlan:
-    return RunPlan(seed=seed, nodes=nodes, faults=faults, seconds=seconds, linearizable=True)
+    return RunPlan(seed=seed, nodes=nodes, faults=faults, seconds=seconds, kind="linearizable")
 
 
 def test_runs_pass_and_reach_the_rare_events() -> None:
@@ -28,7 +28,7 @@ def test_runs_pass_and_reach_the_rare_events() -> None:
     reached: Counter[str] = Counter()
 
     for seed in range(1, 20):  # A few are enough.
-        result = run(RunPlan(seed=seed, linearizable=True))
+        result = run(RunPlan(seed=seed, kind="linearizable"))
         assert result.violations == []
         reached += result.coverage + Counter(each.outcome for each in result.history)
         if wanted <= reached.keys():

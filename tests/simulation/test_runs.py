@@ -20,7 +20,7 @@ for _ in range(2):
     run = RandomRun(RunPlan(seed=5, nodes=4, seconds=4))
     run.result()
     operations = [(each.request, each.end_ms, each.answer, each.siblings) for each in run.workload.operations]
-    linearizable = result_of(RunPlan(seed=5, nodes=4, seconds=8, linearizable=True))
+    linearizable = result_of(RunPlan(seed=5, nodes=4, seconds=8, kind="linearizable"))
     print(operations, run.simulation.notes, run.simulation.messages, linearizable)
 """
 

@@ -19,6 +19,8 @@ from zdynamo.simulation.virtual_driver import VirtualDriver, name_of
 ANY_NODE_RATIO = 0.25  # The share of requests sent to any node.
 PRODUCTION_RATIO = 0.1  # The share of requests routed as in production.
 RESET_RATIO = 0.01  # The share of requests whose connection breaks while they are in flight.
+CLOCK_OFFSETS_MS = (0, 0, 0, 0, -200, 200, -100_000, 100_000)  # of clients
+RANDOM_ROUTES_RATIO = 0.7  # The share of faulty clients that route at random.
 
 RecordedCall = tuple[Operation, DataRequest]
 
@@ -56,6 +58,21 @@ class UnreliableDriver(VirtualDriver):
             if self._random.random() < RESET_RATIO:
                 self.simulation.at(self.simulation.network.delayed_ms(), self._break, name_of(address))
         super().send(address, messages)
+
+
+def connect(simulation: Simulation, random: Random, cluster: str, *, is_faulty: bool = False) -> UnreliableDriver:
+    """Create a client of the cluster with this ID. A faulty client may have a wrong clock and route at random."""
+    names = sorted(simulation.disks)
+    is_random = is_faulty and random.random() < RANDOM_ROUTES_RATIO
+    return UnreliableDriver(
+        simulation,
+        tuple(names),
+        random=random,
+        beside=random.choice(["", *names]) if is_faulty else "",
+        routes=partial(RandomRoutes, random=random) if is_random else Routes,
+        cluster=cluster,
+        clock_offset_ms=random.choice(CLOCK_OFFSETS_MS) if is_faulty else 0,
+    )
 
 
 class SimulatedClient(UnreliableDriver):

@@ -28,6 +28,7 @@ class SimulatedStore(MemoryStore):
         self.breaks: Random | None = None  # If set, the next commit fails and is randomly kept or discarded.
         self.watch: Watch | None = None
         self.on_replaced: Callable[[bytes, bytes], None] | None = None  # Receives entries replaced before their commit.
+        self.on_staged: Callable[[bytes, bytes], None] | None = None  # Receives each entry when it is staged.
         self.checkpoint: SimulatedStore | None = None
         self._unsynced: list[dict[bytes, bytes | None]] = []  # The undo log of each commit since the last fsync.
 
@@ -35,6 +36,8 @@ class SimulatedStore(MemoryStore):
         assert self.disk_space != "none" or key >= OWN_KEYS, "a record was stored on a full disk"
         if self.on_replaced and (replaced := self._staged.get(key)):
             self.on_replaced(key, replaced)
+        if self.on_staged:
+            self.on_staged(key, value)
         super().put(key, value, synced=synced)
 
     def commit(self) -> None:
@@ -100,7 +103,7 @@ class SimulatedStore(MemoryStore):
         """Return a copy that includes staged changes. `place` is its directory ID, by default that of this store."""
         copied = SimulatedStore(place or self.place)
         copied.durability = self.durability
-        copied.watch, copied.on_replaced = self.watch, self.on_replaced
+        copied.watch, copied.on_replaced, copied.on_staged = self.watch, self.on_replaced, self.on_staged
         copied._staged.update(self.scan(b"", KEYS_END))
         MemoryStore.commit(copied)
         return copied

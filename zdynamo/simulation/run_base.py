@@ -3,20 +3,23 @@
 import math
 import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Literal
 
 from msgspec import Struct, field
 
+from zdynamo.keyspace import partition_of
 from zdynamo.protocol.cluster import FIRST
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import Audit
+from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.votes import VOTE_KINDS
-from zdynamo.simulation.simulator import Simulation
+from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
 ALL_KINDS = KINDS | VOTE_KINDS
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
@@ -24,6 +27,9 @@ FORMING_MS = 20_000
 CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
 REAPED_MS = 900_000  # An owner whose clock stepped back may delay reaping by ten minutes.
 POLL_MS = 500
+FUTURE_MS = 3_000
+
+RunKind = Literal["eventual", "linearizable", "convergent"]
 
 
 class RunPlan(Struct, frozen=True, kw_only=True):
@@ -33,7 +39,7 @@ class RunPlan(Struct, frozen=True, kw_only=True):
     nodes: int = 0  # If zero, the seed determines the cluster size.
     faults: tuple[str, ...] = tuple(ALL_KINDS)
     seconds: float = 20.0  # Duration of the workload and faults.
-    linearizable: bool = False  # Test a linearizable bucket instead of eventually consistent ones.
+    kind: RunKind = "eventual"  # A convergent run tests watches, counters, sets and maps.
 
 
 class RunResult(Struct, kw_only=True):
@@ -44,7 +50,7 @@ class RunResult(Struct, kw_only=True):
     operations: Counter[tuple[str, str]]  # kind and outcome
     faults: list[FaultRecord]
     virtual_ms: int
-    coverage: Counter[str] = field(default_factory=Counter)  # The rare events of a linearizable run.
+    coverage: Counter[str] = field(default_factory=Counter)  # Rare events. An eventual run counts none.
     history: list[Operation] = []  # The operations of a linearizable run.
 
 
@@ -91,6 +97,19 @@ class Run:
             for name, at_ms in self.faults.reversions
         ]
 
+    def _vouched_predicate(self) -> Callable[[Key, int, int], bool]:
+        """Return a predicate that tests if no undetected reverted or replaced node could serve a key in an interval."""
+        owners, reversions = cluster_invariants.owners_by_partition(self.simulation), self._reversions()
+        # With R=1, a replaced node serves reads alone, until a peer rejects it.
+        awake = self.faults.replaced_awake if self.simulation.limits.r == 1 else []
+
+        def is_vouched(place: Key, begin_ms: int, end_ms: int) -> bool:
+            names = owners[partition_of(place[0].encode(), place[1], len(owners))]
+            periods = [*awake, *((since_ms, until_ms) for name, since_ms, until_ms in reversions if name in names)]
+            return not any(begin_ms <= until_ms and since_ms <= end_ms for since_ms, until_ms in periods)
+
+        return is_vouched
+
     def _late_detections(self) -> Iterator[Violation]:
         for name, since_ms, until_ms in self._reversions():
             if until_ms > since_ms + DETECTED_WITHIN_MS and not self._joined_slowly(name, since_ms, until_ms):
@@ -117,6 +136,20 @@ class Run:
         for audit in audits:
             self.violations += audit(simulation)
         return not self.violations
+
+    def _skip_future(self, kept_until_ms: int) -> None:
+        """Skip the long wait for tombstone GC that follows a large clock error.
+
+        A clock that was ahead leaves records that are kept until a future wall time, so all clocks advance to that
+        time. Running nodes distrust a step forward for a minute, so they are restarted.
+        """
+        simulation = self.simulation
+        ahead_ms = kept_until_ms - START_WALL_MS - simulation.time_ms
+        if max(ahead_ms, *(-each.offset_ms for each in self.faults.clock_errors), 0) > FUTURE_MS:
+            for name in list(simulation.nodes):
+                simulation.stop(name)
+            simulation.shared_clock_offset_ms += max(0, ahead_ms)
+            self.faults.revive()
 
     def _save_early_snapshot(self, name: str) -> None:
         disk = self.simulation.disks[name]

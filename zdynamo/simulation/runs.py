@@ -8,7 +8,6 @@ from random import Random
 from msgspec.structs import replace
 
 from zdynamo.core.settings import NodeLimits
-from zdynamo.keyspace import partition_of
 from zdynamo.protocol.background import CompareHashes, Hashes
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import Hello, Ping, Pong, Table
@@ -140,19 +139,9 @@ class RandomRun(Run):
 
     def history(self) -> History:
         """Return the history so far, with the values that the replicas store now."""
-        owners, reversions = cluster_invariants.owners_by_partition(self.simulation), self._reversions()
+        is_vouched = self._vouched_predicate()
         for operation in self.workload.operations:
-            operation.vouched = not any(
-                name in owners[partition_of(operation.bucket.encode(), operation.key, len(owners))]
-                and operation.begin_ms <= until_ms
-                and since_ms <= operation.end_ms
-                for name, since_ms, until_ms in reversions
-            )
-            if self.simulation.limits.r == 1:  # A replaced node serves such reads alone, until a peer rejects it.
-                awake = self.faults.replaced_awake
-                operation.vouched &= not any(
-                    operation.begin_ms <= end and start <= operation.end_ms for start, end in awake
-                )
+            operation.vouched = is_vouched(operation.place, operation.begin_ms, operation.end_ms)
             operation.twins = self.dots.has_twins(operation.request)
             if operation.twins or self.simulation.forwarded[operation.request] > 1:
                 operation.doubled = True
@@ -201,12 +190,12 @@ CONVERGED: list[Audit] = [
 
 
 def run(plan: RunPlan) -> RunResult:
-    return (LinearizableRun(plan) if plan.linearizable else RandomRun(plan)).result()
+    return (LinearizableRun(plan) if plan.kind == "linearizable" else RandomRun(plan)).result()
 
 
 def story(plan: RunPlan, key: Key | None) -> list[str]:
     """Repeat a run and return the event trace of `key`. If `key` is None, the trace contains only faults."""
-    if plan.linearizable:
+    if plan.kind == "linearizable":
         repeated = LinearizableRun(plan)
         repeated.result()
         return repeated.trace(key)

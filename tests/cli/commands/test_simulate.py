@@ -126,5 +126,5 @@ def test_the_rerun_command_runs_exactly_the_failed_seed() -> None:
         "zdynamo simulate --seed 7 --seeds 1 --seconds 20 --nodes 5 --faults kill,pause"
     )
     assert _command(RunPlan(seed=7), None) == "zdynamo simulate --seed 7 --seeds 1 --seconds 20"
-    assert _command(RunPlan(seed=7, linearizable=True), None).endswith(" --consistency linearizable")
+    assert _command(RunPlan(seed=7, kind="linearizable"), None).endswith(" --consistency linearizable")
     assert _command(RunPlan(seed=5), None).endswith(" --consistency eventual")

@@ -5,7 +5,7 @@ from collections import Counter
 from datetime import date
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 from typer import Option
@@ -16,7 +16,7 @@ from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show
 from zdynamo.parsing.values import parse_choice
 
 if TYPE_CHECKING:
-    from zdynamo.simulation.runs import RunPlan, RunResult
+    from zdynamo.simulation.run_base import RunKind, RunPlan, RunResult
 
 NODES_MIN, NODES_MAX = 3, 9
 VIOLATIONS_MAX = 5  # Maximum violations printed per run.
@@ -28,7 +28,7 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "stall-accept, vote-and-lose-disk, blackout, lost-majority"
 )
 CONSISTENCIES = ("mixed", "eventual", "linearizable")
-LINEARIZABLE_EVERY = 5  # By default, the multiples of this seed test a linearizable bucket.
+MIXED_KINDS = ("linearizable", "eventual", "eventual", "eventual", "eventual")  # Indexed by the seed modulo 5.
 
 
 def simulate(
@@ -88,7 +88,7 @@ def simulate(
     except ValueError:
         raise typer.BadParameter("expected an integer or from-date", param_hint="--seed") from None
     plans = [
-        RunPlan(seed=each, nodes=nodes, faults=kinds, seconds=seconds, linearizable=_is_linearizable(each, consistency))
+        RunPlan(seed=each, nodes=nodes, faults=kinds, seconds=seconds, kind=_kind_of(each, consistency))
         for each in range(first, first + seeds)
     ]
     if not as_json:
@@ -112,15 +112,15 @@ def simulate(
         raise typer.Exit(FAILED)
 
 
-def _is_linearizable(seed: int, consistency: str) -> bool:
-    return seed % LINEARIZABLE_EVERY == 0 if consistency == "mixed" else consistency == "linearizable"
+def _kind_of(seed: int, consistency: str) -> "RunKind":
+    return cast("RunKind", MIXED_KINDS[seed % len(MIXED_KINDS)] if consistency == "mixed" else consistency)
 
 
 def _export(result: "RunResult", directory: Path | None) -> None:
     """Write a linearizable run's history to the directory, if any, and release its memory."""
     from zdynamo.simulation.checks.linearizability import write_history
 
-    if directory and result.plan.linearizable:
+    if directory and result.plan.kind == "linearizable":
         try:
             directory.mkdir(parents=True, exist_ok=True)
             write_history(directory / f"{result.plan.seed}.jsonl", result.history)
@@ -195,8 +195,8 @@ def _report_failures(failed: "list[RunResult]", fault_names: list[str] | None) -
 def _command(plan: "RunPlan", fault_names: list[str] | None) -> str:
     """Return the shell command that reproduces a simulation run."""
     command = f"zdynamo simulate --seed {plan.seed} --seeds 1 --seconds {plan.seconds:g}"
-    if plan.linearizable or _is_linearizable(plan.seed, "mixed"):
-        command += f" --consistency {'linearizable' if plan.linearizable else 'eventual'}"
+    if plan.kind != "eventual" or _kind_of(plan.seed, "mixed") != "eventual":
+        command += f" --consistency {plan.kind}"
     if plan.nodes:
         command += f" --nodes {plan.nodes}"
     if fault_names is not None:

@@ -4,9 +4,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.record import covers, decode_record
+from zdynamo.core.records.record import Record, covers, decode_record
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import ClientAnswer, Done
+from zdynamo.protocol.cluster import Dot
 from zdynamo.simulation.checks.client_invariants import Violation, name, text
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END
 from zdynamo.simulation.checks.history import History, Operation
@@ -26,6 +27,7 @@ class CommitLog:
         self._sequence = 0
         self._commits: defaultdict[bytes, list[tuple[int, str, bytes]]] = defaultdict(list)  # by storage key
         self._replaced: defaultdict[bytes, set[bytes]] = defaultdict(set)  # by storage key
+        self._records: dict[bytes, Record] = {}  # by stored form
         self._acknowledged: dict[bytes, int] = {}  # by request, the last commit before its first acknowledgement
 
     def on_commit(self, node: str, staged: dict[bytes, bytes | None]) -> None:
@@ -46,21 +48,27 @@ class CommitLog:
         """Check that W disks had committed each put, or a version that supersedes it, when its reply left a node."""
         for (bucket, key), operations in history.by_key().items():
             stored_key = storage_key(bucket.encode(), key, partitions)
-            commits = self._commits[stored_key]
-            versions = self._replaced[stored_key].union(stored for _, _, stored in commits)
-            records = {stored: decode_record(stored[BIRTH_BYTES:]) for stored in versions}
-            requests = {each.dot: each.request for record in records.values() for each in record.siblings}
+            versions = self._replaced[stored_key].union(stored for _, _, stored in self._commits[stored_key])
+            requests = {each.dot: each.request for stored in versions for each in self._decode(stored).siblings}
             for put in operations:
-                if put.kind != "put" or put.request not in self._acknowledged:
-                    continue
-                dots = [dot for dot, request in requests.items() if request == put.request]
-                disks: set[str] = set()
-                for sequence, node, stored in reversed(commits):
-                    if len(disks) < w and sequence <= self._acknowledged[put.request]:
-                        disks.update(node for dot in dots if covers(records[stored].clock, dot))
-                if len(disks) < w:
-                    description = f"{name(put)} was acknowledged when {len(disks)} of the required {w} disks had it"
-                    yield Violation("durable-at-reply", description, put.place)
+                if put.kind == "put" and put.request in self._acknowledged:
+                    dots = [dot for dot, request in requests.items() if request == put.request]
+                    if (disks := self.disks_at_reply(stored_key, put.request, dots, w)) < w:
+                        description = f"{name(put)} was acknowledged when {disks} of the required {w} disks had it"
+                        yield Violation("durable-at-reply", description, put.place)
+
+    def disks_at_reply(self, key: bytes, request: bytes, dots: list[Dot], w: int) -> int:
+        """Count, up to `w`, the disks that had committed one of a request's dots when it was first acknowledged."""
+        disks: set[str] = set()
+        for sequence, node, stored in reversed(self._commits[key]):
+            if len(disks) < w and sequence <= self._acknowledged[request]:
+                disks.update(node for dot in dots if covers(self._decode(stored).clock, dot))
+        return len(disks)
+
+    def _decode(self, stored: bytes) -> Record:
+        if stored not in self._records:
+            self._records[stored] = decode_record(stored[BIRTH_BYTES:])
+        return self._records[stored]
 
 
 def puts_overwrite(history: History, faults: Iterable[FaultRecord]) -> Iterator[Violation]:

@@ -9,7 +9,8 @@ from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_put
 from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, Done, Topology
 from zdynamo.simulation.checks.client_invariants import Violation
-from zdynamo.simulation.linearizable.workload import BUCKET, call
+from zdynamo.simulation.linearizable.workload import BUCKET
+from zdynamo.simulation.scripts import call
 from zdynamo.simulation.simulator import Simulation
 
 RACED, TUNED = "raced", "tuned"

@@ -7,13 +7,12 @@ from random import Random
 
 from msgspec.structs import replace
 
-from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import make_delete, make_get, make_put
 from zdynamo.client.values import encode_value
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import SEQUENCE_BITS, decode_register
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import Absent, DataRequest, Done, Found
+from zdynamo.protocol.client import DataRequest
 from zdynamo.simulation.backups import SimulatedBackup
 from zdynamo.simulation.checks import cluster_invariants, linearizability
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -27,9 +26,10 @@ from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.linearizable.administrator import Administrator
-from zdynamo.simulation.linearizable.workload import BUCKET, KEYS, LinearizablePlan, LinearizableWorkload, call
+from zdynamo.simulation.linearizable.workload import BUCKET, KEYS, LinearizablePlan, LinearizableWorkload
 from zdynamo.simulation.run_base import ALL_KINDS, CONVERGENCE_MS, REAPED_MS, Run, RunPlan, RunResult
-from zdynamo.simulation.simulator import START_WALL_MS, Simulation
+from zdynamo.simulation.scripts import until_answered
+from zdynamo.simulation.simulator import Simulation
 
 PACE = 0.25  # The workload and each fault last this share of their time in an eventually consistent run.
 CLUSTERS = ((3, 3),) * 4 + ((3, 4),) * 3 + ((3, 5), (5, 5), (5, 5), (5, 6))  # N and the number of nodes
@@ -39,8 +39,6 @@ EARLY_FAULTS_RATIO = 0.15  # The share of runs whose faults begin before the buc
 SLOW_GOSSIP_RATIO = 0.6  # These runs are cheaper, and their faults usually end before a node is marked down.
 SETTINGS_RATIO = 0.25
 BACKUP_RATIO = 0.15
-RETRY_MS = 100
-FUTURE_MS = 3_000
 UNAVAILABLE_MS = 3_000  # How long a run that has lost a majority keeps trying to read.
 CONVERGED: list[Audit] = [
     cluster_invariants.at_rest,
@@ -126,7 +124,7 @@ class LinearizableRun(Run):
             self.faults.begin(for_ms // 3)
             self._run_for(for_ms // 3)
             self.faults.end_all()
-        if not self._until([self._scripts_finished], CONVERGENCE_MS):
+        if not self._until([self.workload.scripts.finished], CONVERGENCE_MS):
             return False
         workload.begin(for_ms, cluster)
         self.faults.begin(for_ms)
@@ -140,19 +138,20 @@ class LinearizableRun(Run):
             self.backup.begin_after(for_ms // 3)
         self._run_for(for_ms)
         self.faults.end_all()
-        return self._until([self._scripts_finished], CONVERGENCE_MS) and not self.violations
+        return self._until([self.workload.scripts.finished], CONVERGENCE_MS) and not self.violations
 
     def come_to_rest(self) -> bool:
         """Read and delete every key, and wait until no register remains. Return True if all of this succeeds."""
         self._start_on_all_keys(lambda key: [make_get(key, BUCKET), make_delete(key, BUCKET)])
         if self._has_lost_majority:
             self._run_for(UNAVAILABLE_MS)
-            self.workload.abandon()
+            self.workload.scripts.abandon()
             return False
-        if not self._until([self._scripts_finished, *CONVERGED], CONVERGENCE_MS):
+        if not self._until([self.workload.scripts.finished, *CONVERGED], CONVERGENCE_MS):
             return False
         self.violations += self.administrator.violations()
-        self._skip_future()
+        registers = (decode_register(stored[BIRTH_BYTES:]) for *_, stored in self._commits if stored)
+        self._skip_future(max((each.kept_until_ms for each in registers), default=0))
         return self._until([partial(no_registers, bucket=BUCKET)], REAPED_MS)
 
     def begin_from_backup(self) -> None:
@@ -169,7 +168,7 @@ class LinearizableRun(Run):
             self._observe()
             put = partial(make_put, stored=encode_value("restored;"), bucket=BUCKET)
             self._start_on_all_keys(lambda key: [make_get(key, BUCKET), put(key), make_get(key, BUCKET)])
-            self._until([self._scripts_finished], CONVERGENCE_MS)
+            self._until([self.workload.scripts.finished], CONVERGENCE_MS)
             self.violations += [*self.observer.violations, *_findings(earlier + self._recorded())]
             self.coverage["restores"] += 1
 
@@ -187,25 +186,10 @@ class LinearizableRun(Run):
         ]
         return list(format_trace([], self.faults.log, lines))
 
-    def _skip_future(self) -> None:
-        """Skip the long wait for tombstone GC that follows a large clock error.
-
-        A clock that was ahead leaves registers that are kept until a future time, so all clocks advance to that time.
-        Running nodes distrust a step forward for a minute, so they are restarted.
-        """
-        simulation = self.simulation
-        kept_until_ms = (decode_register(each[BIRTH_BYTES:]).kept_until_ms for *_, each in self._commits if each)
-        ahead_ms = max(kept_until_ms, default=0) - START_WALL_MS - simulation.time_ms
-        if max(ahead_ms, *(-each.offset_ms for each in self.faults.clock_errors), 0) > FUTURE_MS:
-            for name in list(simulation.nodes):
-                simulation.stop(name)
-            simulation.shared_clock_offset_ms += max(0, ahead_ms)
-            self.faults.revive()
-
     def _start_on_all_keys(self, requests: Callable[[bytes], list[DataRequest]]) -> None:
         driver = self.workload.connect(self.observer.cluster)
         for key in KEYS:
-            self.workload.start(_until_answered(requests(key)), driver, "final")
+            self.workload.start(until_answered(*requests(key)), driver, "final")
 
     def _observe(self) -> str:
         """Start checking the proposals and answers of the running cluster, and return its ID."""
@@ -222,10 +206,6 @@ class LinearizableRun(Run):
             self.observer.check_majorities()
             self.violations += cluster_invariants.bounded(self.simulation)
         self._has_lost_majority = any(fault.name == LOST_MAJORITY for fault in self.faults.log)
-
-    def _scripts_finished(self, simulation: Simulation) -> Iterator[Violation]:
-        if self.workload.running:
-            yield Violation("progress", f"{self.workload.running} clients are still waiting for a successful response")
 
     def _recorded(self) -> list[Operation]:
         return self.workload.recorder.history(expiry_tolerance_ms(self.faults))
@@ -265,12 +245,6 @@ class LinearizableRun(Run):
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         at_ms = self.simulation.time_ms
         self._commits += ((at_ms, name, key, stored) for key, stored in staged.items() if key < RECORDS_END)
-
-
-def _until_answered(requests: list[DataRequest]) -> Steps:
-    for request in requests:
-        while not isinstance((yield call(request, 1_000)), Found | Absent | Done):
-            yield Pause(RETRY_MS)
 
 
 def _findings(history: list[Operation]) -> Iterator[Violation]:

@@ -1,7 +1,6 @@
 """The clients of a linearizable bucket: every operation on a few contended keys, locks, listings and settings changes.
 
-Scripts are generators that yield calls and pauses, like the client's own multi-step operations. Locks therefore run the
-production lease logic. Every text value is unique, so that a read identifies its writes.
+Locks run the production lease logic. Every text value is unique, so that a read identifies its writes.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,15 +17,15 @@ from zdynamo.client.api.linearizable import make_append, make_compare_and_delete
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.calls import Call
-from zdynamo.client.engine.outcomes import Outcome, raw_outcome
-from zdynamo.client.engine.routing import Routes
+from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.values import encode_value
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Found, KeysListed, ListKeys, Mutated
 from zdynamo.protocol.linearizable import version_context, version_in
-from zdynamo.simulation.clients import RandomRoutes, UnreliableDriver
+from zdynamo.simulation.clients import UnreliableDriver, connect
 from zdynamo.simulation.linearizable.recorder import RecordedCall, Recorder
+from zdynamo.simulation.scripts import Scripts, call
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
 BUCKET = "exact"
@@ -36,8 +35,6 @@ IDLE_KEYS = (b"idle-0", b"idle-1", b"idle-2")  # Used rarely and soon deleted, s
 KEYS = (*HOT_KEYS, COUNTER, LOG, LOCK, *IDLE_KEYS)
 TTLS_MS = (50, 300, 1_500)
 TTL_RATIO = 0.15
-CLOCK_OFFSETS_MS = (0, 0, 0, 0, -200, 200, -100_000, 100_000)  # of clients
-RANDOM_ROUTES_RATIO = 0.7  # The share of clients that make the owners compete for terms.
 
 
 class LinearizablePlan(Struct, kw_only=True):
@@ -62,7 +59,7 @@ class LinearizableWorkload:
         self.leases: list[Lease] = []
         self.overlaps: list[tuple[int, int, int]] = []  # The time and both tokens whenever two leases were valid.
         self.numbers = count(1)
-        self._scripts: list[Steps] = []
+        self.scripts = Scripts(simulation)
 
     def begin(self, for_ms: int, cluster: str) -> None:
         """Start the sessions. After `for_ms`, each stops when its current action completes."""
@@ -73,57 +70,24 @@ class LinearizableWorkload:
                 self.start(_Session(self).steps(), driver, f"c{number}.{session}")
 
     def connect(self, cluster: str, *, is_faulty: bool = False) -> UnreliableDriver:
-        """Create a client of the cluster with this ID. A faulty client may have a wrong clock and route at random."""
-        random, names = Random(self.random.getrandbits(64)), sorted(self.simulation.disks)
-        is_random = is_faulty and random.random() < RANDOM_ROUTES_RATIO
-        return UnreliableDriver(
-            self.simulation,
-            tuple(names),
-            random=random,
-            beside=random.choice(["", *names]) if is_faulty else "",
-            routes=partial(RandomRoutes, random=random) if is_random else Routes,
-            cluster=cluster,
-            clock_offset_ms=random.choice(CLOCK_OFFSETS_MS) if is_faulty else 0,
-        )
+        return connect(self.simulation, Random(self.random.getrandbits(64)), cluster, is_faulty=is_faulty)
 
     def start(self, steps: Steps, driver: UnreliableDriver, client: str) -> None:
         """Run a script to its end, and record its operations on the bucket."""
-        self._scripts.append(steps)
-        self._resume(steps, driver, client, None)
+        self.scripts.start(steps, driver, partial(self._on_call, client))
 
-    def abandon(self) -> None:
-        """End all scripts after their current step."""
-        for steps in self._scripts:
-            steps.close()
-        self._scripts.clear()
-
-    @property
-    def running(self) -> int:
-        """The number of scripts that have not finished."""
-        return len(self._scripts)
-
-    def _resume(self, steps: Steps, driver: UnreliableDriver, client: str, outcome: Outcome | None) -> None:
-        try:
-            step = steps.send(outcome)
-        except StopIteration:
-            self._scripts = [other for other in self._scripts if other is not steps]
-            return
-        if isinstance(step, Pause):
-            self.simulation.at(self.simulation.time_ms + int(step.ms), self._resume, steps, driver, client, None)
-            return
-        assert isinstance(step, Call)
-        request, called = step.request, self.recorder.now()
+    def _on_call(self, client: str, request: ClientRequest) -> Callable[[Outcome], None]:
+        called = self.recorder.now()
         name = f"{client}, listing" if isinstance(request, ListKeys) else client
 
-        def complete(outcome: Outcome) -> None:
+        def record(outcome: Outcome) -> None:
             returned = self.recorder.now()
             calls = (
                 RecordedCall(name, each, called, returned, answer) for each, answer in self._seen(request, outcome)
             )
             self.recorder.calls += calls
-            self.simulation.at(self.simulation.time_ms, self._resume, steps, driver, client, outcome)
 
-        driver.ask(request, step.deadline_ms, complete)
+        return record
 
     def _seen(self, request: ClientRequest, outcome: Outcome) -> Iterator[tuple[DataRequest, Outcome]]:
         """Yield the key operations that a call amounts to. A key that a listing omits must have been absent."""
@@ -134,10 +98,6 @@ class LinearizableWorkload:
                 if partition_of(BUCKET.encode(), key, self.simulation.partitions) == request.partition:
                     absent = Absent(UNSENT, version_context(0, key))
                     yield from () if key in outcome.keys else [(make_get(key, BUCKET), absent)]
-
-
-def call(request: ClientRequest, deadline_ms: int) -> Call[Any]:
-    return Call(request, read=raw_outcome, deadline_ms=deadline_ms)
 
 
 class _Session:

@@ -1,0 +1,72 @@
+"""Runs client scripts: generators that yield calls and pauses, like the client's own multi-step operations."""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import Outcome, raw_outcome
+from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Done, Found
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.simulator import Simulation
+from zdynamo.simulation.virtual_driver import VirtualDriver
+
+RETRY_MS = 100
+
+Observer = Callable[[ClientRequest], Callable[[Outcome], None]]  # Receives a request, and then its outcome.
+
+
+class Scripts:
+    """The scripts that are running. Each receives the raw outcomes of its calls."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self._simulation = simulation
+        self._running: list[Steps] = []
+
+    def start(self, steps: Steps, driver: VirtualDriver, observer: Observer | None = None) -> None:
+        self._running.append(steps)
+        self._resume(steps, driver, observer, None)
+
+    def abandon(self) -> None:
+        """End all scripts after their current step."""
+        for steps in self._running:
+            steps.close()
+        self._running.clear()
+
+    def finished(self, simulation: Simulation) -> Iterator[Violation]:
+        """Check that no script is running."""
+        if self._running:
+            yield Violation("progress", f"{len(self._running)} clients are still waiting for a successful response")
+
+    def _resume(self, steps: Steps, driver: VirtualDriver, observer: Observer | None, outcome: Outcome | None) -> None:
+        simulation = self._simulation
+        try:
+            step = steps.send(outcome)
+        except StopIteration:
+            self._running = [other for other in self._running if other is not steps]
+            return
+        if isinstance(step, Pause):
+            simulation.at(simulation.time_ms + int(step.ms), self._resume, steps, driver, observer, None)
+            return
+        assert isinstance(step, Call)
+        record = observer(step.request) if observer else None
+
+        def complete(outcome: Outcome) -> None:
+            if record:
+                record(outcome)
+            simulation.at(simulation.time_ms, self._resume, steps, driver, observer, outcome)
+
+        step.completion = complete
+        driver.submit(step)
+
+
+def call(request: ClientRequest, deadline_ms: int) -> Call[Any]:
+    return Call(request, read=raw_outcome, deadline_ms=deadline_ms)
+
+
+def until_answered(*requests: DataRequest) -> Steps:
+    """Repeat each request until it succeeds, and return the last response."""
+    for request in requests:
+        while not isinstance(outcome := (yield call(request, 1_000)), Found | Absent | Done):
+            yield Pause(RETRY_MS)
+    return outcome
