@@ -47,7 +47,7 @@ ALLOWED = name_sets({
     "http": "admin client compat errors gateway keyspace parsing protocol redis security system tracing",
     "compat": "admin client config core errors keyspace protocol simulation system",
     "testing": "compat simulation",
-    "testkit": "client compat config core errors gateway protocol redis server simulation storage",
+    "testkit": "client compat config core errors gateway keyspace protocol redis server simulation storage",
     "cli": "admin backup client compat config console devtools errors gateway keyspace merge parsing protocol "
         "redis security server simulation system tracing",
     "pytest_plugin": "testkit",

@@ -133,6 +133,7 @@ class Node:
     def _build_components(self, buckets: Buckets, random: Randomness, now: Now) -> list[Component]:
         """Create the components, and list them in the order in which they receive views."""
         dots, throttle = Dots(self.store, random.getrandbits(64)), Throttle(self.limits.background_bytes_per_s)
+        self.actor = dots.actor  # Identifies this process in version vectors.
         requests_timer, handoff_timer, reaping_timer = (self.timers.add() for _ in range(3))
         self._requests_timer = requests_timer  # The only timer that still fires during shutdown.
         replica = self.replica = Replica(

@@ -31,6 +31,7 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     hint_count_max: int = 1_000_000
     hint_bytes_max: int = 2**30
     repair_interval_ms: int = 1_000  # Zero disables periodic anti-entropy.
+    repairs_on_read: bool = True  # Only simulations disable read repair. The configuration has no such setting.
 
 
 class MembershipTiming(Struct, frozen=True, kw_only=True):

@@ -55,6 +55,7 @@ class World(Protocol):
     random: Random
     limits: NodeLimits
     timing: MembershipTiming
+    withheld: frozenset[type]
 
     @property
     def time_ms(self) -> int: ...
@@ -383,6 +384,8 @@ class SimulatedNode:
                         self.disk.kept = saved
                 case Send() | Publish() if not kept:
                     pass  # Never announce a vote that this node could forget in a crash.
+                case Send() | Publish() if type(effect.message) in world.withheld:
+                    pass
                 case NewView(view):
                     self.view = self._new_view = view
                     self.members = {member.record.id: member.record.name for member in view.members}

@@ -27,6 +27,7 @@ from zdynamo.simulation.node import SimulatedNode
 
 START_WALL_MS = 1_800_000_000_000
 SEED_QUERY_PREFIX = b"\x00asking:"  # Prefix of the client identity of a node that queries a seed.
+CLIENT = "client"  # The name of every client in calls of `on_send`.
 
 FrameFilter = Callable[[str, list[PeerMessage]], int]  # Returns the extra delay of a sender's frame, in milliseconds.
 
@@ -48,6 +49,9 @@ class Simulation:
         self.on_traffic: Callable[[str, str, bytes], None] | None = None  # Receives the sender, channel and frame.
         self.on_answer: Callable[[ClientAnswer], None] | None = None  # Receives each response as it leaves its node.
         self.on_message: Callable[[str, PeerMessage], None] | None = None  # Receives the sender and a peer message.
+        self.on_send: Callable[[str, str, object], None] | None = None  # Receives the sender, target and any message.
+        self.on_start: Callable[[SimulatedNode], None] | None = None  # Receives each new process.
+        self.withheld: frozenset[type] = frozenset()  # Types of membership messages that nodes never send.
         self.frame_filters: list[FrameFilter] = []
         self.tick_ms = 10  # Polling interval of `run_until`.
         self.clock_skew_ms: dict[str, int] = {}
@@ -91,6 +95,8 @@ class Simulation:
         self.without_power.discard(name)
         node = SimulatedNode(self, name, disk, _profile(name, addresses, self, not seeds and not listen, replaces))
         self.nodes[name] = node
+        if self.on_start:
+            self.on_start(node)
         node.start()
         return node
 
@@ -173,6 +179,9 @@ class Simulation:
         client = self._client_count.to_bytes(8, "big")
         self._waiting |= {(client, request.request): then for request in requests}
         frame = codec.encode(requests)
+        if self.on_send:
+            for request in requests:
+                self.on_send(CLIENT, node, request)
         self.at(self.network.delayed_ms(), self._deliver, node, SimulatedNode.on_request, client, frame)
 
     def send(self, sender: str, target: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None:
@@ -187,6 +196,8 @@ class Simulation:
                 self.forwarded[message.message.request] += 1
             if self.on_message:
                 self.on_message(sender, message)
+            if self.on_send:
+                self.on_send(sender, target, message)
         if not frame:
             return
         if self.frame_filters and (delay_ms := max(each(sender, list(messages)) for each in self.frame_filters)):
@@ -219,6 +230,8 @@ class Simulation:
         received = codec.decode_gossip(frame)
         for target in self.monitors_of(message.id) if monitors_only else self.nodes:
             if target != sender:
+                if self.on_send:
+                    self.on_send(sender, target, message)
                 self.network.carry(sender, target, self._deliver, target, SimulatedNode.on_gossip, sender, received)
 
     def ask(self, sender: str, address: str, cluster: str) -> None:
@@ -226,17 +239,21 @@ class Simulation:
         target = address.removesuffix(":client")
         request = DescribeCluster(self.random.getrandbits(128).to_bytes(16, "big"), cluster)
         client, frame = SEED_QUERY_PREFIX + sender.encode(), codec.encode([request])
+        if self.on_send:
+            self.on_send(sender, target, request)
         self.network.carry(sender, target, self._deliver, target, SimulatedNode.on_request, client, frame)
 
     def answered(self, node: str, client: bytes, frame: bytes) -> None:
         """Route a node's responses to the client or node that sent the requests."""
+        requester = client.removeprefix(SEED_QUERY_PREFIX).decode() if client.startswith(SEED_QUERY_PREFIX) else ""
         for answer in codec.decode_answers(frame):
             if self.on_answer:
                 self.on_answer(answer)
-            if client.startswith(SEED_QUERY_PREFIX):
-                requester, seed = client.removeprefix(SEED_QUERY_PREFIX).decode(), f"{node}:client"
+            if self.on_send:
+                self.on_send(node, requester or CLIENT, answer)
+            if requester:
                 self.network.carry(
-                    node, requester, self._deliver, requester, SimulatedNode.on_seed_response, seed, answer
+                    node, requester, self._deliver, requester, SimulatedNode.on_seed_response, f"{node}:client", answer
                 )
             elif (client, answer.request) in self._waiting:
                 self.at(self.network.delayed_ms(), self._waiting.pop((client, answer.request)), answer)

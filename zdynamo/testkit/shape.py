@@ -25,6 +25,10 @@ class Shape:
         buckets: Settings by bucket name, as under `[buckets.NAME]` in the configuration file.
         limits: Settings as under `[limits]`.
         sample_ratio: The fraction of requests without a trace context that nodes trace.
+        partitions: The number of partitions, a power of two.
+        zones: Zones by node name. The owners of a key are in different zones if there are enough zones.
+        repair: Settings as under `[repair]`.
+        membership: Settings as under `[membership]`.
     """
 
     nodes: int = 3
@@ -34,12 +38,22 @@ class Shape:
     buckets: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     limits: Mapping[str, int] = field(default_factory=dict)
     sample_ratio: float = 0.0
+    partitions: int = PARTITIONS
+    zones: Mapping[str, str] = field(default_factory=dict)
+    repair: Mapping[str, int] = field(default_factory=dict)
+    membership: Mapping[str, float] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if type(self.nodes) is not int or not 1 <= self.nodes <= NODES_MAX:  # isinstance would accept a bool.
             raise ConfigError(f"nodes is {self.nodes!r}: use 1 to {NODES_MAX}")
-        for problem in find_problems(self.config("a", "inproc://a")):
-            raise ConfigError(problem)
+        if not isinstance(self.n, int | float):  # The default quorums are computed from this value.
+            raise ConfigError(f"n is {self.n!r}: use a number of replicas, such as 3")
+        for name, table in {"zones": self.zones, "membership": self.membership}.items():
+            if not isinstance(table, Mapping):
+                raise ConfigError(f"{name} is {table!r}: use a dict")
+        for name in ("a", *self.zones):
+            for problem in find_problems(self.config(name, "inproc://a")):
+                raise ConfigError(problem)
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -64,16 +78,17 @@ class Shape:
             "found": found,
             "replace": replace,
             "min_members": self.nodes,
-            "partitions": PARTITIONS,
+            "partitions": self.partitions,
             "n": self.copies,
         }
         return config_of(
             {
-                "node": {"name": name, "host": host},
+                "node": {"name": name, "host": host, "zone": self.zones.get(name, "")},
                 "cluster": cluster,
                 "quorum": {"r": self.r or majority, "w": self.w or majority},
                 "storage": {"engine": "memory"},
-                "membership": {"listen_ms": 0},
+                "membership": {"listen_ms": 0, **self.membership},
+                "repair": self.repair,
                 "limits": self.limits,
                 "tracing": {"sample_ratio": self.sample_ratio},
                 "buckets": self.buckets,

@@ -1,19 +1,27 @@
 """A simulated cluster with virtual time and fault injection. The same seed reproduces the same run."""
 
 import itertools
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import fields
 from random import Random
 from typing import Any, Literal
 
-import msgspec
-
+from zdynamo.core.membership.cluster_state import random_id
+from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.node import Node
-from zdynamo.core.settings import NodeLimits
+from zdynamo.errors import ConfigError
 from zdynamo.errors import Refused as RequestRefused
+from zdynamo.keyspace import DEFAULT_BUCKET, partition_of_storage_key
 from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.server.settings import limits_of, timing_of
 from zdynamo.simulation.checks.cluster_invariants import all_own
-from zdynamo.simulation.simulator import Simulation
+from zdynamo.simulation.disk import Disk
+from zdynamo.simulation.simulator import CLIENT, Simulation
+from zdynamo.testkit import mechanisms
+from zdynamo.testkit.inspection import Inspector, Message, StoredCopy, Topic
+from zdynamo.testkit.mechanisms import Mechanism
 from zdynamo.testkit.shape import Shape
 from zdynamo.testkit.virtual_client import VirtualClient
 
@@ -28,18 +36,33 @@ class SimulatedCluster:
     `simulation` attribute exposes the underlying simulator.
     """
 
-    def __init__(self, seed: int, shape: Shape | None = None) -> None:
-        """Start the nodes and run until the cluster has formed."""
+    def __init__(
+        self,
+        seed: int,
+        shape: Shape | None = None,
+        *,
+        without: Mechanism | Iterable[Mechanism] = (),
+        has_fixed_ids: bool = False,
+    ) -> None:
+        """Start the nodes and run until the cluster has formed. `simulate` describes `without`.
+
+        If `has_fixed_ids` is True, node IDs and therefore the owners of each key do not depend on the seed.
+        """
+        if type(seed) is not int:
+            raise ValueError(f"seed is {seed!r}: pass an integer")
         self.seed = seed
         self.shape = shape or Shape()
         self._random = Random(seed)
         self.simulation = _simulation(seed, self.shape)
+        mechanisms.disable(self.simulation, without)
+        self._has_fixed_ids = has_fixed_ids
+        self._inspector = Inspector(self.simulation)
         self._clients: list[VirtualClient] = []
         self._faults: list[tuple[int, str]] = []
         first, *others = self.shape.names
-        self.simulation.start(first)
+        self._add(first)
         for name in others:
-            self.simulation.start(name, first)
+            self._add(name, first)
         self.wait_until_ready(FORMING_MS)
         self._formed = len(self.simulation.notes)  # The event trace starts at this index.
 
@@ -52,16 +75,20 @@ class SimulatedCluster:
     def time_ms(self) -> int:
         return self.simulation.time_ms
 
-    def client(self, *, beside: str = "", deadline_ms: int = 5_000) -> VirtualClient:
+    def client(self, *, beside: str = "", deadline_ms: int = 5_000, via: str = "") -> VirtualClient:
         """Return a `zdynamo.Client` for use on the thread that runs the simulation.
 
         If `beside` names a node, the client is on that node's side of any network partition. Otherwise it reaches every
-        running node.
+        running node. If `via` names a node, the client is beside that node and also sends every request to it.
         """
-        if beside:
+        if via and beside:
+            raise ValueError(f"via is {via} and beside is {beside}: pass only one, because via implies beside")
+        if beside := beside or via:
             self._known(beside)
         random = Random(self._random.getrandbits(64))
-        client = VirtualClient(self.simulation, self.names, random=random, beside=beside, deadline_ms=deadline_ms)
+        client = VirtualClient(
+            self.simulation, self.names, random=random, beside=beside, deadline_ms=deadline_ms, via=via
+        )
         self._clients.append(client)
         return client
 
@@ -94,7 +121,7 @@ class SimulatedCluster:
         self._known(name)
         observers = [self._running(other) for other in seen_by]
         observers = observers or [other for other in self.simulation.nodes if other != name]
-        self.run_until(lambda: all(self._state(other, of=name) == "down" for other in observers), at_most_ms)
+        self.run_until(lambda: all(self.state(other, name) == "down" for other in observers), at_most_ms)
 
     def cut(self, one: str, other: str, *, one_way: bool = False) -> None:
         """Drop all messages between two nodes, or with `one_way` only those from `one` to `other`."""
@@ -124,12 +151,27 @@ class SimulatedCluster:
 
     def disturb(self, *, loss: float = 0.0, duplication: float = 0.0, delay_ms: tuple[int, int] = (1, 5)) -> None:
         """Set the loss probability, duplication probability and delay range of messages between nodes."""
+        for name, probability in {"loss": loss, "duplication": duplication}.items():
+            if not isinstance(probability, int | float) or not 0 <= probability <= 1:
+                raise ValueError(f"{name} is {probability!r}: pass a probability from 0 to 1")
+        if not isinstance(delay_ms, tuple | list) or len(delay_ms) != 2 or not 0 <= delay_ms[0] <= delay_ms[1]:
+            raise ValueError(f"delay_ms is {delay_ms!r}: pass a minimum and a maximum, such as (1, 5)")
         self._record_fault(f"disturb loss={loss} duplication={duplication} delay_ms={delay_ms}")
         network = self.simulation.network
         network.loss, network.duplication, network.delay_ms = loss, duplication, delay_ms
 
+    def delay(self, one: str, other: str, ms: int, *, one_way: bool = False) -> None:
+        """Make messages between two nodes take `ms` until `heal`, or with `one_way` only those from `one`."""
+        if type(ms) is not int or ms < 0:
+            raise ValueError(f"ms is {ms!r}: pass a whole number of milliseconds, 0 or more")
+        if self._known(one) == self._known(other):
+            raise ValueError(f"both ends of the link are {one}: name two different nodes")
+        self._record_fault(f"delay {one} {'to' if one_way else 'and'} {other} by {ms} ms")
+        links = [(one, other)] if one_way else [(one, other), (other, one)]
+        self.simulation.network.slow.update(dict.fromkeys(links, (ms, ms)))
+
     def heal(self) -> None:
-        """Restore all links and stop loss and duplication. Clock skew and stopped nodes are unaffected."""
+        """Restore all links and delays, and stop loss and duplication. Clock skew and stopped nodes are unaffected."""
         self._record_fault("heal")
         self.simulation.network.heal()
 
@@ -158,11 +200,15 @@ class SimulatedCluster:
             self.simulation.lose_disk(name)
         self.simulation.start(name, *(other for other in self.names if other != name))
 
-    def join(self, name: str) -> None:
-        """Add a node that takes over a share of the keys. `wait_until_ready` waits for the rebalance."""
+    def join(self, name: str, *, via: str = "") -> None:
+        """Add a node that takes over a share of the keys. `wait_until_ready` waits for the rebalance.
+
+        The new node knows only the address of the node `via`, or by default the addresses of all nodes.
+        """
         self._require_unused(name)
+        seeds = (self._known(via),) if via else self.names
         self._record_fault(f"join {name}")
-        self.simulation.start(name, *self.names)
+        self._add(name, *seeds)
 
     def leave(self, name: str, *, fewer_copies: bool = False) -> None:
         """Decommission a node. `wait_until_ready` waits until it has transferred its data and exited.
@@ -197,6 +243,57 @@ class SimulatedCluster:
         self._record_fault(f"skew clock of {self._known(name)} by {ms} ms")
         self.simulation.clock_skew_ms[name] = ms
 
+    def purge_tombstones(self) -> int:
+        """Erase all tombstones from the running nodes, and return their number.
+
+        Real nodes first prove that no older copy remains. This method skips the proof, so deleted values can return.
+        """
+        self._record_fault("purge tombstones")
+        return sum(mechanisms.purge_tombstones(node.node) for node in self.simulation.nodes.values())
+
+    def partition(self, key: str | bytes, *, bucket: str = DEFAULT_BUCKET) -> int:
+        """Return the number of the partition that contains a key."""
+        return partition_of_storage_key(self._inspector.storage_key(bucket, key))
+
+    def owners(self, key: str | bytes, *, bucket: str = DEFAULT_BUCKET) -> list[str]:
+        """Return the names of a key's owners in order of preference, according to the newest layout."""
+        return self._inspector.owners(self.partition(key, bucket=bucket))
+
+    def replicas(self, key: str | bytes, *, bucket: str = DEFAULT_BUCKET) -> dict[str, StoredCopy]:
+        """Return the stored copies of a key by node name, including those of stopped nodes and fallbacks.
+
+        Unlike a get, this sends no messages and repairs nothing. Nodes without a copy are omitted.
+        """
+        return self._inspector.copies(self._inspector.storage_key(bucket, key))
+
+    def members(self, observer: str) -> dict[str, str]:
+        """Return the members that a running node knows, including itself, with their states. See `state`."""
+        view = self.simulation.nodes[self._running(observer)].view
+        return dict(sorted((member.record.name, member.state) for member in (view.members if view else ())))
+
+    def state(self, observer: str, name: str) -> str:
+        """Return a running node's opinion of another: `alive`, `suspect`, `unreachable`, `down` or `unknown`."""
+        return self.members(observer).get(self._known(name), "unknown")
+
+    @contextmanager
+    def trace(self, *topics: Topic) -> Iterator[list[Message]]:
+        """Collect the messages that nodes and clients send during a `with` block, including lost messages.
+
+        Args:
+            topics: Any of `requests`, `membership`, `failure_detection`, `anti_entropy` and `maintenance` (partition
+                transfers and tombstone reaping). The default is all topics. Read repairs and hints are `requests`.
+
+        Raises:
+            ValueError: A topic is unknown.
+
+        Example:
+            with sim.trace("requests") as messages:
+                db.put("cart", ["milk"])
+            print(*messages, sep="\\n")
+        """
+        with self._inspector.trace(topics) as messages:
+            yield messages
+
     def story(self) -> list[str]:
         """Return the most recent injected faults and log events since the cluster formed, one per line."""
         notes = self.simulation.notes[self._formed :]
@@ -207,6 +304,12 @@ class SimulatedCluster:
     def close(self) -> None:
         for client in self._clients:
             client.close()
+
+    def _add(self, name: str, *seeds: str) -> None:
+        """Start a node for the first time."""
+        if self._has_fixed_ids and not self._inspector.has_ever_started(name):  # The ID of a removed node is barred.
+            self.simulation.disks[name] = Disk(kept=SavedMembership(node=random_id(Random(name))))
+        self.simulation.start(name, *seeds)
 
     def _cut(self, one: str, other: str) -> None:
         self.simulation.network.cut.add((self._known(one), self._known(other)))
@@ -225,6 +328,8 @@ class SimulatedCluster:
         return name
 
     def _require_unused(self, name: str) -> None:
+        if not isinstance(name, str) or name in ("", CLIENT):
+            raise ValueError(f"{name!r} cannot be the name of a node: use a name such as 'd'")
         if name in self.names:
             raise ValueError(f"a node named {name} already exists: choose another name")
 
@@ -253,10 +358,30 @@ class SimulatedCluster:
         if isinstance(answers[0], Refused):
             raise RequestRefused(answers[0].reason)
 
-    def _state(self, observer: str, *, of: str) -> str:
-        view = self.simulation.nodes[observer].view
-        members = view.members if view else ()
-        return next((member.state for member in members if member.record.name == of), "")
+
+def simulate(*, seed: int = 0, without: Mechanism | Iterable[Mechanism] = (), **settings: Any) -> SimulatedCluster:
+    """Return a ready simulated cluster, which runs the production protocol on the calling thread.
+
+    Args:
+        seed: Determines message delays and all other random choices, except the owners of each key.
+        without: The mechanisms to disable: `gossip`, `indirect_pings`, `hinted_handoff`, `read_repair` or
+            `anti_entropy`. The last three all repair replicas, so disable two to observe the third. Without
+            `hinted_handoff`, fallbacks also refuse writes. Without `gossip`, start with one node and call `join`.
+        **settings: The attributes of `Shape`, such as `nodes=5`.
+
+    Raises:
+        ConfigError: A setting is unknown or invalid.
+        ValueError: The seed or a mechanism is invalid.
+
+    Example:
+        sim = simulate(nodes=5, without="read_repair")
+        sim.client().put("cart", ["milk"])
+        print(sim.owners("cart"), sim.replicas("cart"))
+    """
+    known = [each.name for each in fields(Shape)]
+    if unknown := sorted(settings.keys() - known):
+        raise ConfigError(f"there is no setting {unknown[0]}: the settings are seed, without, {', '.join(known)}")
+    return SimulatedCluster(seed, Shape(**settings), without=without, has_fixed_ids=True)
 
 
 def _simulation(seed: int, shape: Shape) -> Simulation:
@@ -267,8 +392,9 @@ def _simulation(seed: int, shape: Shape) -> Simulation:
         n=shape.copies,
         partitions=config.cluster.partitions,
         min_members=shape.nodes,
-        limits=NodeLimits(r=config.quorum.r, w=config.quorum.w, **msgspec.to_builtins(config.limits)),
+        limits=limits_of(config),
     )
+    simulation.timing, simulation.zones = timing_of(config), dict(shape.zones)
     simulation.buckets = tuple(rules.to_section(name) for name, rules in config.buckets.items())
     return simulation
 

@@ -1,7 +1,7 @@
 """`zdynamo.Client` in virtual time. Waiting for a call runs the simulation."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -16,13 +16,14 @@ from zdynamo.client.api.validation import DEADLINE_MS_MAX, UNSENT
 from zdynamo.client.engine.calls import Call, Submission
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.io.completions import complete
 from zdynamo.client.io.futures import CallFuture
 from zdynamo.compat.names import with_former_counters
 from zdynamo.errors import RequestError
-from zdynamo.protocol.client import DescribeNode, NodeDescription
+from zdynamo.protocol.client import ClientRequest, DescribeNode, NodeDescription
 from zdynamo.simulation.simulator import Simulation
-from zdynamo.simulation.virtual_driver import VirtualDriver
+from zdynamo.simulation.virtual_driver import VirtualDriver, address_of
 
 NOWHERE = "inproc://simulation"  # A placeholder: simulated nodes are addressed by name.
 
@@ -49,15 +50,38 @@ class VirtualFuture(CallFuture):
         self._simulation.run_until(self.done, DEADLINE_MS_MAX)
 
 
+class PinnedRoutes(Routes):
+    """Sends every request to one node, and never reads from the owners directly."""
+
+    def __init__(self, bootstrap: Iterable[str], *, name: str) -> None:
+        super().__init__(bootstrap)
+        self._address = address_of(name)
+
+    def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
+        link = self.at(self._address)
+        return link if link.up else None
+
+    def owners(self, request: ClientRequest) -> tuple[Link, ...]:
+        return ()
+
+
 class VirtualClient(Client):
     """A `Client` for a simulated cluster. Futures from `submit_*` complete only as virtual time advances."""
 
     def __init__(
-        self, simulation: Simulation, names: tuple[str, ...], *, random: Random, beside: str, deadline_ms: int
+        self,
+        simulation: Simulation,
+        names: tuple[str, ...],
+        *,
+        random: Random,
+        beside: str,
+        deadline_ms: int,
+        via: str = "",
     ) -> None:
         super().__init__(NOWHERE, deadline_ms=deadline_ms)
         self._simulation = simulation
-        self._virtual_driver = VirtualDriver(simulation, names, random=random, beside=beside)
+        routes = partial(PinnedRoutes, name=via) if via else Routes
+        self._virtual_driver = VirtualDriver(simulation, names, random=random, beside=beside, routes=routes)
         self._jitter = random.random
 
     def node_status(self, address: str, *, deadline_ms: int | None = None) -> NodeDescription:

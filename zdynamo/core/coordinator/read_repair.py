@@ -55,7 +55,7 @@ class ReadRepair(Service):
         `placement` is that of the read, so a replica may have lost the partition since. Such a replica must not store
         the record, because no cleanup would remove it.
         """
-        if not record.siblings:
+        if not record.siblings or not (spread_dead or self._limits.repairs_on_read):
             return []
         encoded, writers = encode_record(record), placement.writers_of(key)
         includes_missing = spread_dead or not self._replica.is_dead(key, record)

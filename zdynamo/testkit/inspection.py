@@ -1,0 +1,146 @@
+"""Inspection of a simulated cluster's disks and messages by node name, without any effect on the run."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, Literal, get_args
+
+from zdynamo.client.values import decode_value
+from zdynamo.core.node import Node
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import Record, decode_stored
+from zdynamo.core.records.register import register_in, stamp_of
+from zdynamo.keyspace import BUCKET_BYTES_MAX, storage_key
+from zdynamo.protocol import codec, peer
+from zdynamo.protocol.background import AntiEntropyMessage, BackgroundMessage
+from zdynamo.protocol.client import DescribeCluster, Topology
+from zdynamo.protocol.cluster import Layout, NodeId
+from zdynamo.protocol.gossip import Heartbeat, Rumor
+from zdynamo.protocol.layouts import LayoutMessage
+from zdynamo.simulation.node import SimulatedNode
+from zdynamo.simulation.simulator import Simulation
+
+Topic = Literal["requests", "membership", "failure_detection", "anti_entropy", "maintenance"]
+
+TOPICS: dict[Topic, Any] = {  # The first match applies. All other messages belong to `requests`.
+    "membership": Rumor | peer.Table | peer.Hello | peer.Refusal | LayoutMessage | DescribeCluster | Topology,
+    "failure_detection": Heartbeat | peer.Ping | peer.Pong | peer.IndirectPing | peer.IndirectPong,
+    "anti_entropy": AntiEntropyMessage,
+    "maintenance": BackgroundMessage,
+}
+
+
+@dataclass(frozen=True)
+class StoredCopy:
+    """One node's copy of a key.
+
+    Attributes:
+        values: The stored values, oldest first, even if they have expired or lost under last-write-wins. Several
+            values are siblings. A tombstone has none.
+        vector: The version vector: the highest write counter of each coordinating node. A node numbers its writes
+            across all keys. Empty in a linearizable bucket.
+        hints: The names of the owners to which this node has yet to deliver the copy.
+    """
+
+    values: list[Any]
+    vector: dict[str, int]
+    hints: list[str]
+
+
+@dataclass(frozen=True)
+class Message:
+    """A message in a trace.
+
+    Attributes:
+        sent_at_ms: The virtual time of sending.
+        sender: The name of a node, or `client`.
+        target: The name of a node, or `client`.
+        kind: The name of the message's class in `zdynamo.protocol`, such as `StoreReplica`.
+        size: The encoded size in bytes, without framing.
+    """
+
+    sent_at_ms: int
+    sender: str
+    target: str
+    kind: str
+    size: int
+
+    def __str__(self) -> str:
+        return f"{self.sent_at_ms:>8,} ms  {self.sender} -> {self.target}: {self.kind}, {self.size:,} bytes"
+
+
+class Inspector:
+    """Translates IDs to node names, and remembers the last process of each node so that its disk stays readable."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self._simulation = simulation
+        self._processes: dict[str, Node] = {}
+        self._actors: dict[int, str] = {}
+        self._traces: dict[object, tuple[Sequence[Topic], list[Message]]] = {}
+        simulation.on_start = self._on_start
+
+    def _on_start(self, started: SimulatedNode) -> None:
+        self._processes[started.name] = started.node
+        self._actors[started.node.actor] = started.name
+
+    def has_ever_started(self, name: str) -> bool:
+        return name in self._processes
+
+    def storage_key(self, bucket: str, key: str | bytes) -> bytes:
+        """Return the key under which nodes store a client's key. Raises: TypeError, ValueError."""
+        if not isinstance(key, str | bytes):
+            raise TypeError(f"the key is {key!r}: pass str or bytes")
+        if not isinstance(bucket, str) or not 0 < len(bucket.encode()) <= BUCKET_BYTES_MAX:
+            raise ValueError(f"the bucket is {bucket!r}: pass a name of 1 to {BUCKET_BYTES_MAX} bytes")
+        return storage_key(bucket.encode(), key.encode() if isinstance(key, str) else key, self._simulation.partitions)
+
+    def owners(self, partition: int) -> list[str]:
+        layouts: list[Layout] = [disk.kept.layout for disk in self._simulation.disks.values() if disk.kept.layout]
+        owners = max(layouts, key=lambda layout: layout.number).owners[partition] if layouts else ()
+        return [self._name_of(owner) for owner in owners]
+
+    def copies(self, key: bytes) -> dict[str, StoredCopy]:
+        copies = {}
+        for name, disk in sorted(self._simulation.disks.items()):
+            if stored := disk.store.get(key):
+                hints = sorted(map(self._name_of, self._processes[name].replica.hints.targets_of(key)))
+                copies[name] = self._copy_of(decode_stored(stored[BIRTH_BYTES:]), hints)
+        return copies
+
+    @contextmanager
+    def trace(self, topics: Sequence[Topic]) -> Iterator[list[Message]]:
+        """Collect messages on these topics, or on all topics if there are none. Traces may overlap."""
+        for topic in topics:
+            if topic not in get_args(Topic):
+                raise ValueError(f"there is no topic {topic!r}: choose from {', '.join(get_args(Topic))}")
+        handle, messages = object(), list[Message]()
+        self._traces[handle] = topics, messages
+        self._simulation.on_send = self._record
+        try:
+            yield messages
+        finally:
+            del self._traces[handle]
+            self._simulation.on_send = self._record if self._traces else None
+
+    def _record(self, sender: str, target: str, message: Any) -> None:
+        topic = next((topic for topic, types in TOPICS.items() if isinstance(message, types)), "requests")
+        for topics, messages in self._traces.values():
+            if not topics or topic in topics:
+                size = len(codec.encode(message))
+                messages.append(Message(self._simulation.time_ms, sender, target, type(message).__name__, size))
+
+    def _copy_of(self, record: Record, hints: list[str]) -> StoredCopy:
+        if stamp_of(record):
+            register = register_in(record)
+            values = [decode_value(register.content_type, register.value)] if register.version else []
+            return StoredCopy(values, {}, hints)
+        siblings = sorted(record.siblings, key=lambda sibling: sibling.time)
+        values = [decode_value(each.content_type, each.value) for each in siblings if not each.tombstone]
+        counters = sorted((self._actors[actor], counter) for actor, _, counter in record.clock.entries)
+        return StoredCopy(values, dict(counters), hints)  # The last and highest counter of each node remains.
+
+    def _name_of(self, member: NodeId) -> str:
+        """Return the name in the newest record of a member, which may have been replaced or removed."""
+        disks = self._simulation.disks.values()
+        records = [record for disk in disks for record in disk.kept.records if record.id == member]
+        return max(records, key=lambda record: (record.generation, record.version)).name if records else member
