@@ -173,10 +173,13 @@ def test_buckets_have_their_own_settings(tmp_path: Path) -> None:
             "[cluster]\nn = 2\n[buckets.c]\npw = 3",
             "{path}: buckets.c.pw is 3, more than cluster.n = 2: lower it to at most 2",
         ),
-        ("[buckets.c]\nconflict = 'last'", "{path}: buckets.c.conflict is 'last': use siblings, lww, or merge:{form}"),
+        (
+            "[buckets.c]\nconflict = 'last'",
+            "{path}: buckets.c.conflict is 'last': use siblings, lww, counter, set, map, or merge:{form}",
+        ),
         (
             "[buckets.c]\nconflict = 'lww:x'",
-            "{path}: buckets.c.conflict is 'lww:x': use siblings, lww, or merge:{form}",
+            "{path}: buckets.c.conflict is 'lww:x': use siblings, lww, counter, set, map, or merge:{form}",
         ),
         (
             "[buckets.c]\nconflict = 'merge:union'",

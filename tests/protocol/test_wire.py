@@ -62,6 +62,8 @@ from zdynamo.protocol.client import (
     KeysListed,
     ListKeys,
     MemberChanged,
+    Modified,
+    Modify,
     Mutate,
     Mutated,
     NodeDescription,
@@ -198,6 +200,9 @@ REQUESTS: dict[ClientRequest, str] = {
     Mutate(REQUEST, "cl", 5000, "b", b"k", "put", 1, 2, b"v", "s", 3, 4, 5, True, 6): (
         "dc00120fc410000102030405060708090a0b0c0d0e0fa2636ccd1388a162c4016ba37075740102c40176a173030405c306c400c400"
     ),
+    Modify(REQUEST, "cl", 5000, "b", b"k", "set", b"v", 1, b"i", 2, 3, 4, 5): (
+        "dc001013c410000102030405060708090a0b0c0d0e0fa2636ccd1388a162c4016ba3736574c4017601c4016902030405c400c400"
+    ),
     ChangeBucket(REQUEST, "cl", 5000, "b", "set", r=1, pw=2, conflict="lww", revision=4): (
         "9f10c410000102030405060708090a0b0c0d0e0fa2636ccd1388a162a3736574a86576656e7475616c01c0c002c0a36c777704c400"
     ),
@@ -222,7 +227,7 @@ REQUESTS_WITHOUT_TRACE: dict[ClientRequest, str] = {
 }
 ANSWERS: dict[ClientAnswer, str] = {
     Found(REQUEST, b"ctx", (SiblingValue("s", b"value", 1_800_000_000_000),)): (
-        "9400c410000102030405060708090a0b0c0d0e0fc4036374789194a173c40576616c7565cf000001a3185c500000"
+        "9600c410000102030405060708090a0b0c0d0e0fc4036374789194a173c40576616c7565cf000001a3185c500000a000"
     ),
     Absent(REQUEST, b"ctx"): "9301c410000102030405060708090a0b0c0d0e0fc403637478",
     Done(REQUEST, b"ctx", False): "9402c410000102030405060708090a0b0c0d0e0fc403637478c2",
@@ -259,6 +264,7 @@ ANSWERS: dict[ClientAnswer, str] = {
     ),
     RecoveryProgress(REQUEST, (17,)): "9317c410000102030405060708090a0b0c0d0e0f9111",
     CompactionProgress(REQUEST, False, 1, 2, 3, ""): "9711c410000102030405060708090a0b0c0d0e0fc2010203a0",
+    Modified(REQUEST, -7): "9319c410000102030405060708090a0b0c0d0e0ff9",
     Mutated(REQUEST, 7, -1): "9413c410000102030405060708090a0b0c0d0e0f07ff",
     WrongType(REQUEST, "why"): "9314c410000102030405060708090a0b0c0d0e0fa3776879",
     Stale(REQUEST, 300): "9315c410000102030405060708090a0b0c0d0e0fcd012c",
@@ -521,13 +527,14 @@ def test_tags_never_change() -> None:
             "Get": 0, "Put": 1, "Delete": 2, "DescribeCluster": 3, "DescribeNode": 4, "ListKeys": 5, "Explain": 6,
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
             "Compact": 13, "GetDigest": 14, "Mutate": 15, "ChangeBucket": 16, "RecoverPartitions": 17,
+            "Modify": 19,
         },
         "ClientAnswer": {
             "Found": 0, "Absent": 1, "Done": 2, "QuorumNotMet": 3, "OutcomeUnknown": 4, "Overloaded": 5,
             "Refused": 6, "Topology": 7, "NodeDescription": 8, "KeysListed": 9, "Explained": 10, "ConditionFailed": 11,
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
             "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18, "Mutated": 19, "WrongType": 20, "Stale": 21,
-            "BucketChanged": 22, "RecoveryProgress": 23,
+            "BucketChanged": 22, "RecoveryProgress": 23, "Modified": 25,
         },
         "PeerMessage": {
             "Hello": 0, "Refusal": 1, "Ping": 2, "Pong": 3, "Table": 4, "Forward": 6,

@@ -44,6 +44,8 @@ from zdynamo.protocol.client import (
     KeysListed,
     ListKeys,
     MemberChanged,
+    Modified,
+    Modify,
     Mutate,
     Mutated,
     NodeDescription,
@@ -87,8 +89,8 @@ VECTORS = ROOT / "docs" / "vectors.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "admin", "client")]
 # The messages that every client needs. Their tables are in the page, whereas the site renders the others from source.
-DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, DescribeCluster, ListKeys, GetDigest)
-DATA_RESPONSES = (Found, Absent, Done, Mutated, Topology, KeysListed, Vote)
+DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, Modify, DescribeCluster, ListKeys, GetDigest)
+DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, Topology, KeysListed, Vote)
 ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale)
 KEY_FIELDS = ["deadline_ms", "bucket", "key"]  # The page describes these fields once, for all requests that share them.
 COLUMNS = ("Index", "Field", "Type", "Default", "Notes")
@@ -142,6 +144,8 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("start a compaction", Compact(ID, "", True)),
     ("an increment", Mutate(ID, "", 5000, "locks", b"key", "increment", ISSUED_MS, by=1)),
     ("acquire a lock", Mutate(ID, "", 5000, "locks", b"key", "put", ISSUED_MS, 0, b"me", ttl_ms=10_000, is_lease=True)),
+    ("add to a counter", Modify(ID, "", 5000, "views", b"key", "counter", amount=5, id=b"order-17")),
+    ("update a set", Modify(ID, "", 5000, "carts", b"key", "set", msgspec.msgpack.encode([["milk"], ["eggs"]]))),
     ("create a linearizable bucket", ChangeBucket(ID, "", 5000, "locks", "create", "linearizable")),
     ("change a bucket's read quorum", ChangeBucket(ID, "", 5000, "carts", "set", r=1)),
     ("finalize an upgrade", FinalizeUpgrade(ID, "", 2)),
@@ -155,6 +159,8 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("a key that was never written", Absent(ID, encode_context(NOTHING_SEEN, STORAGE_KEY))),
     ("an acknowledged write", Done(ID, CONTEXT)),
     ("a delete of an absent key", Done(ID, b"", False)),
+    ("a counter's value", Found(ID, CONTEXT, (SiblingValue("application/msgpack", b"\x0c", 1),), "counter")),
+    ("an updated counter", Modified(ID, 12)),
     ("too few replicas", QuorumNotMet(ID, 2, 1, "down: b")),
     ("an unknown outcome", OutcomeUnknown(ID, 2, 1)),
     ("an overloaded node", Overloaded(ID, 50)),

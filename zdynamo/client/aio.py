@@ -10,7 +10,7 @@ from typing import Any, Concatenate, Self
 from msgspec import UNSET, UnsetType
 
 from zdynamo.client.api import buckets as bucket_operations
-from zdynamo.client.api import linearizable, operations
+from zdynamo.client.api import convergent, linearizable, operations
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
@@ -91,6 +91,12 @@ class AsyncClient(BaseClient):
     submit_compare_and_delete = submitting(linearizable.compare_and_delete)
     submit_increment = submitting(linearizable.increment)
     submit_append = submitting(linearizable.append)
+    counter_add = awaited(convergent.counter_add)
+    set_update = awaited(convergent.set_update)
+    map_update = awaited(convergent.map_update)
+    submit_counter_add = submitting(convergent.counter_add)
+    submit_set_update = submitting(convergent.set_update)
+    submit_map_update = submitting(convergent.map_update)
     create_bucket = stepping(bucket_operations.create_bucket)
     set_bucket = stepping(bucket_operations.set_bucket)
     buckets = awaited(bucket_operations.buckets)

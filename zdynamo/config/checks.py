@@ -8,7 +8,7 @@ from zdynamo.config.options import BUCKETS, BucketSettings, Config, NodeSettings
 from zdynamo.errors import MergeFunctionError
 from zdynamo.keyspace import BUCKET_BYTES_MAX, DEFAULT_BUCKET
 from zdynamo.merge.marking import FORM, parse_reference
-from zdynamo.protocol.cluster import BUCKETS_MAX
+from zdynamo.protocol.cluster import BUCKETS_MAX, DATA_TYPES
 from zdynamo.security.keys import PLAIN
 from zdynamo.system.addresses import bare
 
@@ -117,5 +117,7 @@ def _bucket_problems(table: str, name: str, rules: BucketSettings, n: int) -> It
             parse_reference(function)
         except MergeFunctionError:
             yield f"{table}.conflict is {rules.conflict!r}: write it as merge:{FORM}"
-    elif rules.conflict not in ("siblings", "lww"):
-        yield f"{table}.conflict is {rules.conflict!r}: use siblings, lww, or merge:{FORM}"
+    elif rules.conflict not in ("siblings", "lww", *DATA_TYPES):
+        yield f"{table}.conflict is {rules.conflict!r}: use siblings, lww, counter, set, map, or merge:{FORM}"
+    elif rules.conflict in DATA_TYPES and name == DEFAULT_BUCKET:
+        yield f"[{table}] cannot be a {rules.conflict} bucket: choose another name"

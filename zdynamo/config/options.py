@@ -209,6 +209,10 @@ class LimitSettings(Section):
     siblings_warn: Annotated[int, Meta(ge=2)] = 25
     """Number of siblings at which a write to a key logs a warning."""
 
+    entries_max: Annotated[int, Meta(ge=1, le=100_000)] = 1000
+    """Maximum number of members in a set, fields in a map, or increment IDs in a counter. Every update rewrites the
+    whole key."""
+
     record_bytes_max: Positive = 32 * 2**20
     """Record size in bytes above which client puts to the key are refused."""
 
@@ -333,7 +337,8 @@ class BucketSettings(Section):
     conflict: str = "siblings"
     """Conflict resolution for concurrent writes. `siblings` returns all values to the reader. `lww` keeps the write
     with the latest timestamp, and discards and counts the others. `merge:MODULE:FUNCTION` returns the result of that
-    function, which clients must be able to import and which must pass `zdynamo check-merge`."""
+    function, which clients must be able to import and which must pass `zdynamo check-merge`. With `counter`, `set` or
+    `map`, the node creates a bucket of that data type in the cluster, and refuses its requests until then."""
 
     consistency: Consistency = "eventual"
     """With `linearizable`, the node creates the bucket in the cluster, and refuses its requests until then."""
@@ -341,7 +346,8 @@ class BucketSettings(Section):
     def to_section(self, name: str) -> Bucket | ClusterBucket:
         """Return the settings in the form that the core uses."""
         settings = Bucket(name, self.r, self.w, self.pr, self.pw, self.expiry_ms, self.conflict)
-        return settings if self.consistency == "eventual" else ClusterBucket(settings, self.consistency, "creating")
+        declared = ClusterBucket(settings, self.consistency, "creating")
+        return declared if declared.must_start_empty else settings
 
 
 class Config(Section):

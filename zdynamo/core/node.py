@@ -330,6 +330,8 @@ class Node:
 
     def _on_forward(self, sender: NodeId, message: peer.Forward, placement: Placement, now: Now) -> list[Effect]:
         origin, request, remaining_ms = (sender, message.request), message.message, message.deadline_ms
+        if not self._dispatcher.arrivals.is_new(origin):
+            return []
         if self.stopping:
             return [answer(origin, Refused(request.request, STOPPING, retry=True))]
         if self.clock_monitor.refusal and not self.clock_monitor.is_last_resort(request, placement):

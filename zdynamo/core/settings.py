@@ -17,6 +17,7 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     value_warn_bytes: int = 2**20
     siblings_max: int = 100
     siblings_warn: int = 25
+    entries_max: int = 1000
     record_bytes_max: int = 32 * 2**20
     requests_max: int = 2000
     in_flight_bytes_max: int = 64 * 2**20

@@ -11,7 +11,7 @@ from msgspec import Struct
 from zdynamo.protocol.admin import *  # noqa: F403 - clients import every message from this module
 from zdynamo.protocol.admin import AdminRequest, AdminResponse
 from zdynamo.protocol.admin import RequestId as RequestId
-from zdynamo.protocol.cluster import Bucket, Constants, Dot, Layout, MemberView, NodeId
+from zdynamo.protocol.cluster import Bucket, Constants, DataType, Dot, Layout, MemberView, NodeId
 from zdynamo.protocol.levels import OLDEST_LEVEL, FeatureLevel
 from zdynamo.protocol.statistics import HintsHeld, Statistics
 
@@ -19,6 +19,8 @@ CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 OTHER_CLUSTER = "this node is of cluster "  # In every release, this begins the refusal of another cluster's request.
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
 ANY_VERSION = -1
+NAME_BYTES_MAX = 1024  # Of a set's member, a map's field name, or an increment's ID.
+COLLECTION_BYTES_MAX = 2**20  # Of a counter, set or map, and of one update. Every update rewrites the whole record.
 TEXT, MSGPACK = "text/plain", "application/msgpack"  # The content types that `increment` and `append` interpret.
 MIN_TOKEN_MAX = 2**52  # Leaves room for later versions, which stay below 2**53.
 
@@ -138,6 +140,35 @@ class Mutate(Struct, array_like=True, tag=15, frozen=True):
     token: bytes = b""
 
 
+@final
+class Modify(Struct, array_like=True, tag=19, frozen=True):
+    """Update a counter, set or map on W replicas. Requires feature level 2.
+
+    Never resend an increment without `id` unless every earlier attempt is known to have stored nothing.
+    """
+
+    request: RequestId
+    cluster: str
+    deadline_ms: int
+    bucket: str
+    key: bytes
+    kind: DataType  # the bucket's type
+    value: bytes = b""  # MessagePack `[added, removed]` for a set, or `[{field: value}, removed]` for a map
+    amount: int = 0  # for a counter
+    id: bytes = b""  # for a counter; increments with the same ID count once
+    attempt: int = 1
+    w: int = 0
+    pw: int = 0
+    ttl_ms: int = -1  # as in `Put`; applies to the written members or fields, or to a new counter
+    trace: bytes = b""  # as in `Get`
+    token: bytes = b""
+
+    @property
+    def is_repeatable(self) -> bool:
+        """True if applying the request on two nodes has the same effect as applying it once."""
+        return self.kind != "counter" or self.id != b""
+
+
 class DescribeCluster(Struct, array_like=True, tag=3, frozen=True):
     """Request the topology. Clients use it for routing, and new nodes use it to join."""
 
@@ -195,6 +226,8 @@ class Found(Struct, array_like=True, tag=0, frozen=True):
     request: RequestId
     context: bytes
     siblings: tuple[SiblingValue, ...]
+    kind: Literal["", "counter", "set", "map"] = ""  # if not empty, the only sibling is the computed value
+    next_expiry_ms: int = 0  # with `kind`, the Unix time at which the first element expires, or 0
 
 
 class Absent(Struct, array_like=True, tag=1, frozen=True):
@@ -233,8 +266,15 @@ class Mutated(Struct, array_like=True, tag=19, frozen=True):
     result: int  # the new value after `increment`, the length after `append`, and otherwise 1 if a value was affected
 
 
+class Modified(Struct, array_like=True, tag=25, frozen=True):
+    """W replicas have stored a `Modify`."""
+
+    request: RequestId
+    total: int = 0  # a counter's value on the coordinator
+
+
 class WrongType(Struct, array_like=True, tag=20, frozen=True):
-    """An `increment` or `append` does not apply to the stored value. No attempt of the request changes the key."""
+    """The operation does not apply to the value or the bucket's type. No attempt of the request changes the key."""
 
     request: RequestId
     reason: str
@@ -395,10 +435,10 @@ class ConditionFailed(Struct, array_like=True, tag=11, frozen=True):
     context: bytes
 
 
-WriteRequest = Put | Delete | Touch | Mutate
+WriteRequest = Put | Delete | Touch | Mutate | Modify
 DataRequest = Get | WriteRequest
 ClientRequest = DataRequest | DescribeCluster | DescribeNode | ListKeys | Explain | GetDigest | AdminRequest
 ClientAnswer = (
     Found | Absent | Done | QuorumNotMet | OutcomeUnknown | Overloaded | Refused | Topology | NodeDescription
-    | KeysListed | Explained | ConditionFailed | Vote | Mutated | WrongType | Stale | AdminResponse
+    | KeysListed | Explained | ConditionFailed | Vote | Mutated | Modified | WrongType | Stale | AdminResponse
 )  # fmt: skip

@@ -5,7 +5,7 @@ compatibility, tags and fields may only be appended.
 """
 
 from collections.abc import Collection, Set
-from typing import Literal
+from typing import Literal, get_args
 
 from msgspec import Struct
 
@@ -80,10 +80,12 @@ class Bucket(Struct, array_like=True, frozen=True):
     pr: int = 0
     pw: int = 0
     expiry_ms: int = 0  # the default TTL; if 0, values never expire
-    conflict: str = "siblings"  # or "lww", or "merge:MODULE:FUNCTION"
+    conflict: str = "siblings"  # or "lww", "merge:MODULE:FUNCTION", "counter", "set" or "map"
 
 
 Consistency = Literal["eventual", "linearizable"]
+DataType = Literal["counter", "set", "map"]  # The values of `Bucket.conflict` that select a convergent data type.
+DATA_TYPES: tuple[DataType, ...] = get_args(DataType)
 BUCKETS_MAX = 1000  # In a layout, and in a configuration file.
 
 
@@ -99,6 +101,11 @@ class ClusterBucket(Struct, array_like=True, frozen=True):
     @property
     def name(self) -> str:
         return self.settings.name
+
+    @property
+    def must_start_empty(self) -> bool:
+        """True if the bucket cannot interpret ordinary records, and therefore passes through the state `creating`."""
+        return self.consistency == "linearizable" or self.settings.conflict in DATA_TYPES
 
 
 Owners = tuple[tuple[NodeId, ...], ...]  # by partition

@@ -15,7 +15,7 @@ STRIPPING_LEVEL = 2  # Expired values lose their bodies. Release 0.2 would never
 EPOCH_LEVEL = 2  # A replacement node starts a new epoch; see `protocol/cluster.py`.
 DIRECT_READS_LEVEL = 2  # Clients compare the votes of two owners; see `client/engine/direct_reads.py`.
 NEIGHBOURS_LEVEL = 2  # Large clusters monitor only neighbours. Release 0.2 expects every heartbeat.
-BUCKETS_LEVEL = 2  # Layouts carry bucket settings, and buckets may be linearizable.
+BUCKETS_LEVEL = 2  # Layouts carry bucket settings, and buckets may be linearizable or have a data type.
 PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.

@@ -11,6 +11,7 @@ from zdynamo.protocol.client import (
     DataRequest,
     Done,
     Found,
+    Modified,
     Mutated,
     OutcomeUnknown,
     Overloaded,
@@ -96,6 +97,7 @@ DataAnswer = (
     | Refused
     | ConditionFailed
     | Mutated
+    | Modified
     | WrongType
     | Stale
 )

@@ -20,6 +20,7 @@ from zdynamo.protocol.client import (
     ClientRequest,
     DataRequest,
     Found,
+    Modify,
     Mutate,
     OutcomeUnknown,
     Put,
@@ -186,7 +187,7 @@ class Tracer:
             attributes[ATTEMPT] = request.attempt
             if not isinstance(request, Mutate) and request.w:
                 attributes[W] = request.w
-        if not isinstance(request, Put | Mutate) and request.r:
+        if not isinstance(request, Put | Mutate | Modify) and request.r:
             attributes[R] = request.r
         return self._open(key, f"zdynamo.{REQUEST_TYPES[type(request)].name}", attributes, trace, deadline_ms, now_ms)
 

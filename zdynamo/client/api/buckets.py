@@ -56,7 +56,8 @@ def create_bucket(
         pr: The number of responses that must come from owners, not fallbacks.
         pw: The number of acknowledgements that must come from owners, not fallbacks.
         expiry_ms: The default TTL. If zero, values never expire.
-        conflict: "siblings", "lww" or "merge:MODULE:FUNCTION".
+        conflict: "siblings", "lww", "merge:MODULE:FUNCTION", or a data type: "counter", "set" or "map". A data type
+            cannot be changed later, and its bucket must have no keys yet.
         deadline_ms: The time limit for the change, which may have to wait for a rebalance. Defaults to the client's.
 
     Returns:

@@ -16,6 +16,7 @@ from zdynamo.protocol.client import (
     ChangeBucket,
     ClientRequest,
     ConditionFailed,
+    Modify,
     OutcomeUnknown,
     Overloaded,
     Put,
@@ -81,6 +82,11 @@ class Call(Submission[T], Generic[T], eq=False):
     def is_write(self) -> bool:
         return isinstance(self.request, WriteRequest | ChangeBucket)
 
+    @property
+    def can_resend(self) -> bool:
+        """False for an increment without an ID that a node may have applied."""
+        return not self.attempts_open or type(self.request) is not Modify or self.request.is_repeatable
+
     def detach(self) -> None:
         """Detach the call from its current node and record that node as tried."""
         assert self.link, "the call must have been sent to a node"
@@ -97,6 +103,8 @@ class Call(Submission[T], Generic[T], eq=False):
         if self.attempts_open > 1 and type(request) is Put and wall_ms:
             elapsed_ms = now_ms - (self.due_ms - self.deadline_ms)
             request = replace(request, started_at_ms=wall_ms() - elapsed_ms, elapsed_ms=elapsed_ms)
+        if type(request) is Modify:
+            return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms, attempt=attempt)
         if isinstance(request, WriteRequest):
             return replace(
                 request,

@@ -4,7 +4,8 @@
 
 `Overloaded` and retryable `Refused` responses are retried on another node after a delay, until the deadline.
 `QuorumNotMet` and `OutcomeUnknown` are retried once, immediately, on another node. `ConditionFailed` is not retried. A
-write with an unanswered earlier attempt is never reported as a definite failure.
+write with an unanswered earlier attempt is never reported as a definite failure. An increment without an ID is
+sent again only if every earlier attempt is known to have stored nothing.
 
 A linearizable bucket applies each request ID at most once, so there `QuorumNotMet` and `OutcomeUnknown` are retried
 until the deadline, and a failed condition is the outcome of every attempt.
@@ -335,6 +336,8 @@ class ClientCore:
         """
         if now_ms >= call.due_ms:
             return self._finish(call)
+        if call.attempts_open and not call.can_resend:
+            return self._finish(call, call.last if type(call.last) is OutcomeUnknown else OutcomeUnknown(call.id, 1, 0))
         violation = "" if call.attempts else self._limits.violation(call.request)
         if violation and self._limits.refuses(call.request):
             return self._finish(call, Refused(call.id, violation))
@@ -409,7 +412,7 @@ class ClientCore:
                 or now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_NODE_TIMEOUTS * call.timeout_ms
             )
         other = None if call.bound_to else self._routes.pick(call.request, [*call.tried, link])
-        if should_move and other and call.id not in other.outstanding:
+        if should_move and call.can_resend and other and call.id not in other.outstanding:
             call.detach()
             return [*effects, self._send(call, other, now_ms)]
         restart_at_ms = now_ms if is_unresponsive else quiet_since_ms

@@ -1,6 +1,16 @@
 """The cluster's size limits and feature level, which the client checks before sending a request."""
 
-from zdynamo.protocol.client import ClientLimits, ClientRequest, DataRequest, Explain, ListKeys, Mutate, Put, Topology
+from zdynamo.protocol.client import (
+    ClientLimits,
+    ClientRequest,
+    DataRequest,
+    Explain,
+    ListKeys,
+    Modify,
+    Mutate,
+    Put,
+    Topology,
+)
 from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.protocol.request_types import REQUEST_TYPES
@@ -8,7 +18,7 @@ from zdynamo.protocol.request_types import REQUEST_TYPES
 DEFAULTS = ClientLimits(key_bytes_max=4096, value_bytes_max=8 * 2**20)  # Used if the cluster reports no limits.
 
 KEYED = DataRequest | Explain
-ValueRequest = Put | Mutate  # The requests whose `value` counts against the byte limits.
+ValueRequest = Put | Mutate | Modify  # The requests whose `value` counts against the byte limits.
 
 
 class Limits:

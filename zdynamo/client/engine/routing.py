@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from zdynamo.client.engine.outcomes import NoNodeReached
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Mutate, Put, Topology
+from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Modify, Mutate, Put, Topology
 from zdynamo.protocol.cluster import MemberState
 from zdynamo.system.addresses import endpoint
 
@@ -94,13 +94,14 @@ class Routes:
     def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
         """Return a healthy owner not yet tried, else the best other node, or None if none is connected.
 
-        Every client sends conditional puts to the first healthy owner, so that one node serializes them. A caller
-        that has already looked up the `owners` can pass them.
+        Every client sends conditional puts to the first healthy owner, so that one node serializes them. The same
+        goes for `Modify`, because each coordinator adds an actor to the key. A caller that has already looked up the
+        `owners` can pass them.
         """
         owners = owners or self.owners(request)
         if self.is_linearizable(request):
             best = _first_healthy(owners, list(tried))
-        elif type(request) is Put and request.condition:
+        elif (type(request) is Put and request.condition) or type(request) is Modify:
             best = next((link for link in owners if link.is_healthy and link not in tried), None)
         elif tried or type(request) is ListKeys:
             best = _least_busy(owners, tried)

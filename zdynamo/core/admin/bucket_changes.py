@@ -2,8 +2,8 @@
 
 A change derives its next step from the current layout, so any node can resume the creation of a bucket:
 
-1. A linearizable bucket is surveyed first (`bucket_surveys.py`), so that a creation that must fail blocks no writes.
-2. The entry is proposed. A linearizable bucket enters the layout as `creating`.
+1. A bucket that must start empty is surveyed (`bucket_surveys.py`), so that a creation that must fail blocks no writes.
+2. The entry is proposed. Such a bucket enters the layout as `creating`.
 3. A `creating` bucket is surveyed again, and is then proposed as `active`, or removed.
 4. The client receives its response once the live members have adopted the layout, and can then use any of them.
 """
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import xxhash
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from zdynamo.core.admin.bucket_surveys import BucketReports, Survey, all_members
 from zdynamo.core.buckets.requests import creator_of, requested_entry
@@ -24,7 +24,7 @@ from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.protocol.client import BucketChanged, ChangeBucket, OutcomeUnknown, Overloaded, Refused
-from zdynamo.protocol.cluster import BUCKETS_MAX, Bucket, ClusterBucket, NodeId
+from zdynamo.protocol.cluster import BUCKETS_MAX, ClusterBucket, NodeId
 from zdynamo.protocol.internal import AmendLayout
 from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
 from zdynamo.protocol.levels import BUCKETS_LEVEL, level_required
@@ -122,10 +122,6 @@ class BucketChanges(Service):
             reason = self._failures.get(name) or next(obstacles, "")
             yield f"bucket {name!r} is being created and refuses requests" + (f": {reason}" if reason else "")
 
-    def _settings(self, name: str) -> Bucket:
-        definition = self._buckets.definition(name)
-        return definition.settings if definition else Bucket(name)
-
     def _advance_all(self, placement: Placement, now: Now) -> list[Effect]:
         """Advance every change, and request one amendment for all of them."""
         now_ms, effects = now.monotonic_ms, list[Effect]()
@@ -150,8 +146,9 @@ class BucketChanges(Service):
         """Start to create the buckets that the configuration file declares, or whose creator may have failed."""
         for name, due_ms in self._unattended_due_ms.items():
             if due_ms <= now_ms and len(self._changes) < CHANGES_MAX // 2:
-                settings, id = self._settings(name), xxhash.xxh3_128_digest(name.encode())
-                request = ChangeBucket(id, "", 0, name, "create", "linearizable", expiry_ms=settings.expiry_ms)
+                bucket, id = self._buckets.definition(name), xxhash.xxh3_128_digest(name.encode())
+                assert bucket is not None, "an awaited bucket has a definition"
+                request = ChangeBucket(id, "", 0, name, "create", bucket.consistency, *astuple(bucket.settings)[1:])
                 self._changes.setdefault(id, Change(None, request, NEVER))
                 self._unattended_due_ms[name] = now_ms + RETRY_MS
 
@@ -182,11 +179,11 @@ class BucketChanges(Service):
         """Add a `creating` entry once every member has reported that the bucket is empty."""
         down = placement.names_of_down(sorted(all_members(placement)))
         if down and not change.is_proposed:
-            reason = f"all members must be up to create a linearizable bucket: start or remove {down}"
+            reason = f"all members must be up to create a {_kind_of(entry)} bucket: start or remove {down}"
             return Refused(change.request.request, reason)
         survey = self._survey(change, entry.name, placement)
         if survey.occupied:
-            return Refused(change.request.request, _not_empty(survey, placement))
+            return Refused(change.request.request, _not_empty(entry, survey, placement))
         return Edit(entry) if _is_complete(survey, change, placement) else None
 
     def _activate(self, change: Change, entry: ClusterBucket, placement: Placement, now_ms: int) -> Step:
@@ -194,10 +191,11 @@ class BucketChanges(Service):
         survey = self._survey(change, entry.name, placement)
         change.cancellation = change.cancellation or f"the creation of bucket {entry.name!r} was cancelled: try again"
         if survey.occupied:
-            change.cancellation = _not_empty(survey, placement)
+            change.cancellation = _not_empty(entry, survey, placement)
             return Edit(None)
         if _is_complete(survey, change, placement):
-            is_first = not placement.view.layout.has_linearizable("active")  # Later, only readmission names a store.
+            # After the first linearizable bucket, only readmission names a store.
+            is_first = entry.consistency == "linearizable" and not placement.view.layout.has_linearizable("active")
             members = [node for node in placement.layout_members if is_first and node in survey.reports]
             voter_ids = tuple((node, survey.reports[node].voter_id) for node in members)
             return Edit(replace(entry, state="active"), voter_ids)
@@ -291,10 +289,14 @@ def _query(survey: Survey | None, placement: Placement, now_ms: int) -> list[Eff
     ]
 
 
-def _not_empty(survey: Survey, placement: Placement) -> str:
+def _kind_of(entry: ClusterBucket) -> str:
+    return "linearizable" if entry.consistency == "linearizable" else entry.settings.conflict
+
+
+def _not_empty(entry: ClusterBucket, survey: Survey, placement: Placement) -> str:
     return (
         f"bucket {survey.request.bucket!r} already has records on {placement.names(survey.occupied)}, and a "
-        "linearizable bucket must start empty: choose another name"
+        f"{_kind_of(entry)} bucket must start empty: choose another name"
     )
 
 

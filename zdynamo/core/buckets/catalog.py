@@ -15,7 +15,7 @@ UNCONFIGURED_MAX = 8  # Maximum number of unconfigured bucket names to remember.
 REMEMBERED_MS = 600_000  # How long an unconfigured bucket is reported after its last put.
 
 
-# A `[buckets.NAME]` section. A section that declares a linearizable bucket is a `ClusterBucket` in state `creating`.
+# A `[buckets.NAME]` section. If its bucket must start empty, it is a `ClusterBucket` in state `creating`.
 Section = Bucket | ClusterBucket
 
 
@@ -44,6 +44,7 @@ class Buckets:
         definitions = self._definitions = dict(sorted((self._sections | self.entries).items()))
         self.table = tuple(each.settings for each in definitions.values())
         self.linearizable = frozenset(name for name, each in definitions.items() if each.consistency == "linearizable")
+        self.data_types = {each.name: kind for each in self.table if (kind := type_of(each).data_type)}
         self.awaited = tuple(name for name, each in definitions.items() if each.state == "creating")
         self.digest = table_digest(each for name, each in self._sections.items() if name not in self.entries)
         # Unlike `linearizable`, these encoded names exclude buckets that only this node's file declares.

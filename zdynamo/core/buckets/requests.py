@@ -9,7 +9,7 @@ from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.validation import settings_error
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import ChangeBucket
-from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.protocol.cluster import DATA_TYPES, Bucket, ClusterBucket
 
 SETTINGS = Bucket.__struct_fields__[1:]
 BUILT_IN_FUNCTIONS = "merge:zdynamo.merge:"
@@ -30,11 +30,10 @@ def requested_entry(request: ChangeBucket, buckets: Buckets, n: int) -> ClusterB
         current = current or ClusterBucket(Bucket(DEFAULT_BUCKET))
         settings = replace(current.settings, **_changes(request))
         entry = replace(current, settings=settings, revision=current.revision + (settings != current.settings))
-        return settings_error(entry, n) or forbidden or entry
-    settings, is_linearizable = Bucket(request.bucket, **_changes(request)), request.consistency == "linearizable"
-    entry = ClusterBucket(
-        settings, request.consistency, "creating" if is_linearizable else "active", creator_of(request)
-    )
+        return settings_error(entry, n) or forbidden or _data_type_error(entry, current) or entry
+    entry = ClusterBucket(Bucket(request.bucket, **_changes(request)), request.consistency, creator=creator_of(request))
+    if entry.must_start_empty:
+        entry = replace(entry, state="creating")
     if reason := settings_error(entry, n) or forbidden or (current and _creation_conflict(entry, current)):
         return reason
     return buckets.entries.get(request.bucket, entry)
@@ -54,10 +53,19 @@ def _changes(request: ChangeBucket) -> dict[str, Any]:
     return {name: value for name in SETTINGS if (value := getattr(request, name)) is not None}
 
 
+def _data_type_error(entry: ClusterBucket, current: ClusterBucket) -> str:
+    old, new = current.settings.conflict, entry.settings.conflict
+    if old == new or (old not in DATA_TYPES and new not in DATA_TYPES):
+        return ""
+    return f"bucket {entry.name!r} has conflict={old}, which cannot change to {new}: choose another name"
+
+
 def _creation_conflict(entry: ClusterBucket, current: ClusterBucket) -> str:
     exists = f"bucket {entry.name!r} already exists with"
     if entry.consistency != current.consistency:
         return f"{exists} {current.consistency} consistency, which cannot change: choose another name"
+    if reason := _data_type_error(entry, current):
+        return reason
     differences = ", ".join(
         f"{name}={value}"
         for name in SETTINGS

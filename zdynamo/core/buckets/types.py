@@ -6,13 +6,14 @@ settings for a while.
 
 from zdynamo.core.records.record import Record, Sibling, current, has_ended, last_written
 from zdynamo.core.records.register import register_in, stamp_of
-from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.cluster import DATA_TYPES, Bucket, DataType
 
 
 class BucketType:
     """The default type, in which readers receive all concurrent values."""
 
     discards_conflicts = False  # If true, a sibling can hide concurrent ones, and a write supersedes them unread.
+    data_type: DataType | None = None  # If set, the siblings are the elements of one value.
 
     def candidates(self, record: Record) -> tuple[Sibling, ...]:
         """Return the siblings that determine the key's value, including tombstones and expired values."""
@@ -58,9 +59,17 @@ class Linearizable(BucketType):
         return register_in(record).reap_at_ms if stamp_of(record) else super().dead_at_ms(record)
 
 
+class Convergent(BucketType):
+    """Records are counters, sets or maps (`records/convergent.py`). A record is dead once all its elements are."""
+
+    def __init__(self, data_type: DataType) -> None:
+        self.data_type = data_type
+
+
 SIBLINGS, LAST_WRITE_WINS, LINEARIZABLE = BucketType(), LastWriteWins(), Linearizable()
+BY_CONFLICT: dict[str, BucketType] = {"lww": LAST_WRITE_WINS} | {name: Convergent(name) for name in DATA_TYPES}
 
 
 def type_of(bucket: Bucket) -> BucketType:
     """Return a bucket's type. A bucket with a merge function stores siblings, which its clients merge."""
-    return LAST_WRITE_WINS if bucket.conflict == "lww" else SIBLINGS
+    return BY_CONFLICT[bucket.conflict] if bucket.conflict in BY_CONFLICT else SIBLINGS  # noqa: SIM401 (saves a call)

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 from zdynamo.keyspace import BUCKET_BYTES_MAX, DEFAULT_BUCKET
 from zdynamo.protocol.client import TTL_MS_MAX
-from zdynamo.protocol.cluster import BUCKETS_MAX, Bucket, ClusterBucket
+from zdynamo.protocol.cluster import BUCKETS_MAX, DATA_TYPES, Bucket, ClusterBucket
 
 CONFLICT_CHARS_MAX = 255  # Every layout repeats the setting.
 
@@ -23,6 +23,8 @@ def settings_error(bucket: ClusterBucket, n: int) -> str:
     for name in ("r", "w", "pr", "pw"):
         if not 0 <= (quorum := getattr(settings, name)) <= n:
             return f"{name} is {quorum}: use 1 to {n}, the replication factor, or 0 for the default"
+    if settings.name == DEFAULT_BUCKET and settings.conflict in DATA_TYPES:
+        return f"the bucket {DEFAULT_BUCKET} cannot be a {settings.conflict} bucket: choose another name"
     return _conflict_error(settings.conflict)
 
 
@@ -31,7 +33,7 @@ def is_valid_table(buckets: tuple[ClusterBucket, ...], n: int) -> bool:
     return (
         len(buckets) <= BUCKETS_MAX
         and all(one.name < other.name for one, other in pairwise(buckets))
-        and all(bucket.state == "active" or bucket.consistency == "linearizable" for bucket in buckets)
+        and all(bucket.state == "active" or bucket.must_start_empty for bucket in buckets)
         and not any(settings_error(bucket, n) for bucket in buckets)
     )
 
@@ -49,6 +51,6 @@ def _conflict_error(conflict: str) -> str:
         return f"conflict has {len(conflict)} characters: use at most {CONFLICT_CHARS_MAX}"
     mode, *reference = conflict.split(":")
     is_function = len(reference) == 2 and all(name.isidentifier() for name in ".".join(reference).split("."))
-    if conflict in ("siblings", "lww") or (mode == "merge" and is_function):
+    if conflict in ("siblings", "lww", *DATA_TYPES) or (mode == "merge" and is_function):
         return ""
-    return f"conflict is {conflict!r}: use siblings, lww, or merge:MODULE:FUNCTION"
+    return f"conflict is {conflict!r}: use siblings, lww, counter, set, map, or merge:MODULE:FUNCTION"

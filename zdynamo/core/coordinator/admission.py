@@ -7,12 +7,15 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol.client import (
     ANY_VERSION,
+    COLLECTION_BYTES_MAX,
     CONTEXT_BYTES_MAX,
+    NAME_BYTES_MAX,
     TTL_MS_MAX,
     DataRequest,
     Explain,
     Get,
     ListKeys,
+    Modify,
     Mutate,
     Overloaded,
     Put,
@@ -20,7 +23,7 @@ from zdynamo.protocol.client import (
     Touch,
     WriteRequest,
 )
-from zdynamo.protocol.linearizable import TIME_MS_MAX
+from zdynamo.protocol.linearizable import INTEGER_MAX, TIME_MS_MAX
 
 SAFE_NAME_LENGTH = BUCKET_BYTES_MAX // 4  # A bucket name with this many characters always fits when UTF-8 encoded.
 RETRY_AFTER_MS = 50  # Retry delay for shed requests, roughly the time needed to drain a full budget.
@@ -83,11 +86,14 @@ def _request_error(message: DataRequest, placement: Placement, limits: NodeLimit
             return f"the value has {len(message.value)} bytes: use at most {limits.value_bytes_max}"
         if (message.ttl_ms != -1 or message.condition) and (reason := _put_error(message)):
             return reason
+    elif type(message) is Modify:
+        if reason := _modify_error(message, limits) or _quorum_error(message, n):
+            return reason
     elif reason := _mutate_error(message, limits) if type(message) is Mutate else _quorum_error(message, n):
         return reason
     if type(message) is Touch and (reason := _ttl_error(message.ttl_ms)):
         return reason
-    if type(message) is not Mutate and len(message.context) > CONTEXT_BYTES_MAX:
+    if type(message) is not Mutate and type(message) is not Modify and len(message.context) > CONTEXT_BYTES_MAX:
         return f"the context has {len(message.context)} bytes: pass a context returned by a get or put"
     if not 1 <= message.attempt <= ATTEMPTS_MAX:
         return f"attempt is {message.attempt}: use 1 to {ATTEMPTS_MAX}"
@@ -121,6 +127,18 @@ def _mutate_error(message: Mutate, limits: NodeLimits) -> str:
         return f"expires_ms is {message.expires_ms}: use a Unix time in milliseconds"
     if message.expires_ms and message.ttl_ms != -1:
         return "both ttl_ms and expires_ms are set: use only one"
+    return _ttl_error(message.ttl_ms)
+
+
+def _modify_error(message: Modify, limits: NodeLimits) -> str:
+    if len(message.value) > (bytes_max := min(COLLECTION_BYTES_MAX, limits.value_bytes_max)):
+        return f"the update has {len(message.value)} bytes: use at most {bytes_max}"
+    if len(message.id) > NAME_BYTES_MAX:
+        return f"the id has {len(message.id)} bytes: use at most {NAME_BYTES_MAX}"
+    if message.value if message.kind == "counter" else message.amount or message.id:
+        return "a counter accepts only amount and id, and a set or map only value: omit the other fields"
+    if message.amount > INTEGER_MAX:
+        return f"amount is {message.amount}: use at most {INTEGER_MAX}"
     return _ttl_error(message.ttl_ms)
 
 

@@ -11,6 +11,7 @@ from zdynamo.core.buckets.types import type_of
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
+from zdynamo.core.coordinator.convergent import ConvergentWrites
 from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
 from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
@@ -25,7 +26,7 @@ from zdynamo.core.records.dots import Dots
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key, storage_key
-from zdynamo.protocol.client import DataRequest, Get, Mutate, Put, Refused
+from zdynamo.protocol.client import DataRequest, Delete, Get, Modify, Mutate, OutcomeUnknown, Put, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Forwarded, ReplicaFetched, ReplicaRefused, ReplicasAgreed, ReplicaStored
 from zdynamo.protocol.traces import is_sampled
@@ -51,8 +52,9 @@ class Dispatcher(Service):
         self.on_peer_stopped, self.on_peer_restarted = self._writes.on_peer_stopped, self._writes.on_peer_restarted
         self.heal = self._reads.heal
         self._mutations = Mutations(context, self._reads, self._writes)
+        self._convergent = ConvergentWrites(context, self._reads, self._writes, dots)
         self._forwards = Forwards(context, self._take_over)
-        self._arrivals = Arrivals()
+        self.arrivals = Arrivals()
         self.admission = Admission(context)
 
     def handlers(self) -> Handlers:
@@ -66,8 +68,6 @@ class Dispatcher(Service):
         self, origin: Origin, message: DataRequest, placement: Placement, now: Now, *, deadline_ms: int, hops: int = 0
     ) -> list[Effect]:
         """Refuse, shed or start a request. `deadline_ms` is the time remaining."""
-        if hops and not self._arrivals.is_new(origin):
-            return []
         due_ms = self.admission.due_ms(message, placement, now, deadline_ms=deadline_ms)
         if not isinstance(due_ms, int):
             return [answer(origin, due_ms)]
@@ -75,6 +75,9 @@ class Dispatcher(Service):
             return [answer(origin, Refused(message.request, placement.forming, retry=True))]
         self._peer_timeouts.requests += 1
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        is_convergent = message.bucket in self._buckets.data_types or type(message) is Modify
+        if is_convergent and (refusal := self._convergent.refusal(message)):
+            return [answer(origin, refusal)]
         if message.bucket in self._buckets.linearizable or type(message) is Mutate:
             return self._begin_linearizable(origin, message, key, due_ms, hops, placement, now)
         if isinstance(message, Get):
@@ -90,6 +93,9 @@ class Dispatcher(Service):
             if not self._are_unreachable(preceding, placement):
                 to = (*preceding, placement.me)
                 return self._forward(Forwarding(origin, message, hops, due_ms), to, placement, now)
+        if is_convergent or type(message) is Modify:
+            assert isinstance(message, Modify | Delete), "other requests have been refused"
+            return self._convergent.begin(origin, message, key, due_ms, placement, now)
         return self._mutations.begin(origin, message, key, due_ms, placement, now)
 
     def start_batching(self, count: int, waited_ms: int) -> None:
@@ -179,9 +185,13 @@ class Dispatcher(Service):
         message = forward.message
         assert not isinstance(message, Get | Mutate)
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
-        return self._mutations.begin(
-            forward.origin, message, key, forward.deadline_at_ms, placement, now, may_be_stored=forward.may_be_stored
-        )
+        origin, due_ms, may_be_stored = forward.origin, forward.deadline_at_ms, forward.may_be_stored
+        if not isinstance(message, Modify) and message.bucket not in self._buckets.data_types:
+            return self._mutations.begin(origin, message, key, due_ms, placement, now, may_be_stored=may_be_stored)
+        if refusal := self._convergent.refusal(message):  # The bucket was created after the request was admitted.
+            return [answer(origin, OutcomeUnknown(message.request, 1, 0) if may_be_stored else refusal)]
+        assert isinstance(message, Modify | Delete)
+        return self._convergent.begin(origin, message, key, due_ms, placement, now, may_be_stored=may_be_stored)
 
     def _are_unreachable(self, owners: tuple[NodeId, ...], placement: Placement) -> bool:
         """Return True if none of the owners is reachable."""
@@ -189,7 +199,7 @@ class Dispatcher(Service):
         return all(placement.is_down(owner) or owner in lost for owner in owners)
 
     def _forward(self, operation: Forwarding, to: tuple[NodeId, ...], placement: Placement, now: Now) -> list[Effect]:
-        """Forward a request to the live members of `to`, rotating the first choice except for conditional puts."""
+        """Forward a request to the live members of `to`, rotating the first choice for plain puts and deletes."""
         message, hops = operation.message, operation.hops
         up = [node for node in to if not placement.is_down(node)]
         if hops >= HOPS_MAX or not up:
@@ -198,7 +208,8 @@ class Dispatcher(Service):
                 reason = "the nodes do not agree yet on the key's owners: retry"
             return [answer(operation.origin, Refused(message.request, reason, retry=True))]
         self._counters["requests.forwarded"] += 1
-        start = 0 if operation.is_conditional else self._counters["requests.forwarded"] % len(up)
+        is_ordered = operation.is_conditional or type(message) is Modify  # Each coordinator adds an actor to the key.
+        start = 0 if is_ordered else self._counters["requests.forwarded"] % len(up)
         candidates = sorted(up[start:] + up[:start], key=self._peer_timeouts.lost.__contains__)
         operation.can_take_over = not isinstance(message, Get) and placement.me in placement.layout_members
         return self._forwards.begin(operation, candidates, placement, now)

@@ -3,6 +3,8 @@
 If a candidate is slow, the request also goes to the next candidate as a further attempt, and the first success is
 relayed. Two coordinators for one request are harmless, because readers see one value per request.
 
+The exception is an increment without an ID, which moves on only from a candidate that has definitely not applied it.
+
 An owner forwards a conditional put to the owners that precede it, and is itself the last candidate.
 """
 
@@ -21,6 +23,8 @@ from zdynamo.protocol.client import (
     Done,
     Found,
     Get,
+    Modified,
+    Modify,
     Mutate,
     Mutated,
     OutcomeUnknown,
@@ -55,10 +59,11 @@ class Forwarding(Operation):
         self.message = message
         self.hops = hops
         self.is_conditional = isinstance(message, Put) and bool(message.condition)
+        self.is_repeatable = type(message) is not Modify or message.is_repeatable
         self.candidates: list[NodeId] = []  # Nodes not tried yet.
         self.deadline_at_ms = deadline_at_ms
         self.due_ms = deadline_at_ms  # When to try the next candidate or fail.
-        self.size = len(message.value) if isinstance(message, Put | Mutate) else 0
+        self.size = len(message.value) if isinstance(message, Put | Mutate | Modify) else 0
 
 
 Coordinate = Callable[[Forwarding, Placement, Now], list[Effect]]  # Coordinates a request on this node instead.
@@ -102,7 +107,7 @@ class Forwards(Service):
         message = forwarded.answer
         self._pending.stop_waiting(operation, node)
         is_recorded = operation.is_linearizable and isinstance(message, Mutated | ConditionFailed | WrongType)
-        if is_recorded or isinstance(message, Done | Found | Absent):
+        if is_recorded or isinstance(message, Done | Modified | Found | Absent):
             self._pending.drop(operation)
             return [answer(operation.origin, message)]
         if isinstance(message, OutcomeUnknown):
@@ -122,6 +127,8 @@ class Forwards(Service):
         """Handle an unreachable candidate by trying the next one, coordinating locally, or failing the request."""
         if not self._pending.stop_waiting(operation, replica):
             return []
+        if not operation.is_repeatable:
+            return self._fail(operation)
         operation.may_be_stored = True
         if operation.waiting or operation.candidates:
             return self._try_next(operation, placement, now) if operation.candidates else []
@@ -152,6 +159,8 @@ class Forwards(Service):
             timeout_ms = self._peer_timeouts.timeout_ms([node], operation.size)
         elif operation.is_conditional:
             timeout_ms = min(CONDITIONAL_PATIENCE * timeout_ms, remaining_ms // 2)
+        elif not operation.is_repeatable:
+            timeout_ms = remaining_ms
         self._pending.reschedule(operation, min(operation.deadline_at_ms, now.monotonic_ms + timeout_ms))
         self._mark_as_retry(operation, now)
         message = replace(operation.message, token=b"")  # This node has already authorized the request.

@@ -29,13 +29,14 @@ from zdynamo.core.coordinator.read_repair import ReadRepair
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.timeouts import timed_out
 from zdynamo.core.records.context import encode_context
+from zdynamo.core.records.convergent import encode_value
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import EMPTY, Record, Sibling, decode_record, decode_stored, digest_of, merge
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
-from zdynamo.protocol.client import Absent, Found, Overloaded, QuorumNotMet, SiblingValue
-from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.client import MSGPACK, Absent, Found, Overloaded, QuorumNotMet, SiblingValue
+from zdynamo.protocol.cluster import DataType, NodeId
 from zdynamo.protocol.peer import BatchedKey, FetchReplica, FetchReplicas, ReplicaFetched
 
 LINGER = 10  # How long a read lingers, as a multiple of `replica_timeout_ms`.
@@ -60,6 +61,7 @@ class ReadEntry(Entry):
     """One get, or the read that precedes a write."""
 
     continuation: Continuation | None = None  # Receives the result instead of the client.
+    needed_min: int = 0  # If not 0, this many responses from any nodes suffice when the others are unavailable.
     expects_difference: bool = False  # The client's direct read failed, so all owners are queried for repair.
     local: ReplicaFetched = NO_LOCAL_COPY  # This node's copy, as an owner or fallback, when the batch was sent.
     record: Record = EMPTY  # The merge of all responses so far.
@@ -160,6 +162,8 @@ class Reads(Service):
             is_get = entry.continuation is None and not read.is_repair_only
             if not (is_get and entry.origin in budget.exhausted):
                 local = self._replica.read_as_coordinator(entry.key, placement) or NO_LOCAL_COPY
+                if entry.needed_min and local is NO_LOCAL_COPY:  # A fallback counts even before it has a copy.
+                    local = ReplicaFetched(0, False, self._partitions.of(entry.key).round, b"")
                 size = len(local.record)
                 if size <= SMALL_BYTES or not is_get or budget.reserve(entry.origin, size, free_bytes):
                     entry.local, entry.record = local, decode_stored(local.record) if size else EMPTY
@@ -185,8 +189,10 @@ class Reads(Service):
         fallbacks: Nodes = ()
         if not is_strict and (self._peer_timeouts.lost or len(others) + is_owner < len(owners)):
             others, fallbacks = self._preference_list.read_targets(entry.key, placement)
-        read.quorum = ReadQuorum(needed, is_strict, fallbacks)
         available = len(others) + (is_owner if is_strict else len(fallbacks) + has_copy)
+        if 0 < entry.needed_min <= available < needed:
+            needed = available
+        read.quorum = ReadQuorum(needed, is_strict, fallbacks, entry.needed_min > 0)
         if available < needed:
             return QuorumNotMet(entry.request, needed, available, f"down: {placement.names_of_down(owners)}")
         if needed == 1 and (entry.local.settled or (not is_strict and self._has_value(entry))):
@@ -295,7 +301,12 @@ class Reads(Service):
             return [] if read.waiting else self._finish(read, now)
         if read.quorum.votes(read.waiting) >= read.quorum.needed:
             return self._respond(read, placement, now)
-        return [] if read.quorum.is_reachable(read.waiting) else self._fail(read)
+        if read.quorum.is_reachable(read.waiting):
+            return []
+        if 0 < read.entry.needed_min < read.quorum.needed:
+            read.quorum.needed -= 1
+            return self._advance(read, placement, now)
+        return self._fail(read)
 
     def _respond(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
         self._pending.mark_succeeded(read)
@@ -373,6 +384,8 @@ class Reads(Service):
         if read.answered:
             return effects + self._finish(read, now)
         read.quorum.has_timed_out = True
+        if 0 < read.entry.needed_min < read.quorum.needed:
+            read.quorum.needed = read.entry.needed_min
         if read.quorum.votes(read.waiting) >= read.quorum.needed:
             return effects + self._respond(read, placement, now)
         for owner in unresponsive if not read.quorum.is_strict else ():
@@ -412,13 +425,25 @@ def _request(read: Read, placement: Placement, now: Now) -> FetchReplica | Fetch
 
 def response_for(request: bytes, key: bytes, record: Record, bucket_type: BucketType, wall_ms: int) -> Found | Absent:
     """Return the client response for a record: its visible values, oldest first, and its context."""
-    context = encode_context(record.clock, key)
     values = bucket_type.visible(record, wall_ms)
+    if bucket_type.data_type and values:
+        return _computed(request, key, record, bucket_type.data_type, values, wall_ms)
+    context = encode_context(record.clock, key)
     if len(values) == 1:
         return Found(request, context, (_value_of(values[0]),))
     if not values:
         return Absent(request, context)
     return Found(request, context, tuple(map(_value_of, sorted(values, key=attrgetter("time")))))
+
+
+def _computed(request: bytes, key: bytes, record: Record, kind: DataType, live: list[Sibling], wall_ms: int) -> Found:
+    """Return a counter, set or map as one value, whose context also changes when an element expires."""
+    expiries = [sibling.expires_ms for sibling in live if sibling.expires_ms]
+    written_ms = wall_ms_of(max([sibling.time for sibling in record.siblings]))
+    expires_ms = max(expiries) if len(expiries) == len(live) else 0
+    value = SiblingValue(MSGPACK, encode_value(kind, record, wall_ms), written_ms, expires_ms)
+    context = encode_context(record.clock, key + len(live).to_bytes(4, "big"))
+    return Found(request, context, (value,), kind, min(expiries, default=0))
 
 
 def _value_of(sibling: Sibling) -> SiblingValue:

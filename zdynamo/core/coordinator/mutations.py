@@ -15,16 +15,18 @@ from zdynamo.core.coordinator.retries import call_start_ms
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import decode_context, encode_context
+from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Clock, Record, Sibling, covers
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
-from zdynamo.protocol.client import ConditionFailed, Delete, Done, OutcomeUnknown, Put, Refused, Touch
+from zdynamo.protocol.client import ConditionFailed, Delete, Done, Modify, OutcomeUnknown, Put, Refused, Touch
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.traces import is_sampled
 
 BATCHED_VALUE_BYTES_MAX = 2**14  # Larger values do not benefit from batching.
 NO_EXPIRY = "the bucket has no expiry: specify a TTL, or 0 to never expire"
 NEARLY_FULL = "the disk is nearly full (storage.disk_free_min): free disk space"
+NEW_DATA_TYPE = "the bucket has just become a counter, set or map bucket: retry"
 STALE_READ = "tombstones were reaped while the key was being read: retry"
 
 
@@ -72,7 +74,7 @@ class Mutations(Service):
         if reason := self._buckets.against(message.bucket, now.monotonic_ms):
             return entry.reject(Refused(request, reason))
         gone = (request,) if entry.is_retry else ()  # An earlier attempt may have left an undiscovered twin.
-        expires_ms = self._expires_ms(message, bucket)
+        expires_ms = expiry_of(message, bucket, self._clock)
         entry.draft = Sibling(NO_DOT, 0, expires_ms, False, message.content_type, message.value, request, gone)
         if message.condition:
             continuation = partial(self._put_if, entry, message.condition, seen or NOTHING_SEEN)
@@ -141,7 +143,7 @@ class Mutations(Service):
         if message.ttl_ms < 0 and not bucket.expiry_ms:
             return entry.reject(Refused(message.request, NO_EXPIRY))
         entry.is_touch = True
-        continuation = partial(self._extend_ttl, entry, self._expires_ms(message, bucket), seen)
+        continuation = partial(self._extend_ttl, entry, expiry_of(message, bucket, self._clock), seen)
         return self._read_first(entry, max(message.r or bucket.r, bucket.pr), continuation, placement, now)
 
     def _extend_ttl(
@@ -157,18 +159,20 @@ class Mutations(Service):
         extended = records.extend_ttl(record, entry.bucket_type.candidates(record), expires_ms, wall_ms)
         return self._write_back(entry, extended, read.round, placement, now)
 
-    def _expires_ms(self, message: Put | Touch, bucket: Bucket) -> int:
-        """Return the wall time at which the value expires, or 0 if it never does."""
-        ttl_ms = bucket.expiry_ms if message.ttl_ms < 0 else message.ttl_ms
-        return self._clock.latest_wall_ms + ttl_ms if ttl_ms else 0
-
     def _read_first(
         self, write: WriteEntry, r: int, continuation: Continuation, placement: Placement, now: Now
     ) -> list[Effect]:
         """Read the key before a write. Fallbacks and recovering owners do not count, as they may lack writes."""
         read = ReadEntry(write.origin, write.request, write.key, write.deadline_at_ms, Quorum(r, r), write.bucket_type)
-        read.continuation, read.may_be_stored = continuation, write.may_be_stored
+        read.continuation, read.may_be_stored = partial(self._on_read, write, continuation), write.may_be_stored
         return self._reads.begin(read, placement, now)
+
+    def _on_read(
+        self, write: WriteEntry, continuation: Continuation, read: ReadResult, placement: Placement, now: Now
+    ) -> list[Effect]:
+        if self._buckets.type_of_key(write.key).data_type:
+            return write.reject(Refused(write.request, NEW_DATA_TYPE, retry=True))
+        return continuation(read, placement, now)
 
     def _write_back(
         self, entry: WriteEntry, record: Record, round: int, placement: Placement, now: Now
@@ -177,6 +181,12 @@ class Mutations(Service):
         if self._replica.partitions.of(entry.key).is_stale_round(round):
             return entry.reject(Refused(entry.request, STALE_READ, retry=True))
         return self._writes.write_back(entry, record, round, placement, now)
+
+
+def expiry_of(message: Put | Touch | Modify, bucket: Bucket, clock: HybridClock) -> int:
+    """Return the wall time at which the written value expires, or 0 if it never does."""
+    ttl_ms = bucket.expiry_ms if message.ttl_ms < 0 else message.ttl_ms
+    return clock.latest_wall_ms + ttl_ms if ttl_ms else 0
 
 
 def is_satisfied(

@@ -8,7 +8,7 @@ An owner that is down or exceeds its replica timeout is replaced by a fallback, 
 an owner fails after the client's response, the coordinator stores the hint itself.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import RETRY_AFTER_MS, WRITE_WAIT_MS_MAX
@@ -26,7 +26,7 @@ from zdynamo.core.records.record import NOTHING_SEEN, Clock, Record, Sibling, co
 from zdynamo.core.replica.replica import StoredRecord
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key
-from zdynamo.protocol.client import Done, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
+from zdynamo.protocol.client import Done, Modified, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import BatchedRecord, DataAnswer, ReplicaStored, StoreHint, StoreReplica, StoreReplicas
 
@@ -38,7 +38,7 @@ CANNOT_STORE_HINTS = "this node lost its state for the key's partition and canno
 
 
 class WriteEntry(Entry):
-    """One put, delete or touch."""
+    """One put, delete or touch, or one update of a counter, set or map."""
 
     is_retry: bool = False  # A retry supersedes only its context or the values up to `started_at_ms`.
     started_at_ms: int = 0  # The wall time of the client's call, if this is a retry without a context.
@@ -52,6 +52,7 @@ class WriteEntry(Entry):
     to_overwrite: Clock = NOTHING_SEEN  # Versions on the replicas that the write has yet to supersede.
     context: Clock = NOTHING_SEEN  # This and the next field are returned to the client.
     changed: bool = True
+    response: Modified | None = None  # Replaces `Done`.
     unsent: BatchedRecord | None = None  # The staged record, until it is sent.
 
     def plan_overwrite(self, versions: Sequence[Version], clock: Clock, *, is_hidden: bool = False) -> None:
@@ -103,6 +104,25 @@ class Writes(Service):
             fields = fields_of_key(entry.key) | {"siblings": entry.siblings, "bytes": size}
             effects.append(LogEvent("record.large", fields, "warning"))
         return effects
+
+    def replicate(
+        self,
+        entry: WriteEntry,
+        stage: Callable[[], bytes | DataAnswer],
+        round: int | None,
+        placement: Placement,
+        now: Now,
+    ) -> list[Effect]:
+        """Like `begin`, but `stage` changes the local copy, and returns the encoded record or a refusal.
+
+        `round` is the tombstone GC round of a read on which the change is based.
+        """
+        write = self.batcher.batch_for(entry, placement)
+        effects = [] if write.peers else self.batcher.flush(placement, now)
+        staged = (None if write.entries else self._choose_replicas(write, placement)) or stage()
+        if not isinstance(staged, bytes):
+            return effects + entry.reject(staged)
+        return effects + self._submit(write, entry, staged, placement, now, round)
 
     def write_back(self, entry: WriteEntry, record: Record, round: int, placement: Placement, now: Now) -> list[Effect]:
         """Replicate an existing record to W replicas. `round` is the tombstone GC round in which it was read."""
@@ -285,7 +305,7 @@ class Writes(Service):
         self._pending.mark_succeeded(write)
         effects, is_committed = [], self._replica.store.commits > write.commits
         for entry in write.entries.values():
-            done = Done(entry.request, encode_context(entry.context, entry.key), entry.changed)
+            done = entry.response or Done(entry.request, encode_context(entry.context, entry.key), entry.changed)
             effects.append(answer(entry.origin, done, is_committed=is_committed))
         return effects
 

@@ -71,6 +71,7 @@ class ReadQuorum(Struct):
     needed: int  # R, capped at the number of owners.
     is_strict: bool = False  # Only settled owners count (PR > 0).
     fallbacks: Nodes = ()  # The nodes queried in place of unavailable owners.
+    is_partial: bool = False  # The result need not prove absence, so responses count as if one had a value.
     agreed: Nodes = ()  # The settled owners that have the coordinator's record.
     responses: Mapping[NodeId, ReplicaFetched] = {}  # Replaces `agreed` after the first other response.
     has_value: bool = False  # The merge of `responses` has a visible value.
@@ -80,7 +81,7 @@ class ReadQuorum(Struct):
         """Return the number of responses that count while the replicas in `waiting` have not responded."""
         if not self.responses:
             return len(self.agreed)
-        if self.is_strict or not self.has_value:
+        if self.is_strict or not (self.has_value or self.is_partial):
             return sum(response.settled for response in self.responses.values())
         if self.has_timed_out or waiting.issubset(self.fallbacks):
             return len(self.responses)

@@ -24,6 +24,7 @@ from zdynamo.protocol.client import (
     DataRequest,
     Delete,
     Get,
+    Modify,
     Mutate,
     OutcomeUnknown,
     Put,
@@ -100,6 +101,7 @@ class LinearizableRequests(Service):
         if isinstance(message, Get):
             self._counters["linearizable.reads"] += 1
             return self._proposer.submit(key, Command(origin, message.request, due_ms), placement, now)
+        assert not isinstance(message, Modify), "the dispatcher refuses it"
         mutate = message if isinstance(message, Mutate) else _as_mutate(message)
         if self._store.disk_space != "enough" and mutate.operation not in ("delete", "touch"):
             refusal = Refused(message.request, NEARLY_FULL, retry=True)
@@ -127,6 +129,7 @@ class LinearizableRequests(Service):
         return Refused(message.request, reason) if reason else None
 
     def _write_error(self, message: WriteRequest, key: bytes) -> str:
+        assert not isinstance(message, Modify), "the dispatcher refuses it"
         if not isinstance(message, Mutate):
             if message.w or (message.pw if isinstance(message, Put) else message.r):
                 return NO_QUORUMS

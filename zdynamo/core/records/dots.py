@@ -44,6 +44,11 @@ class Dots:
         counter = self._next = self._next + 1
         return (self.actor, birth if birth > self._first else counter, counter)
 
+    def can_mint(self, count: int) -> bool:
+        """Return True if `count` dots are available before the next commit, with a reserve for single writes."""
+        is_staged = self._store.commits == self._staged_in
+        return self._next + count + BLOCK // 4 < self._reserved - BLOCK * is_staged
+
     def _check_reservation(self) -> None:
         """Reserve another block of counters when half of the last one is used."""
         if self._store.commits > self._staged_in >= 0:

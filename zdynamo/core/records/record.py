@@ -239,7 +239,8 @@ def strip(sibling: Sibling) -> Sibling:
 
 def strip_expired(record: Record, wall_ms: int) -> Record:
     """Return the record with the bodies of expired values dropped. Their versions remain."""
-    return Record(record.clock, tuple(strip(each) if has_ended(each, wall_ms) else each for each in record.siblings))
+    siblings = tuple(strip(each) if 0 < each.expires_ms <= wall_ms else each for each in record.siblings)
+    return Record(record.clock, siblings)
 
 
 def extend_ttl(record: Record, candidates: Iterable[Sibling], expires_ms: int, wall_ms: int) -> Record:

@@ -55,6 +55,7 @@ METRICS: dict[str, Metric] = {
     "puts": Metric(*COORDINATED, {"kind": "put"}),
     "deletes": Metric(*COORDINATED, {"kind": "delete"}),
     "touches": Metric(*COORDINATED, {"kind": "touch"}),
+    "modifies": Metric(*COORDINATED, {"kind": "modify"}),
     "listings": Metric(*COORDINATED, {"kind": "list"}),
     "writes.sloppy": Metric(*SLOPPY, {"kind": "write"}),
     "reads.sloppy": Metric(*SLOPPY, {"kind": "read"}),

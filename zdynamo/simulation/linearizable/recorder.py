@@ -84,6 +84,7 @@ def _arguments(request: DataRequest) -> dict[str, Any]:
     if isinstance(request, Put):
         if_version = 0 if request.condition == "absent" else version_in(request.context)
         return {"action": "put", "value": _value(request), "if_version": if_version}
+    assert isinstance(request, Delete | Touch)
     return {"action": "delete" if isinstance(request, Delete) else "touch", "if_version": version_in(request.context)}
 
 

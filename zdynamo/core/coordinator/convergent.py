@@ -1,0 +1,225 @@
+"""Updates and deletes in counter, set and map buckets. `records/convergent.py` defines their effect on a record.
+
+First attempts of increments and set additions change the local copy directly, and are batched like puts. Other requests
+must observe the elements that they replace, so they first merge a read into the local copy. That read is sloppy, and
+needs no more nodes than the write, unless the request or the bucket requires owners.
+"""
+
+import shlex
+from collections.abc import Callable
+from functools import partial
+
+from msgspec import Struct
+
+from zdynamo.core.buckets.types import type_of
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
+from zdynamo.core.coordinator.get import ReadEntry, ReadResult, Reads
+from zdynamo.core.coordinator.mutations import BATCHED_VALUE_BYTES_MAX, NEARLY_FULL, STALE_READ, expiry_of
+from zdynamo.core.coordinator.pending import Origin, answer
+from zdynamo.core.coordinator.put import WriteEntry, Writes
+from zdynamo.core.coordinator.quorum import Quorum, quorum_of
+from zdynamo.core.events import Effect, LogEvent, Now, fields_of_key
+from zdynamo.core.records import convergent
+from zdynamo.core.records.convergent import Edit
+from zdynamo.core.records.dots import Dots
+from zdynamo.core.records.record import EMPTY, Record, merge
+from zdynamo.core.ring.placement import Placement
+from zdynamo.errors import Malformed
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.client import (
+    COLLECTION_BYTES_MAX,
+    DataRequest,
+    Delete,
+    Done,
+    Get,
+    Modified,
+    Modify,
+    Mutate,
+    Overloaded,
+    Refused,
+    WrongType,
+)
+from zdynamo.protocol.cluster import Dot
+from zdynamo.protocol.peer import DataAnswer
+from zdynamo.protocol.traces import is_sampled
+
+ACTORS_WARN = 100  # A merge takes time in proportion to the number of elements times the number of actors.
+OVERFLOW = "the increment would overflow the counter, which is a signed 64-bit integer: use a smaller amount"
+OPERATIONS = {
+    "counter": "counter_add, zdynamo counter or HTTP PATCH",
+    "set": "set_update, zdynamo set or HTTP PATCH",
+    "map": "map_update, zdynamo map or HTTP PATCH",
+}
+ENTRY_NAMES = {"counter": "increment IDs", "set": "members", "map": "fields"}
+
+
+class Change(Struct):
+    """An update or delete in progress."""
+
+    message: Modify | Delete
+    entry: WriteEntry
+    edit: Callable[[Record, Edit], Record]
+    new_entries: int = 0  # The number of entries that the change writes.
+    expires_ms: int = 0
+    birth: int = 0  # Of the dots that the change generates.
+
+
+class ConvergentWrites(Service):
+    """The writes to counter, set and map buckets that this node coordinates."""
+
+    def __init__(self, context: NodeContext, reads: Reads, writes: Writes, dots: Dots) -> None:
+        super().__init__(context)
+        self._reads = reads
+        self._writes = writes
+        self._dots = dots
+
+    def refusal(self, message: DataRequest) -> Refused | WrongType | None:
+        """Check a `Modify`, or any request to a counter, set or map bucket, against the bucket's type."""
+        name, kind = message.bucket, self._buckets.data_types.get(message.bucket)
+        if kind is None:
+            assert isinstance(message, Modify)
+            new = "NAME" if self._buckets.definition(name) or name == DEFAULT_BUCKET else shlex.quote(name)
+            reason = (
+                f"bucket {name!r} is not a {message.kind} bucket, which this operation requires: "
+                f"run zdynamo bucket create {new} --conflict {message.kind}, and use that bucket"
+            )
+        elif name in self._buckets.awaited:
+            return Refused(message.request, self._buckets.unavailable(name), retry=True)
+        elif message.kind == kind if isinstance(message, Modify) else isinstance(message, Get | Mutate):
+            return None  # A `Mutate` is refused like in any other bucket that is not linearizable.
+        elif not isinstance(message, Delete):
+            reason = f"bucket {name!r} is a {kind} bucket: change its keys with {OPERATIONS[kind]}"
+        elif message.context:
+            reason = f"bucket {name!r} is a {kind} bucket: delete without a context or condition"
+        else:
+            return None
+        self._counters["requests.refused"] += 1
+        is_old_client = not isinstance(message, Modify | Get) and not message.issued_ms  # It cannot decode `WrongType`.
+        return (Refused if is_old_client else WrongType)(message.request, reason)
+
+    def begin(
+        self,
+        origin: Origin,
+        message: Modify | Delete,
+        key: bytes,
+        due_ms: int,
+        placement: Placement,
+        now: Now,
+        *,
+        may_be_stored: bool = False,
+    ) -> list[Effect]:
+        """Coordinate a request that has no `refusal`. `may_be_stored` refers to an earlier, forwarded attempt."""
+        bucket = self._buckets.of(message.bucket)
+        quorum = quorum_of(message.w or bucket.w, (type(message) is Modify and message.pw) or bucket.pw)
+        entry = WriteEntry(origin, message.request, key, due_ms, quorum, type_of(bucket), may_be_stored)
+        entry.is_retry = message.attempt > 1
+        if isinstance(message, Delete):
+            self._counters["deletes"] += 1
+            return self._read_first(Change(message, entry, convergent.clear), message.r or bucket.r, placement, now)
+        self._counters["modifies"] += 1
+        if self._store.disk_space != "enough":
+            return entry.reject(Refused(message.request, NEARLY_FULL, retry=True))
+        try:
+            change, is_blind = _change_of(message, entry)
+        except Malformed as error:
+            return entry.reject(Refused(message.request, str(error)))
+        if change.new_entries > self._limits.entries_max:
+            return entry.reject(self._too_many(message, change.new_entries))
+        change.expires_ms = expiry_of(message, bucket, self._clock)
+        if entry.is_retry or not is_blind:
+            return self._read_first(change, bucket.r, placement, now)
+        is_traced = message.trace and is_sampled(message.trace)
+        entry.is_batchable = len(message.value) <= BATCHED_VALUE_BYTES_MAX and not is_traced
+        return self._write(change, EMPTY, None, placement, now)
+
+    def _read_first(self, change: Change, r: int, placement: Placement, now: Now) -> list[Effect]:
+        write = change.entry
+        is_strict = write.quorum.primary or self._buckets.of(change.message.bucket).pr
+        quorum = Quorum(r, r if is_strict else 0)
+        read = ReadEntry(write.origin, write.request, write.key, write.deadline_at_ms, quorum, write.bucket_type)
+        read.continuation, read.may_be_stored = partial(self._on_read, change), write.may_be_stored
+        read.needed_min = 0 if is_strict else min(r, write.quorum.needed)
+        return self._reads.begin(read, placement, now)
+
+    def _on_read(self, change: Change, read: ReadResult, placement: Placement, now: Now) -> list[Effect]:
+        entry = change.entry
+        if self._partitions.of(entry.key).is_stale_round(read.round):
+            return entry.reject(Refused(entry.request, STALE_READ, retry=True))
+        if isinstance(change.message, Delete) and not read.record.siblings and not entry.is_retry:
+            return [answer(entry.origin, Done(entry.request, b"", changed=False))]
+        return self._write(change, read.record, read.round, placement, now)
+
+    def _write(self, change: Change, read: Record, round: int | None, placement: Placement, now: Now) -> list[Effect]:
+        entry = change.entry
+        effects = self._writes.replicate(entry, partial(self._stage, change, read), round, placement, now)
+        if len(entry.clock.entries) >= ACTORS_WARN:
+            fields = fields_of_key(entry.key) | {"actors": len(entry.clock.entries), "bytes": entry.size}
+            effects.append(LogEvent("record.large", fields, "warning"))
+        return effects
+
+    def _stage(self, change: Change, read: Record) -> bytes | DataAnswer:
+        """Apply a change to the local copy, unless an earlier attempt is there. Return the encoded record."""
+        entry, message, clock = change.entry, change.message, self._clock
+        local = self._replica.load(entry.key)
+        record = before = local.record if read is EMPTY else merge(local.record, read)
+        change.birth = local.birth
+        if convergent.has_applied(before, entry.request):
+            entry.may_be_stored = True
+        elif not self._dots.can_mint(change.new_entries + len(before.clock.entries)):
+            self._counters["requests.overloaded"] += 1
+            return Overloaded(entry.request, RETRY_AFTER_MS)
+        else:
+            time = clock.next(max([sibling.time for sibling in before.siblings], default=0))
+            mint = partial(self._mint, change)
+            edit = Edit(entry.request, mint, time, clock.wall_ms, clock.safe_wall_ms, change.expires_ms, entry.is_retry)
+            try:
+                record = change.edit(before, edit)
+            except OverflowError:
+                return Refused(entry.request, OVERFLOW)
+        if isinstance(message, Delete):
+            entry.changed = record is before or not entry.bucket_type.is_dead(before, clock.wall_ms)
+        else:
+            total = convergent.total_of(record, clock.wall_ms) if message.kind == "counter" else 0
+            if total != convergent.clamp(total) and abs(total) > abs(convergent.total_of(before, clock.wall_ms)):
+                return Refused(entry.request, OVERFLOW)
+            if change.new_entries and (refusal := self._growth_refusal(message, before, record)):
+                return refusal
+            entry.response = Modified(entry.request, convergent.clamp(total))
+        entry.clock = entry.context = record.clock
+        return self._replica.stage(entry.key, change.birth, record, local)
+
+    def _mint(self, change: Change) -> Dot:
+        dot = self._dots.mint(change.birth)
+        change.birth = dot[1]
+        return dot
+
+    def _growth_refusal(self, message: Modify, before: Record, after: Record) -> Refused | None:
+        """Refuse an update that grows a key beyond a limit. Merges can exceed the limits, so shrinking is allowed."""
+        wall_ms, entries_max = self._clock.wall_ms, self._limits.entries_max
+        stored_bytes = sum([len(sibling.value) for sibling in after.siblings])
+        if len(after.siblings) <= entries_max and stored_bytes <= COLLECTION_BYTES_MAX:
+            return None
+        (old_count, old_size), (count, size) = convergent.size_of(before, wall_ms), convergent.size_of(after, wall_ms)
+        if count > max(old_count, entries_max):
+            return self._too_many(message, count)
+        if size > max(old_size, COLLECTION_BYTES_MAX):
+            reason = f"the {message.kind} would have {size} bytes, and the limit is {COLLECTION_BYTES_MAX}"
+            return Refused(message.request, f"{reason}: split it over several keys")
+        return None
+
+    def _too_many(self, message: Modify, count: int) -> Refused:
+        reason = f"the {message.kind} would have {count} {ENTRY_NAMES[message.kind]}"
+        limit = f"limits.entries_max is {self._limits.entries_max}"
+        return Refused(message.request, f"{reason}, and {limit}: split it over several keys")
+
+
+def _change_of(message: Modify, entry: WriteEntry) -> tuple[Change, bool]:
+    """Return the change that a request asks for, and whether it can be applied without a read. Raises: Malformed."""
+    if message.kind != "counter":
+        written, removed = convergent.decode_changes(message.kind, message.value)
+        edit = partial(convergent.update, written=written, removed=removed)
+        return Change(message, entry, edit, len(written)), message.kind == "set" and not removed
+    if message.id:
+        return Change(message, entry, partial(convergent.increment_once, amount=message.amount, id=message.id), 1), True
+    return Change(message, entry, partial(convergent.increment, amount=message.amount)), True

@@ -1,0 +1,261 @@
+"""Counters, sets and maps, stored as ordinary records with one sibling per element.
+
+`record.merge` keeps a sibling unless the other record has seen its dot and dropped it, which is the rule of an
+observed-remove set. Replication, repair and reaping therefore need no knowledge of these types.
+
+- An *entry* is a member, a field, or an increment with an ID. Its value is `[name, value]`. Its request ID ends with a
+  hash of the name, so that `current` hides the twins of each entry separately.
+- A *slot* is the running total of one actor and birth, as `[slot ID, total]`. The ID is the slot's first dot.
+- A *floor* is a tombstone with the deleted part of a slot, as `[slot ID, counter of the slot's dot, total]`. It applies
+  if the slot was incremented concurrently with the delete.
+- A *marker* is a tombstone that remembers the requests whose siblings were dropped, in `gone`.
+
+Every change adds at least one sibling, so no merge results in a record without siblings.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from operator import attrgetter
+from typing import Any
+
+import msgspec
+import xxhash
+from msgspec import Raw, Struct
+from msgspec.msgpack import Decoder, encode
+
+from zdynamo.core.records.record import GONE_MAX, Clock, Record, Sibling, current, has_ended, is_later, join
+from zdynamo.errors import Malformed
+from zdynamo.protocol.client import NAME_BYTES_MAX
+from zdynamo.protocol.cluster import DataType, Dot
+from zdynamo.protocol.linearizable import INTEGER_MAX
+
+ENTRY, SLOT, FLOOR, MARKER = "entry", "slot", "floor", "marker"  # The content types of the siblings.
+REQUEST_BYTES = 16
+SLOT_SUFFIX = b"s"  # Keeps a slot visible when a later marker remembers the marker of the same request.
+NIL = Raw(encode(None))  # The value of a set's member.
+NAME_TYPES = (int, str, bytes)  # In the order in which a set is sorted.
+
+Name = int | str | bytes
+
+_DECODERS: dict[str, Decoder[Any]] = {
+    ENTRY: Decoder(tuple[Any, Raw]),
+    SLOT: Decoder(tuple[Dot, int]),
+    FLOOR: Decoder(tuple[Dot, int, int]),
+}
+_AMOUNT = Decoder(int)
+_CHANGES: dict[str, Decoder[Any]] = {
+    "set": Decoder(tuple[list[Any], list[Any]]),
+    "map": Decoder(tuple[dict[str, Raw], list[str]]),
+}
+_UNDECODABLE = (msgspec.DecodeError, ValueError, TypeError, OverflowError, RecursionError)
+_by_dot, _by_time = attrgetter("dot"), attrgetter("time", "dot")
+
+
+class Edit(Struct, frozen=True):
+    """The circumstances in which one attempt of a request changes a record."""
+
+    request: bytes
+    mint: Callable[[], Dot]  # Returns ascending dots of one actor and birth.
+    time: int  # The hybrid time of the new siblings.
+    wall_ms: int  # Readers do not see the elements that have expired by this time.
+    safe_wall_ms: int  # The elements that have expired by this time are dropped.
+    expires_ms: int = 0  # For new members and fields, and for a counter that does not exist yet.
+    is_retry: bool = False
+
+
+def decode_changes(kind: DataType, encoded: bytes) -> tuple[dict[Name, Raw], set[Name]]:
+    """Return the entries that an update of a set or map writes, and the names that it removes. Raises: Malformed."""
+    try:
+        written, removed = _CHANGES[kind].decode(encoded)
+    except _UNDECODABLE as error:
+        raise Malformed(f"the value is not [written, removed] for a {kind}: {error}") from None
+    for name in (*written, *removed):
+        if type(name) not in NAME_TYPES:
+            raise Malformed(f"a member has the type {type(name).__name__}: use text, bytes or an integer")
+        if type(name) is not int and (size := len(name.encode() if type(name) is str else name)) > NAME_BYTES_MAX:
+            raise Malformed(f"a member or field name has {size} bytes: use at most {NAME_BYTES_MAX}")
+    entries, names = written if kind == "map" else dict.fromkeys(written, NIL), set(removed)
+    if not (entries or names) or not names.isdisjoint(entries):
+        raise Malformed("an update must write or remove at least one name, and cannot do both to the same name")
+    return entries, names
+
+
+def encode_value(kind: DataType, record: Record, wall_ms: int) -> bytes:
+    """Return a key's value as MessagePack: an integer, a sorted array, or a map with sorted fields."""
+    if kind == "counter":
+        return encode(clamp(total_of(record, wall_ms)))
+    entries = _entries(_live(record, wall_ms))
+    names = sorted(entries, key=lambda name: (NAME_TYPES.index(type(name)), name))
+    return encode(names if kind == "set" else {name: entries[name] for name in names})
+
+
+def total_of(record: Record, wall_ms: int) -> int:
+    """Return the value of a counter. Concurrent increments can push it beyond 64 bits."""
+    live, floors = _live(record, wall_ms), _floors(record)
+    total: int = sum([amount - (floors[slot][1] if slot in floors else 0) for _, slot, amount in _parse(live, SLOT)])
+    for amount in _entries(live).values():
+        try:
+            total += _AMOUNT.decode(amount)
+        except msgspec.DecodeError:
+            continue
+    return total
+
+
+def clamp(total: int) -> int:
+    """Return the signed 64-bit integer that is closest to `total`."""
+    return INTEGER_MAX if total > INTEGER_MAX else -INTEGER_MAX - 1 if total < -INTEGER_MAX - 1 else total
+
+
+def size_of(record: Record, wall_ms: int) -> tuple[int, int]:
+    """Return the number of a key's members, fields or increment IDs, and their encoded size in bytes."""
+    sizes = {name: len(sibling.value) for sibling, name, _ in _parse(_live(record, wall_ms), ENTRY)}
+    return len(sizes), sum(sizes.values())
+
+
+def has_applied(record: Record, request: bytes) -> bool:
+    """Return True if the record is known to include an attempt of the request."""
+    for sibling in record.siblings:
+        if sibling.request[:REQUEST_BYTES] == request:
+            return True
+        if sibling.gone and request in [gone[:REQUEST_BYTES] for gone in sibling.gone]:
+            return True
+    return False
+
+
+def update(record: Record, edit: Edit, written: Mapping[Name, Raw], removed: Collection[Name]) -> Record:
+    """Write and remove entries, except those that the same client has written in a later request."""
+    dropped, later = [], set()
+    for sibling, name, _ in _parse(record.siblings, ENTRY):
+        if name in written or name in removed:
+            if _is_later(sibling, edit):
+                later.add(name)
+            else:
+                dropped.append(sibling)
+    added = [_new_entry(edit, name, value) for name, value in written.items() if name not in later]
+    return _apply(record, edit, dropped, added, needs_marker=bool(dropped or removed or not added))
+
+
+def increment_once(record: Record, edit: Edit, amount: int, id: bytes) -> Record:
+    """Add an amount to a counter as an entry, which replaces earlier increments with the same ID."""
+    edit = msgspec.structs.replace(edit, expires_ms=_counter_expiry(_live(record, edit.wall_ms), edit))
+    return update(record, edit, {id: Raw(encode(amount))}, ())
+
+
+def increment(record: Record, edit: Edit, amount: int) -> Record:
+    """Add an amount to the slot of the edit's actor and birth. Raises: OverflowError if its total exceeds 64 bits."""
+    dot, live = edit.mint(), _live(record, edit.wall_ms)
+    dropped, slot, total = [], dot, amount
+    for sibling, id, before in _parse(live, SLOT):
+        if id[:2] == dot[:2]:
+            dropped, slot, total = [sibling], id, before + amount
+    if total != clamp(total):
+        raise OverflowError(total)
+    expires_ms = _counter_expiry(dropped or live, edit)
+    request = edit.request + SLOT_SUFFIX
+    added = Sibling(dot, edit.time, expires_ms, False, SLOT, encode((slot, total)), request)
+    if len(record.siblings) > len(live):  # Only its writer knows that no later total of a deleted slot exists.
+        slots = {id for _, id, _ in _parse(record.siblings, SLOT)}
+        dropped += [each for each, id, *_ in _parse(record.siblings, FLOOR) if id[:2] == dot[:2] and id not in slots]
+    return _apply(record, edit, dropped, [added], needs_marker=False)
+
+
+def clear(record: Record, edit: Edit) -> Record:
+    """Remove every element, except the entries that the same client has written in a later request."""
+    dropped = [
+        sibling
+        for sibling in record.siblings
+        if not sibling.tombstone and not (sibling.content_type == ENTRY and _is_later(sibling, edit))
+    ]
+    floors = [
+        Sibling(edit.mint(), edit.time, each.expires_ms, True, FLOOR, encode((slot, each.dot[2], total)), b"")
+        for each, slot, total in _parse(dropped, SLOT)
+    ]
+    slots = {slot for _, slot, _ in _parse(dropped, SLOT)}
+    newest = _floors(record)
+    for sibling, slot, counter, _ in _parse(record.siblings, FLOOR):
+        if slot in slots or counter < newest[slot][0]:
+            dropped.append(sibling)
+    return _apply(record, edit, dropped, floors, needs_marker=True)
+
+
+def _apply(record: Record, edit: Edit, dropped: list[Sibling], added: list[Sibling], *, needs_marker: bool) -> Record:
+    """Return the record with `added`, and without `dropped` and the siblings that are expired or hidden."""
+    dots = {sibling.dot for sibling in dropped}
+    kept = [
+        sibling
+        for sibling in current(record)
+        if sibling.dot not in dots and not 0 < sibling.expires_ms <= edit.safe_wall_ms
+    ]
+    if needs_marker or len(kept) + len(dropped) < len(record.siblings):
+        kept = [sibling for sibling in kept if sibling.content_type != MARKER]
+        added = [*added, _new_marker(record, edit, dots, {sibling.dot for sibling in kept})]
+    return Record(join(record.clock, Clock((added[-1].dot,))), tuple(sorted(kept + added, key=_by_dot)))
+
+
+def _new_entry(edit: Edit, name: Name, value: Raw) -> Sibling:
+    request = edit.request + xxhash.xxh3_64_digest(encode(name))
+    gone = (request,) if edit.is_retry else ()
+    return Sibling(edit.mint(), edit.time, edit.expires_ms, False, ENTRY, encode((name, value)), request, gone)
+
+
+def _new_marker(record: Record, edit: Edit, removed: set[Dot], kept: set[Dot]) -> Sibling:
+    """Return a marker that replaces the record's markers, and keeps other attempts of dropped siblings from returning.
+
+    The marker remembers `GONE_MAX` requests that are known to have been retried, and as many others, whose retry may
+    still be in flight. Its value is the number of the former, which come first and are thus evicted far more slowly.
+    """
+    retried: list[bytes] = []
+    recent: list[bytes] = []
+    for sibling in sorted(record.siblings, key=lambda each: (each.content_type != MARKER, each.time)):
+        if sibling.content_type == MARKER:
+            count = int.from_bytes(sibling.value, "big")
+            retried += sibling.gone[:count]
+            recent += (*sibling.gone[count:], sibling.request)
+        elif sibling.gone and sibling.dot not in kept:
+            retried += sibling.gone
+        elif sibling.content_type == ENTRY and sibling.dot in removed:
+            recent.append(sibling.request)
+    retried = _newest([*retried, edit.request] if edit.is_retry else retried)
+    gone = (*retried, *_newest(request for request in recent if request not in retried))
+    return Sibling(edit.mint(), edit.time, 0, True, MARKER, bytes((len(retried),)), edit.request, gone)
+
+
+def _newest(requests: Iterable[bytes]) -> list[bytes]:
+    return list(dict.fromkeys(requests))[-GONE_MAX:]
+
+
+def _is_later(entry: Sibling, edit: Edit) -> bool:
+    return is_later(entry, msgspec.structs.replace(entry, request=edit.request))
+
+
+def _counter_expiry(live: list[Sibling], edit: Edit) -> int:
+    expiries = [sibling.expires_ms for sibling in live] or [edit.expires_ms]
+    return 0 if 0 in expiries else max(expiries)
+
+
+def _live(record: Record, wall_ms: int) -> list[Sibling]:
+    return [sibling for sibling in current(record) if not has_ended(sibling, wall_ms)]
+
+
+def _entries(live: list[Sibling]) -> dict[Name, Raw]:
+    """Return the value of each name. Among concurrent entries of one name, the last write wins."""
+    return {name: value for _, name, value in _parse(sorted(live, key=_by_time), ENTRY)}
+
+
+def _floors(record: Record) -> dict[Dot, tuple[int, int]]:
+    """Return the counter and the total of each slot's newest floor."""
+    floors = sorted([(counter, total, slot) for _, slot, counter, total in _parse(record.siblings, FLOOR)])
+    return {slot: (counter, total) for counter, total, slot in floors}
+
+
+def _parse(siblings: Iterable[Sibling], content_type: str) -> list[tuple[Any, ...]]:
+    """Return each sibling of this content type, followed by the fields of its value. Skip invalid siblings."""
+    parsed = []
+    for sibling in siblings:
+        if sibling.content_type == content_type:
+            try:
+                fields = _DECODERS[content_type].decode(sibling.value)
+            except _UNDECODABLE:
+                continue
+            if content_type != ENTRY or type(fields[0]) in NAME_TYPES:
+                parsed.append((sibling, *fields))
+    return parsed
