@@ -78,8 +78,9 @@ ALLOWED_IN_CORE = name_sets({
     "handoff": "component context coordinator events replica ring throttle timers transfer",
     "linearizable": "component congestion context coordinator events peers records replica ring settings store "
         "throttle timers",
+    "subscriptions": "component context events records ring timers",
     "node": "admin anti_entropy buckets component congestion context coordinator events handoff linearizable peers "
-        "records replica ring settings store throttle timers tombstone_gc transfer",
+        "records replica ring settings store subscriptions throttle timers tombstone_gc transfer",
     "peer_links": "congestion node peers",
     "turn": "coordinator events node peers store",
 })  # fmt: skip

@@ -8,26 +8,43 @@ __all__ = [
     "DELETE",
     "AsyncClient",
     "AsyncLock",
+    "AsyncWatch",
     "BucketInfo",
     "Client",
     "Lock",
     "Value",
+    "Watch",
+    "WatchEvent",
     "__version__",
     "merge_function",
 ]
 
 if TYPE_CHECKING:
-    from zdynamo.client import DELETE, AsyncClient, AsyncLock, BucketInfo, Client, Lock, Value
+    from zdynamo.client import (
+        DELETE,
+        AsyncClient,
+        AsyncLock,
+        AsyncWatch,
+        BucketInfo,
+        Client,
+        Lock,
+        Value,
+        Watch,
+        WatchEvent,
+    )
     from zdynamo.merge.marking import merge_function
 
 _HOMES = {  # Imported on first use, because a node does not need the client.
     "AsyncClient": "zdynamo.client",
     "AsyncLock": "zdynamo.client",
+    "AsyncWatch": "zdynamo.client",
     "BucketInfo": "zdynamo.client",
     "Client": "zdynamo.client",
     "DELETE": "zdynamo.client",
     "Lock": "zdynamo.client",
     "Value": "zdynamo.client",
+    "Watch": "zdynamo.client",
+    "WatchEvent": "zdynamo.client",
     "merge_function": "zdynamo.merge.marking",
 }
 

@@ -39,6 +39,7 @@ from zdynamo.protocol.client import (
     BucketChanged,
     ChangeBucket,
     ChangeMember,
+    Changes,
     Checkpoint,
     CheckpointPart,
     CheckpointStepped,
@@ -69,6 +70,7 @@ from zdynamo.protocol.client import (
     NodeDescription,
     OutcomeUnknown,
     Overloaded,
+    PollChanges,
     Put,
     QuorumNotMet,
     ReadCheckpoint,
@@ -189,7 +191,10 @@ REQUESTS: dict[ClientRequest, str] = {
     DescribeNode(REQUEST, "cl"): "9404c410000102030405060708090a0b0c0d0e0fa2636cc400",
     ListKeys(
         REQUEST, "cl", 5000, "default", 7, b"pre", b"after", 100, 2
-    ): "9b05c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c7407c403707265c40561667465726402c400",
+    ): "9c05c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c7407c403707265c40561667465726402c400c2",
+    PollChanges(REQUEST, "cl", "b", b"pre", True, REQUEST, 7, 5000): (
+        "9a12c410000102030405060708090a0b0c0d0e0fa2636ca162c403707265c3c410000102030405060708090a0b0c0d0e0f07cd1388c400"
+    ),
     Explain(
         REQUEST, "cl", 5000, "default", b"key"
     ): "9706c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b6579c400",
@@ -248,9 +253,10 @@ ANSWERS: dict[ClientAnswer, str] = {
         "3736353433323130a00192910091019291019090900009cfffffffffffffffff9197a16201020102cd03e8a36c777792cd10"
         "00ce0080000091b066656463626139383736353433323130920101"
     ),
-    KeysListed(REQUEST, (b"key", b"other"), b"other", True): (
-        "9509c410000102030405060708090a0b0c0d0e0f92c4036b6579c4056f74686572c4056f74686572c3"
+    KeysListed(REQUEST, (b"key", b"other"), b"other", True, (7, 0)): (
+        "9609c410000102030405060708090a0b0c0d0e0f92c4036b6579c4056f74686572c4056f74686572c3920700"
     ),
+    Changes(REQUEST, 8, (b"key",), False, 2, 9): "9718c410000102030405060708090a0b0c0d0e0f0891c4036b6579c20209",
     Explained(
         REQUEST, 7, ("0123456789abcdef",), ("fedcba9876543210",), Bucket("b", 1, 2, 1, 2, 1000, "lww"), (STATE,)
     ): (
@@ -527,14 +533,14 @@ def test_tags_never_change() -> None:
             "Get": 0, "Put": 1, "Delete": 2, "DescribeCluster": 3, "DescribeNode": 4, "ListKeys": 5, "Explain": 6,
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
             "Compact": 13, "GetDigest": 14, "Mutate": 15, "ChangeBucket": 16, "RecoverPartitions": 17,
-            "Modify": 19,
+            "PollChanges": 18, "Modify": 19,
         },
         "ClientAnswer": {
             "Found": 0, "Absent": 1, "Done": 2, "QuorumNotMet": 3, "OutcomeUnknown": 4, "Overloaded": 5,
             "Refused": 6, "Topology": 7, "NodeDescription": 8, "KeysListed": 9, "Explained": 10, "ConditionFailed": 11,
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
             "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18, "Mutated": 19, "WrongType": 20, "Stale": 21,
-            "BucketChanged": 22, "RecoveryProgress": 23, "Modified": 25,
+            "BucketChanged": 22, "RecoveryProgress": 23, "Changes": 24, "Modified": 25,
         },
         "PeerMessage": {
             "Hello": 0, "Refusal": 1, "Ping": 2, "Pong": 3, "Table": 4, "Forward": 6,

@@ -21,6 +21,7 @@ from zdynamo.protocol.client import (
     GetDigest,
     ListKeys,
     Mutate,
+    PollChanges,
     Put,
     ReadCheckpoint,
     RecoverPartitions,
@@ -41,6 +42,7 @@ REQUESTS: dict[type, ClientRequest] = {
     DescribeCluster: DescribeCluster(ID, ""),
     DescribeNode: DescribeNode(ID, ""),
     ListKeys: ListKeys(ID, "", 1, "orders", 0),
+    PollChanges: PollChanges(ID, "", "orders", b"k", False, ID, 0, 0),
     Explain: Explain(ID, "", 1, "orders", b"k"),
     GetDigest: GetDigest(ID, "", "orders", b"k", 1),
     Mutate: Mutate(ID, "", 1, "orders", b"k", "increment"),
@@ -55,7 +57,7 @@ REQUESTS: dict[type, ClientRequest] = {
     ReadCheckpoint: ReadCheckpoint(ID, "", "nightly", "000012.sst", 0),
 }
 LOOKING = {DescribeCluster, DescribeNode}
-READING = LOOKING | {Get, GetDigest, ListKeys, Explain}
+READING = LOOKING | {Get, GetDigest, ListKeys, Explain, PollChanges}
 WRITING = READING | {Put, Delete, Touch, Mutate}
 
 

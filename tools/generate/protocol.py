@@ -21,6 +21,7 @@ from zdynamo.protocol.client import (
     BucketChanged,
     ChangeBucket,
     ChangeMember,
+    Changes,
     Checkpoint,
     CheckpointPart,
     CheckpointStepped,
@@ -51,6 +52,7 @@ from zdynamo.protocol.client import (
     NodeDescription,
     OutcomeUnknown,
     Overloaded,
+    PollChanges,
     Put,
     QuorumNotMet,
     ReadCheckpoint,
@@ -89,8 +91,8 @@ VECTORS = ROOT / "docs" / "vectors.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "admin", "client")]
 # The messages that every client needs. Their tables are in the page, whereas the site renders the others from source.
-DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, Modify, DescribeCluster, ListKeys, GetDigest)
-DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, Topology, KeysListed, Vote)
+DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, Modify, DescribeCluster, ListKeys, GetDigest, PollChanges)
+DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, Topology, KeysListed, Vote, Changes)
 ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale)
 KEY_FIELDS = ["deadline_ms", "bucket", "key"]  # The page describes these fields once, for all requests that share them.
 COLUMNS = ("Index", "Field", "Type", "Default", "Notes")
@@ -149,6 +151,7 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("create a linearizable bucket", ChangeBucket(ID, "", 5000, "locks", "create", "linearizable")),
     ("change a bucket's read quorum", ChangeBucket(ID, "", 5000, "carts", "set", r=1)),
     ("finalize an upgrade", FinalizeUpgrade(ID, "", 2)),
+    ("wait for changes under a prefix", PollChanges(ID, "c1", "default", b"cart:", True, ID, 7, 5000)),
 ]  # fmt: skip
 MEMBER = MemberRecord(
     A, 7, "a", 3, B, 1_800_000_000_000, Addresses("h:7400", "h:7401", "h:7402", "h:7403"), "rack-1", 1
@@ -208,6 +211,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("an outdated request", Stale(ID, ISSUED_MS)),
     ("a created bucket", BucketChanged(ID, ClusterBucket(Bucket("locks"), "linearizable"), True)),
     ("finalizing has started", FinalizeStarted(ID)),
+    ("a changed key", Changes(ID, 8, (b"cart:7",), False, 2, ISSUED_MS)),
 ]  # fmt: skip
 
 

@@ -4,19 +4,32 @@ from typing import TYPE_CHECKING
 
 from zdynamo.client.api.buckets import BucketInfo
 from zdynamo.client.api.update import DELETE
+from zdynamo.client.api.watching import WatchEvent
 from zdynamo.client.blocking import Client
 from zdynamo.client.locks import AsyncLock, Lock
 from zdynamo.client.values import Value
+from zdynamo.client.watch import Watch
 
 if TYPE_CHECKING:
-    from zdynamo.client.aio import AsyncClient
+    from zdynamo.client.aio import AsyncClient, AsyncWatch
 
-__all__ = ["DELETE", "AsyncClient", "AsyncLock", "BucketInfo", "Client", "Lock", "Value"]
+__all__ = [
+    "DELETE",
+    "AsyncClient",
+    "AsyncLock",
+    "AsyncWatch",
+    "BucketInfo",
+    "Client",
+    "Lock",
+    "Value",
+    "Watch",
+    "WatchEvent",
+]
 
 
 def __getattr__(name: str) -> object:
-    if name == "AsyncClient":  # Imported lazily because asyncio is slow to import.
-        from zdynamo.client.aio import AsyncClient
+    if name in ("AsyncClient", "AsyncWatch"):  # Imported lazily because asyncio is slow to import.
+        from zdynamo.client import aio
 
-        return AsyncClient
+        return getattr(aio, name)
     raise AttributeError(f"module 'zdynamo.client' has no attribute {name!r}")

@@ -16,11 +16,14 @@ from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import Duration
+from zdynamo.client.api.watching import KEYS_MAX, WatchEvent, scope_of
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Submission, T
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.io.loop_delivery import LoopDelivery
 from zdynamo.client.locks import AsyncLock
+from zdynamo.client.values import Resolver
+from zdynamo.client.watch import BaseWatch, Known
 from zdynamo.compat import keys_argument
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import DEFAULT_BUCKET
@@ -138,8 +141,23 @@ class AsyncClient(BaseClient):
         )
         return AsyncLock(self, requests, auto_renew=auto_renew, token=token)
 
+    def watch(
+        self,
+        key: str | bytes | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        bucket: str = DEFAULT_BUCKET,
+        known: Known | None = None,
+        r: int | None = None,
+        pr: int | None = None,
+        resolver: Resolver | None = None,
+        keys_max: int = KEYS_MAX,
+    ) -> "AsyncWatch":
+        """Return a watch to use with `async with` and `async for`. See `Client.watch` for the arguments and errors."""
+        return AsyncWatch(self, scope_of(key, prefix, bucket, r, pr, keys_max), known, resolver)
+
     async def close(self) -> None:
-        """Close the client. Pending and later calls fail, and locks are no longer renewed. Safe to repeat."""
+        """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat."""
         self._closed = True
         try:
             await asyncio.to_thread(self._shut_down)
@@ -227,3 +245,43 @@ class AsyncKeys(AsyncIterator[bytes]):
     def cursor(self) -> str:
         """A cursor that `keys(after=...)` accepts, in any process, to resume after the last key returned."""
         return self._listing.cursor
+
+
+class AsyncWatch(BaseWatch, AsyncIterator[WatchEvent]):
+    """An asynchronous iterator over the events of a key or prefix. Iterate from one task at a time."""
+
+    _woken: "asyncio.Future[None] | None" = None  # Set while the consumer is in `next`.
+
+    async def next(self, timeout_ms: Duration | None = None) -> WatchEvent | None:
+        """Wait for the next event, like `Watch.next`. Cancelling the wait loses no event."""
+        end_at_ms, loop = self._end_at_ms(timeout_ms), asyncio.get_running_loop()
+        with self._waking_on_client_close():
+            try:
+                while True:
+                    woken = self._woken = loop.create_future()
+                    if event := self._take():
+                        return event
+                    sleep_ms = self._sleep_ms(end_at_ms)
+                    if sleep_ms is None:
+                        await asyncio.sleep(0)  # A loop with a zero timeout must not starve the other tasks.
+                        return None
+                    await asyncio.wait([woken], timeout=sleep_ms / 1000)
+            finally:
+                self._woken = None
+
+    async def __anext__(self) -> WatchEvent:
+        event = await self.next()
+        if event is None:
+            raise StopAsyncIteration
+        return event
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def _wake(self) -> None:
+        if woken := self._woken:
+            with suppress(RuntimeError):  # The event loop is closed.
+                woken.get_loop().call_soon_threadsafe(woken.cancel)  # Unlike `set_result`, this is safe to repeat.

@@ -68,7 +68,7 @@ class BaseClient:
             ImportError: Tracing is enabled but OpenTelemetry is not installed.
         """
         self._drivers: dict[int, Driver] = {}  # By process ID, so a forked child never uses its parent's driver.
-        self._background: set[Callable[[], None]] = set()  # The functions that stop each lease renewal.
+        self._background: set[Callable[[], None]] = set()  # Functions that stop a lease renewal or wake a watch.
         self._closed = False
         self._addresses = parse_addresses(_flatten(addresses) if addresses else (os.environ.get(NODES_VARIABLE, ""),))
         if not self._addresses:

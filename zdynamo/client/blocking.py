@@ -17,12 +17,15 @@ from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import Duration
+from zdynamo.client.api.watching import KEYS_MAX, scope_of
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Submission, T
 from zdynamo.client.io.completions import wait_for_outcome
 from zdynamo.client.io.futures import CallFuture
 from zdynamo.client.io.thread import IoThread
 from zdynamo.client.locks import Lock
+from zdynamo.client.values import Resolver
+from zdynamo.client.watch import Known, Watch
 from zdynamo.compat import keys_argument
 from zdynamo.errors import DeadlineExceeded, RequestError
 from zdynamo.keyspace import DEFAULT_BUCKET
@@ -196,8 +199,48 @@ class Client(BaseClient):
         )
         return Lock(self, requests, auto_renew=auto_renew, token=token)
 
+    def watch(
+        self,
+        key: str | bytes | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        bucket: str = DEFAULT_BUCKET,
+        known: Known | None = None,
+        r: int | None = None,
+        pr: int | None = None,
+        resolver: Resolver | None = None,
+        keys_max: int = KEYS_MAX,
+    ) -> Watch:
+        """Follow a key or prefix: receive its current state, then a `synced` event, then its changes.
+
+        A watch never misses the latest state of a key, but may skip intermediate states. Each event is the result of a
+        get, and has the bucket's consistency. The watch continues across node failures.
+
+        Args:
+            key: The key to watch, as str or bytes.
+            prefix: Watch all keys that start with this prefix instead. An empty prefix selects the whole bucket.
+            bucket: The bucket name.
+            known: The `.known` of an earlier watch, from any process. Only the differences are delivered.
+            r: The number of replicas that must respond to each read. Defaults to the bucket's setting.
+            pr: The number of responses that must come from owners, not fallbacks.
+            resolver: A function that merges a list of siblings. Defaults to the bucket's merge function.
+            keys_max: The number of keys above which the watch fails with `Refused`.
+
+        Returns:
+            A `Watch`, which sends its first request when the iteration starts.
+
+        Raises:
+            ValueError: Both or neither of `key` and `prefix` were passed, or `known` has a key that is not watched.
+
+        Example:
+            with client.watch(prefix="flags/") as watch:
+                for event in watch:
+                    print(event.type, event.key, event.value)
+        """
+        return Watch(self, scope_of(key, prefix, bucket, r, pr, keys_max), known, resolver, self._sleep_until_woken)
+
     def close(self) -> None:
-        """Close the client. Pending and later calls fail, and locks are no longer renewed. Safe to repeat."""
+        """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat."""
         self._shut_down()
 
     def __enter__(self) -> "Client":
@@ -264,6 +307,10 @@ class Client(BaseClient):
 
     def _sleep(self, for_ms: float) -> None:
         time.sleep(for_ms / 1000)
+
+    def _sleep_until_woken(self, wake_ups: "SimpleQueue[None]", for_ms: int) -> None:
+        with suppress(Empty):
+            wake_ups.get(timeout=for_ms / 1000)
 
 
 class Keys(Iterator[bytes]):

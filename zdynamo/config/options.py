@@ -219,6 +219,9 @@ class LimitSettings(Section):
     requests_max: Positive = 2000
     """Maximum concurrent client requests. Above this, the node responds *overloaded*."""
 
+    watches_max: Positive = 10_000
+    """Maximum watch subscriptions. Further watches poll every 5 seconds."""
+
     in_flight_bytes_max: Positive = 64 * 2**20
     """Bytes of client writes and read responses in progress. Above this, the node responds *overloaded*."""
 

@@ -61,6 +61,7 @@ from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
+from zdynamo.core.subscriptions import Subscriptions
 from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import Reaper
@@ -188,7 +189,7 @@ class Node:
         return [
             replica_handlers, dispatcher, dispatcher.direct_reads, self._proposer, Acceptor(context, on_peer_round),
             catch_up, Recovery(context, catch_up), Voters(context),
-            RegisterListings(context, dispatcher.admission, self._proposer),
+            RegisterListings(context, dispatcher.admission, self._proposer), Subscriptions(context),
         ]  # fmt: skip
 
     def _heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:

@@ -20,6 +20,7 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     entries_max: int = 1000
     record_bytes_max: int = 32 * 2**20
     requests_max: int = 2000
+    watches_max: int = 10_000
     in_flight_bytes_max: int = 64 * 2**20
     peer_bytes_max: int = 32 * 2**20
     deadline_ms_max: int = 60_000

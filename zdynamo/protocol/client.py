@@ -4,9 +4,10 @@ Class docstrings and trailing field comments here and in `admin.py`, `cluster.py
 `docs/reference/protocol.md`.
 """
 
-from typing import Literal, final
+from typing import Annotated, Literal, final
 
-from msgspec import Struct
+import xxhash
+from msgspec import Meta, Struct, msgpack
 
 from zdynamo.protocol.admin import *  # noqa: F403 - clients import every message from this module
 from zdynamo.protocol.admin import AdminRequest, AdminResponse
@@ -19,6 +20,7 @@ CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 OTHER_CLUSTER = "this node is of cluster "  # In every release, this begins the refusal of another cluster's request.
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
 ANY_VERSION = -1
+UNSUBSCRIBE = -1  # As the `wait_ms` of a poll.
 NAME_BYTES_MAX = 1024  # Of a set's member, a map's field name, or an increment's ID.
 COLLECTION_BYTES_MAX = 2**20  # Of a counter, set or map, and of one update. Every update rewrites the whole record.
 TEXT, MSGPACK = "text/plain", "application/msgpack"  # The content types that `increment` and `append` interpret.
@@ -197,6 +199,21 @@ class ListKeys(Struct, array_like=True, tag=5, frozen=True):
     after: bytes = b""  # list only keys that sort after this key
     limit: int = 1000  # the maximum number of keys
     r: int = 0
+    token: bytes = b""
+    with_digests: bool = False
+
+
+class PollChanges(Struct, array_like=True, tag=18, frozen=True):
+    """Subscribe to changes of this node's records, or wait for the next ones. Requires feature level 2."""
+
+    request: RequestId
+    cluster: str
+    bucket: str
+    key: bytes  # the key or prefix
+    is_prefix: bool
+    watch: Annotated[bytes, Meta(min_length=16, max_length=16)]  # 16 random bytes that identify the subscription
+    sequence: int  # of the last `Changes` received, or 0
+    wait_ms: int  # at most 20,000; -1 unsubscribes
     token: bytes = b""
 
 
@@ -387,6 +404,18 @@ class KeysListed(Struct, array_like=True, tag=9, frozen=True):
     keys: tuple[bytes, ...]
     last: bytes  # the last key scanned
     more: bool
+    digests: tuple[int, ...] = ()  # if requested, a hash of each key's `Found`, or 0 if unknown
+
+
+class Changes(Struct, array_like=True, tag=24, frozen=True):
+    """The keys that may have changed since the previous response. Read them to learn their state."""
+
+    request: RequestId
+    sequence: int
+    keys: tuple[bytes, ...]
+    gap: bool  # any key may have changed; always true in the first response
+    layout: int  # the node's layout number
+    wall_ms: int  # the Unix time by which the node expires values
 
 
 class SiblingState(Struct, array_like=True, frozen=True):
@@ -435,10 +464,18 @@ class ConditionFailed(Struct, array_like=True, tag=11, frozen=True):
     context: bytes
 
 
+def digest_of_result(found: Found) -> int:
+    """Return a 64-bit hash of the context, values and expiry times that a get has returned."""
+    values = [(sibling.content_type, sibling.value, sibling.expires_ms) for sibling in found.siblings]
+    return xxhash.xxh3_64_intdigest(msgpack.encode((found.context, values)))
+
+
 WriteRequest = Put | Delete | Touch | Mutate | Modify
 DataRequest = Get | WriteRequest
-ClientRequest = DataRequest | DescribeCluster | DescribeNode | ListKeys | Explain | GetDigest | AdminRequest
+ClientRequest = (
+    DataRequest | DescribeCluster | DescribeNode | ListKeys | Explain | GetDigest | PollChanges | AdminRequest
+)
 ClientAnswer = (
     Found | Absent | Done | QuorumNotMet | OutcomeUnknown | Overloaded | Refused | Topology | NodeDescription
-    | KeysListed | Explained | ConditionFailed | Vote | Mutated | Modified | WrongType | Stale | AdminResponse
+    | KeysListed | Explained | ConditionFailed | Vote | Mutated | Modified | WrongType | Stale | Changes | AdminResponse
 )  # fmt: skip

@@ -16,6 +16,7 @@ EPOCH_LEVEL = 2  # A replacement node starts a new epoch; see `protocol/cluster.
 DIRECT_READS_LEVEL = 2  # Clients compare the votes of two owners; see `client/engine/direct_reads.py`.
 NEIGHBOURS_LEVEL = 2  # Large clusters monitor only neighbours. Release 0.2 expects every heartbeat.
 BUCKETS_LEVEL = 2  # Layouts carry bucket settings, and buckets may be linearizable or have a data type.
+WATCH_LEVEL = 2  # Nodes report changes to watches. Below this level, watches compare state periodically.
 PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.

@@ -5,7 +5,7 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 
 from zdynamo.protocol import client
-from zdynamo.protocol.levels import BUCKETS_LEVEL, DIRECT_READS_LEVEL, OLDEST_LEVEL, level_required
+from zdynamo.protocol.levels import BUCKETS_LEVEL, DIRECT_READS_LEVEL, OLDEST_LEVEL, WATCH_LEVEL, level_required
 
 
 class RequestType(NamedTuple):
@@ -31,6 +31,7 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
     client.Modify: RequestType("modify", "write", (client.Modified,), serves_data=True, level=BUCKETS_LEVEL),
     client.ListKeys: RequestType("list", "read", (client.KeysListed,), serves_data=True),
     client.GetDigest: RequestType("get_digest", "read", (client.Vote,), level=DIRECT_READS_LEVEL),
+    client.PollChanges: RequestType("poll_changes", "read", (client.Changes,), level=WATCH_LEVEL),
     client.Explain: RequestType("explain", "read", (client.Explained,)),
     client.DescribeCluster: RequestType("describe_cluster", "any", (client.Topology,)),
     client.DescribeNode: RequestType("describe_node", "any", (client.NodeDescription,)),

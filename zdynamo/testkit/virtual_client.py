@@ -1,6 +1,7 @@
 """`zdynamo.Client` in virtual time. Waiting for a call runs the simulation."""
 
 import math
+from _queue import SimpleQueue
 from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -133,3 +134,8 @@ class VirtualClient(Client):
 
     def _sleep(self, for_ms: float) -> None:
         self._simulation.run(math.ceil(for_ms))
+
+    def _sleep_until_woken(self, wake_ups: "SimpleQueue[None]", for_ms: int) -> None:
+        simulation, end_ms = self._simulation, self._now_ms() + for_ms
+        while wake_ups.empty() and simulation.time_ms < end_ms:
+            simulation.run(min(simulation.tick_ms, end_ms - simulation.time_ms))

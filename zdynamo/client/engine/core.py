@@ -33,6 +33,7 @@ from zdynamo.client.engine.events import (
 )
 from zdynamo.client.engine.limits import Limits, ValueRequest
 from zdynamo.client.engine.outcomes import FULL, NOT_STARTED, NoNodeReached, Outcome
+from zdynamo.client.engine.polls import Poll, Polls
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.engine.timers import Timers
 from zdynamo.client.engine.window import Window, collect
@@ -126,6 +127,7 @@ class ClientCore:
         self.timers = Timers()
         self.may_send_pieces = False  # True if the last topology reported the required feature level.
         self._window = Window(self.timers, in_flight_max)
+        self._polls = Polls(self.timers)
         self._calls: dict[bytes, Call[Any]] = {}
         self._bytes_in_flight = 0
         self._parked: dict[bytes, Call[Any]] = {}  # Calls waiting for a connection or for the cluster's limits.
@@ -136,6 +138,7 @@ class ClientCore:
         self._handlers: dict[type, Any] = {
             Call: self._on_call,
             Batch: self._on_batch,
+            Poll: self._on_poll,
             Cancelled: self._on_cancelled,
             Answered: self._on_response,
             Progressed: self._on_progress,
@@ -187,6 +190,11 @@ class ClientCore:
         self._window.add(batch)
         return self._refresh(now_ms) if now_ms >= self._refresh_at_ms else []
 
+    def _on_poll(self, poll: Poll, now_ms: int) -> list[Effect]:
+        link = self._routes.at(endpoint(poll.only_at))
+        effects = self._open([link]) + (self._refresh(now_ms) if now_ms >= self._refresh_at_ms else [])
+        return effects + self._polls.begin(poll, self._internal_request_id(), link, self._cluster, now_ms)
+
     def _has_capacity(self, request: ClientRequest, in_flight_max: int) -> bool:
         """Return True if the request can start. A value that can never fit is admitted, to be refused promptly."""
         size, bytes_max = len(request.value) if isinstance(request, ValueRequest) else 0, self._in_flight_bytes_max
@@ -213,6 +221,8 @@ class ClientCore:
             self._window.drop(submission)
             for call in [call for call in self._calls.values() if call.batch is submission]:
                 self._finish(call)
+        elif isinstance(submission, Poll):
+            self._polls.drop(submission)
         elif isinstance(submission, Call) and submission.id in self._calls:
             self._finish(submission)
         return []
@@ -225,6 +235,8 @@ class ClientCore:
         link.received_at_ms = now_ms
         link.is_unresponsive = False
         call = self._calls.get(answer.request)
+        if call is None and answer.request in self._polls.by_id:
+            return [self._polls.finish(self._polls.by_id[answer.request], answer, now_ms)]
         get = call or self._calls.get(paired_id(answer.request))
         if get and get.direct and link is (get.direct.primary if call else get.direct.witness):
             return self._advance_direct(get, get.direct, get.direct.on_response(answer), now_ms)
@@ -284,7 +296,7 @@ class ClientCore:
             return []
         link.up, link.failed, link.is_unresponsive, link.cluster = True, False, False, ""
         effects = self._refresh(now_ms) if self.topology is None and self._calls else []
-        return effects + self._route_parked(now_ms)
+        return effects + self._route_parked(now_ms) + self._polls.on_connected(link, self._cluster, now_ms)
 
     def _on_disconnected(self, event: Disconnected, now_ms: int) -> list[Effect]:
         link = self._routes.links.get(event.address)
@@ -292,7 +304,7 @@ class ClientCore:
             return []
         was_up, link.up, link.failed, link.is_unresponsive, link.problem = link.up, False, True, False, event.problem
         outstanding, link.outstanding = link.outstanding, {}
-        effects: list[Effect] = []
+        effects = self._polls.on_disconnected(link, now_ms)
         if was_up:
             effects += self._refresh(now_ms)
         for call in [self._calls[id] for id in outstanding]:
@@ -307,6 +319,8 @@ class ClientCore:
         for due in self.timers.due(now_ms):
             if isinstance(due, Batch):
                 effects += self._window.expired(due, NOT_STARTED)
+            elif isinstance(due, Poll):
+                effects.append(self._polls.on_timeout(due, now_ms))
             else:
                 effects += self._on_timer(due, now_ms)
         return effects

@@ -13,16 +13,17 @@ from zdynamo.core.buckets.types import BucketType
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import PAGE_KEYS_MAX, Admission
+from zdynamo.core.coordinator.get import response_for
 from zdynamo.core.coordinator.pending import Operation, answer, drop_stale_replicas
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.record import EMPTY, Record, decode_record, digest_of, merge
+from zdynamo.core.records.record import EMPTY, Record, decode_record, decode_stored, digest_of, merge
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key, split_storage_key
-from zdynamo.protocol.client import KeysListed, ListKeys, QuorumNotMet, Refused
+from zdynamo.protocol.client import Absent, Found, KeysListed, ListKeys, QuorumNotMet, Refused, digest_of_result
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed, ReplicaRefused
 
@@ -350,7 +351,23 @@ class Listings(Service):
         prefix_bytes = PREFIX_BYTES + 1 + len(listing.request.bucket.encode())
         keys = tuple(key[prefix_bytes:] for key in sorted(listing.keys))
         last = listing.last[prefix_bytes:] if listing.last else listing.request.after
-        return self._finish(listing, KeysListed(listing.request.request, keys, last, listing.more))
+        digests = self._digests(listing) if listing.request.with_digests and keys else ()
+        return self._finish(listing, KeysListed(listing.request.request, keys, last, listing.more, digests))
+
+    def _digests(self, listing: Listing) -> tuple[int, ...]:
+        """Return the digest of each key's get result, or 0 unless all lists agree with the local record."""
+        agreed = set.intersection(*[set(listed.entries) for listed in listing.responses.values()])
+        digests = []
+        for key in sorted(listing.keys):
+            encoded = self._replica.fetch(key)
+            is_agreed = encoded and (key, digest_of(encoded)) in agreed
+            result = self._result_of(listing.request.request, key, encoded) if is_agreed else None
+            digests.append(digest_of_result(result) if isinstance(result, Found) else 0)
+        return tuple(digests)
+
+    def _result_of(self, request: bytes, key: bytes, encoded: bytes) -> Found | Absent:
+        """Return the response to a get of a key whose replicas have this record."""
+        return response_for(request, key, decode_stored(encoded), self._buckets.type_of_key(key), self._clock.wall_ms)
 
     def _fail(self, listing: Listing) -> list[Effect]:
         got = min((len(read.responses) for read in listing.reads), default=len(listing.responses))

@@ -14,6 +14,7 @@ from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.list_keys import SCAN_BYTES, SCAN_RECORDS, KeyRange, Listing, Listings, compare
 from zdynamo.core.coordinator.pending import Operation, answer
 from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.linearizable import commands
 from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.linearizable.requests import NO_QUORUMS
 from zdynamo.core.records.dots import BIRTH_BYTES
@@ -78,6 +79,9 @@ class RegisterListings(Listings):
 
     def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
         return True  # Votes count only under one layout number.
+
+    def _result_of(self, request: bytes, key: bytes, encoded: bytes) -> Found | Absent:
+        return commands.read(decode_register(encoded), key, request)
 
     # Step 1: collect the lists of a majority.
 

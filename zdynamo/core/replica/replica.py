@@ -6,6 +6,7 @@ the copy. Dropping a copy also drops its birth, so an actor's clock entry never 
 
 from collections.abc import Mapping, Sequence
 from itertools import islice, pairwise
+from typing import Protocol
 
 from msgspec import Struct
 
@@ -53,6 +54,14 @@ class StoredRecord(Struct, frozen=True):
 NO_COPY = StoredRecord(0, EMPTY, b"")
 
 
+class Observer(Protocol):
+    """Is notified of every event that can change the result of a read, except expiry."""
+
+    def on_changed(self, storage_key: bytes, before: Record, after: Record) -> None: ...
+
+    def on_recovered(self, partition: int) -> None: ...
+
+
 class Replica:
     """This node's records, with their Merkle trees, hints, tombstone index and partition states."""
 
@@ -80,6 +89,7 @@ class Replica:
         self.trees = TreeBuilder(store, self.tombstones.on_scanned)
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
+        self.observer: Observer | None = None  # Set only while a watch is subscribed.
         self.clock = clock
         self.buckets = buckets
 
@@ -169,6 +179,8 @@ class Replica:
         self.store.garbage[key[:2]] += len(local.encoded)
         self.store.delete(key)
         self.tombstones.forget(key)
+        if self.observer:
+            self.observer.on_changed(key, local.record, EMPTY)
 
     def copies(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Return the stored records by key. If `keys` is sorted, the result may include other keys in that range."""
@@ -277,6 +289,8 @@ class Replica:
         tree = self.partitions[key[0] << 8 | key[1]].tree
         if tree is not None:
             tree.replace(key, local, local_encoded, record, encoded)
+        if self.observer:
+            self.observer.on_changed(key, local, record)
         for sibling in record.siblings:
             if sibling.tombstone or sibling.expires_ms:
                 self.tombstones.add(key, record)

@@ -290,6 +290,8 @@ class PartitionTransfers(Service):
         self.taking_over -= bool(partition.taken_under)
         alone = partition.owned and not any(each.whole for each in _other_transfers(partition, placement))
         partition.settle(proven=not alone)
+        if self._replica.observer:
+            self._replica.observer.on_recovered(partition.number)
         self._settled += 1
         self._unproven += bool(unproven)
         self._unproven_buckets |= unproven

@@ -1,0 +1,80 @@
+"""The keys that a watch has yet to read."""
+
+from collections import OrderedDict
+
+BACKOFF_MS = 100  # The delay before failed reads are retried. It doubles until all of them have succeeded.
+BACKOFF_MAX_MS = 2_000
+
+
+class ReadQueue:
+    """Orders the reads of a watch.
+
+    Invariant: a key has at most one read in flight, and a key that is added during its read is read again afterwards.
+    """
+
+    def __init__(self) -> None:
+        self.failing_since_ms: dict[bytes, int] = {}  # The keys whose last read failed, longest failing first.
+        self.retry_at_ms: int | None = None  # When the delayed keys are queued again.
+        self._queued: OrderedDict[bytes, None] = OrderedDict()
+        self._in_flight: dict[bytes, bool] = {}  # Whether each key must be read again.
+        self._delayed: dict[bytes, None] = {}
+        self._backoff_ms = BACKOFF_MS
+        self._required: set[bytes] = set()  # Keys that need a new read before the watch is in sync.
+        self._required_in_flight: set[bytes] = set()
+
+    def __len__(self) -> int:
+        return len(self._queued) + len(self._in_flight) + len(self._delayed)
+
+    @property
+    def in_flight(self) -> int:
+        return len(self._in_flight)
+
+    @property
+    def has_required(self) -> bool:
+        return bool(self._required or self._required_in_flight)
+
+    def add(self, key: bytes, *, is_required: bool = False) -> None:
+        if is_required:
+            self._required.add(key)
+        if key in self._in_flight:
+            self._in_flight[key] = True
+        else:
+            self._delayed.pop(key, None)
+            self._queued[key] = None
+
+    def repeat_in_flight(self) -> None:
+        """Read the keys in flight again, because their results may predate a gap."""
+        for key in self._in_flight:
+            self.add(key, is_required=True)
+
+    def start_next(self, now_ms: int) -> bytes | None:
+        """Return the next key to read, which is then in flight, or None."""
+        if self.retry_at_ms is not None and now_ms >= self.retry_at_ms:
+            self._queued.update(self._delayed)
+            self._delayed, self.retry_at_ms = {}, None
+        if not self._queued:
+            return None
+        key, _ = self._queued.popitem(last=False)
+        self._in_flight[key] = False
+        if key in self._required:
+            self._required.remove(key)
+            self._required_in_flight.add(key)
+        return key
+
+    def on_success(self, key: bytes) -> None:
+        self._required_in_flight.discard(key)
+        self.failing_since_ms.pop(key, None)
+        if not self.failing_since_ms:
+            self._backoff_ms = BACKOFF_MS
+        if self._in_flight.pop(key):
+            self._queued[key] = None
+
+    def on_failure(self, key: bytes, started_at_ms: int, now_ms: int) -> None:
+        del self._in_flight[key]
+        self._required_in_flight.discard(key)
+        self._required.add(key)
+        self.failing_since_ms.setdefault(key, started_at_ms)
+        self._delayed[key] = None
+        if self.retry_at_ms is None:
+            self.retry_at_ms = now_ms + self._backoff_ms
+            self._backoff_ms = min(2 * self._backoff_ms, BACKOFF_MAX_MS)

@@ -1,0 +1,55 @@
+"""The listing with which a watch of a prefix finds the keys that may have changed during a gap."""
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from typing import cast
+
+from msgspec.structs import replace
+
+from zdynamo.client.api.validation import UNSENT
+from zdynamo.client.api.watching.scope import Scope
+from zdynamo.keyspace import partition_of
+from zdynamo.protocol.client import ClientRequest, KeysListed, ListKeys
+
+PAGES_MAX = 32  # Pages requested concurrently.
+
+
+class Scan:
+    """One pass over all partitions. A failed page can be retried without delaying the others."""
+
+    def __init__(self, scope: Scope, partitions: int, known: Iterable[bytes]) -> None:
+        r = scope.r and max(scope.r, scope.pr)
+        self.queue = deque(
+            ListKeys(UNSENT, "", 0, scope.bucket, partition, scope.key, r=r, with_digests=True)
+            for partition in range(partitions)
+        )
+        self.failed: list[ListKeys] = []
+        self._unlisted: dict[int, dict[bytes, None]] = {}  # The known keys that no page has listed yet, by partition.
+        bucket = scope.bucket.encode()
+        for key in known:
+            self._unlisted.setdefault(partition_of(bucket, key, partitions), {})[key] = None
+
+    def next_requests(self) -> list[ClientRequest]:
+        """Return the next pages to fetch. Failed pages are retried after all others."""
+        if not self.queue:
+            self.queue, self.failed = deque(self.failed), []
+        return [self.queue.popleft() for _ in range(min(PAGES_MAX, len(self.queue)))]
+
+    def on_page(self, sent: ClientRequest, page: object) -> Iterator[tuple[bytes, int]]:
+        """Yield the listed keys with their digests, and after a partition's last page its unlisted known keys.
+
+        A digest of 0 is unknown, so that the key must be read.
+        """
+        request = cast("ListKeys", sent)
+        if not isinstance(page, KeysListed) or (page.more and page.last <= request.after):
+            self.failed.append(request)
+            return
+        unlisted = self._unlisted.get(request.partition, {})
+        digests = dict(zip(page.keys, page.digests, strict=False))  # Release 0.2 sends none.
+        for key in page.keys:
+            unlisted.pop(key, None)
+            yield key, digests.get(key, 0)
+        if page.more:
+            self.queue.append(replace(request, after=page.last))
+        else:
+            yield from ((key, 0) for key in self._unlisted.pop(request.partition, ()))

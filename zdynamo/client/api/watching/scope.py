@@ -1,0 +1,60 @@
+"""The validated arguments of a watch."""
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from zdynamo.client.api.validation import DEFAULT, check_bucket, check_copies, check_int, check_key
+from zdynamo.errors import Refused
+from zdynamo.keyspace import DEFAULT_BUCKET
+
+KEYS_MAX = 100_000  # The default limit on keys with a value. A watch that exceeds its limit fails.
+
+
+class Scope(Struct, frozen=True):
+    """The keys that a watch follows, and the quorums with which it reads them."""
+
+    bucket: str
+    key: bytes  # The key or prefix.
+    is_prefix: bool
+    r: int
+    pr: int
+    keys_max: int
+
+    def includes(self, key: bytes) -> bool:
+        return key.startswith(self.key) if self.is_prefix else key == self.key
+
+    def check_known(self, known: Mapping[bytes, str] | Mapping[str, str] | None) -> dict[bytes, str]:
+        """Return a copy of saved versions, by encoded key. Raises: TypeError, ValueError."""
+        if known is None:
+            return {}
+        if not isinstance(known, Mapping) or not all(isinstance(version, str) for version in known.values()):
+            raise TypeError("known must map keys to version strings: pass the .known of an earlier watch")
+        versions = {check_key(key): version for key, version in known.items()}
+        for key in versions:
+            if not self.includes(key):
+                raise ValueError(f"known has the key {key!r}, which is not watched: use the original key or prefix")
+        return versions
+
+
+def scope_of(
+    key: str | bytes | None = None,
+    prefix: str | bytes | None = None,
+    bucket: str = DEFAULT_BUCKET,
+    r: int | None = None,
+    pr: int | None = None,
+    keys_max: int = KEYS_MAX,
+) -> Scope:
+    """Validate the arguments of `Client.watch`. Raises: TypeError, ValueError, Refused."""
+    if key is not None and prefix is None:
+        watched = check_key(key)
+    elif key is None and prefix is not None:
+        watched = check_key(prefix, name="prefix", bytes_min=0)
+    else:
+        raise ValueError('pass exactly one of key and prefix; prefix="" watches the whole bucket')
+    check_int("keys_max", keys_max)
+    if keys_max < 1:
+        raise Refused(f"keys_max is {keys_max}: use 1 or more")
+    copies = DEFAULT if r is None else check_copies("r", r)
+    primary = DEFAULT if pr is None else check_copies("pr", pr)
+    return Scope(check_bucket(bucket), watched, key is None, copies, primary, keys_max)

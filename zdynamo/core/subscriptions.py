@@ -1,0 +1,247 @@
+"""The node's side of a watch: subscriptions that collect the keys of changed records, and the polls that fetch them.
+
+A reported key is only a hint. The client reads the key to learn its state. Whenever a hint may have been lost, the
+subscription reports a *gap* instead, and the client compares all of its keys with the cluster.
+
+Subscriptions live in memory. Only a layout change or a recovered partition visits all of them.
+"""
+
+from heapq import heappop, heappush
+
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.events import Effect, Now, Reply
+from zdynamo.core.records.record import Record
+from zdynamo.core.records.register import register_in, stamp_of
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.timers import NEVER
+from zdynamo.keyspace import BUCKET_BYTES_MAX, partition_of, split_storage_key
+from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused
+
+DIRTY_KEYS_MAX = 1_000  # Per subscription. A subscription that exceeds a limit drops its keys and reports a gap.
+DIRTY_BYTES_MAX = 32 * 2**20  # Per node.
+KEY_OVERHEAD_BYTES = 96  # The memory of a dirty key beyond its length.
+RESPONSE_INTERVAL_MS = 20  # Hints coalesce for this long after a response.
+WAIT_MS_MAX = 20_000  # Bounds how long a subscription outlives its token.
+WAIT_STEPS = 5  # Waits end up to one step early, on a common grid, so that idle polls share turns and frames.
+LAPSE_MS = 30_000  # A subscription ends this long after its last response, unless a poll is waiting.
+RECOVERY_INTERVAL_MS = 250  # Recovered partitions are collected for this long before the subscriptions are visited.
+RETRY_AFTER_MS = 5_000  # Suggested to a client that exceeds `watches_max`.
+
+SubscriptionId = tuple[bytes, bytes, bytes, bool]  # Watch ID, bucket, key or prefix, and whether it is a prefix.
+
+
+class Subscription:
+    """The changes that one watch has yet to fetch from this node. Invariant: `dirty` is empty during a gap."""
+
+    __slots__ = ("answered_at_ms", "dirty", "due_ms", "has_gap", "id", "partition", "poll", "sequence")
+
+    def __init__(self, id: SubscriptionId, partition: int | None) -> None:
+        self.id = id
+        self.partition = partition  # None for a prefix, which spans all partitions.
+        self.dirty: dict[bytes, None] = {}  # An ordered set.
+        self.has_gap = True
+        self.sequence = 0  # Of the last response.
+        self.answered_at_ms = 0
+        self.poll: tuple[bytes, bytes] | None = None  # The connection and request ID of the waiting poll.
+        self.due_ms = NEVER  # When to answer the waiting poll, or else to end the subscription.
+
+
+class SubscriptionIndex:
+    """Finds the subscriptions of a key with one lookup per distinct prefix length in its bucket."""
+
+    def __init__(self) -> None:
+        # By bucket, prefix length and prefix. Exact keys have the length None, with which a slice is the whole key.
+        self._buckets: dict[bytes, dict[int | None, dict[bytes, dict[Subscription, None]]]] = {}
+
+    def add(self, subscription: Subscription) -> None:
+        _, bucket, key, is_prefix = subscription.id
+        table = self._buckets.setdefault(bucket, {}).setdefault(len(key) if is_prefix else None, {})
+        table.setdefault(key, {})[subscription] = None
+
+    def remove(self, subscription: Subscription) -> None:
+        _, bucket, key, is_prefix = subscription.id
+        tables, length = self._buckets[bucket], len(key) if is_prefix else None
+        del tables[length][key][subscription]
+        if not tables[length][key]:
+            del tables[length][key]
+        if not tables[length]:
+            del tables[length]
+        if not tables:
+            del self._buckets[bucket]
+
+    def matching(self, bucket: bytes, key: bytes) -> list[Subscription]:
+        tables = self._buckets.get(bucket, {})
+        return [subscription for length, table in tables.items() for subscription in table.get(key[:length], ())]
+
+
+class Subscriptions(Service):
+    """Serves the polls of watches. Polls are not pending requests, so they affect neither admission nor shutdown."""
+
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
+        self._by_id: dict[SubscriptionId, Subscription] = {}
+        self._index = SubscriptionIndex()
+        self._dirty_bytes = 0
+        self._due: dict[int, dict[Subscription, None]] = {}  # By due time.
+        self._due_times: list[int] = []  # A heap of the keys of `_due`, which span at most `LAPSE_MS`.
+        self._recovered: set[int] = set()  # Partitions whose gaps are yet to be reported.
+        self._timer = context.timers.add(self._on_timer)
+        self._recovery_timer = context.timers.add(self._report_recovered)
+
+    def handlers(self) -> Handlers:
+        return {PollChanges: self.on_poll}
+
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        return {"watch.subscriptions": len(self._by_id), "watch.dirty_bytes": self._dirty_bytes}
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        """Report a gap after a layout change, which may change a key's owners or the way that its bucket is read."""
+        if before is not None and before.layout != placement.layout:
+            for subscription in self._by_id.values():
+                self._mark_gap(subscription)
+
+    def on_poll(self, client: bytes, poll: PollChanges, placement: Placement, now: Now) -> list[Effect]:
+        """Create, continue or end a subscription. The poll replaces an earlier one that is still waiting."""
+        id, now_ms = (poll.watch, poll.bucket.encode(), poll.key, poll.is_prefix), now.monotonic_ms
+        if reason := _poll_error(poll, self._limits.key_bytes_max):
+            self._counters["requests.refused"] += 1
+            return [Reply(client, Refused(poll.request, reason))]
+        subscription = self._by_id.get(id)
+        if poll.wait_ms == UNSUBSCRIBE:
+            if subscription:
+                self._end(subscription)
+            return [Reply(client, Changes(poll.request, 0, (), True, placement.layout, self._clock.wall_ms))]
+        if subscription is None:
+            if len(self._by_id) >= self._limits.watches_max:
+                self._counters["watch.refused"] += 1
+                return [Reply(client, Overloaded(poll.request, RETRY_AFTER_MS))]
+            subscription = self._begin(id, placement)
+            subscription.answered_at_ms = now_ms - RESPONSE_INTERVAL_MS
+        elif poll.sequence != subscription.sequence:  # The client has missed a response.
+            self._mark_gap(subscription)
+        subscription.poll = client, poll.request
+        due_ms = now_ms + poll.wait_ms
+        self._schedule(subscription, due_ms - due_ms % (poll.wait_ms // WAIT_STEPS or 1))
+        if subscription.dirty or subscription.has_gap:
+            self._answer_soon(subscription)
+        return []
+
+    def on_changed(self, storage_key: bytes, before: Record, after: Record) -> None:
+        """Mark a key whose local record was replaced or dropped."""
+        _, bucket, key = split_storage_key(storage_key)
+        subscriptions = self._index.matching(bucket, key)
+        if not subscriptions or _is_rewrite(before, after):
+            return
+        size = len(key) + KEY_OVERHEAD_BYTES
+        for subscription in subscriptions:
+            if subscription.has_gap or key in subscription.dirty:
+                continue
+            if len(subscription.dirty) >= DIRTY_KEYS_MAX or self._dirty_bytes + size > DIRTY_BYTES_MAX:
+                self._mark_gap(subscription)
+            else:
+                subscription.dirty[key] = None
+                self._dirty_bytes += size
+                self._answer_soon(subscription)
+
+    def on_recovered(self, partition: int) -> None:
+        """Note a partition that has recovered. Its records may have been set aside without a hint."""
+        self._recovered.add(partition)
+        self._recovery_timer.by(self._pending.now_ms + RECOVERY_INTERVAL_MS)
+
+    def _report_recovered(self, placement: Placement, now: Now) -> list[Effect]:
+        recovered, self._recovered = self._recovered, set()
+        for subscription in self._by_id.values():
+            if subscription.partition is None or subscription.partition in recovered:
+                self._mark_gap(subscription)
+        return []
+
+    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+        """Answer the polls that are due, and end the subscriptions that have lapsed. Replies follow the commit."""
+        effects: list[Effect] = []
+        while self._due_times and self._due_times[0] <= now.monotonic_ms:
+            for subscription in self._due.pop(heappop(self._due_times)):
+                subscription.due_ms = NEVER
+                if subscription.poll:
+                    effects.append(self._answer(subscription, *subscription.poll, placement, now))
+                else:
+                    self._end(subscription)
+        while self._due_times and not self._due[self._due_times[0]]:
+            del self._due[heappop(self._due_times)]
+        self._timer.set(self._due_times[0] if self._due_times else NEVER)
+        return effects
+
+    def _answer(
+        self, subscription: Subscription, client: bytes, request: bytes, placement: Placement, now: Now
+    ) -> Reply:
+        keys, has_gap = tuple(subscription.dirty), subscription.has_gap
+        self._counters["watch.hints"] += len(keys)
+        self._counters["watch.gaps"] += has_gap and subscription.sequence > 0
+        self._clear(subscription)
+        subscription.poll, subscription.has_gap, subscription.answered_at_ms = None, False, now.monotonic_ms
+        subscription.sequence += 1
+        self._schedule(subscription, now.monotonic_ms + LAPSE_MS)
+        changes = Changes(request, subscription.sequence, keys, has_gap, placement.layout, self._clock.wall_ms)
+        return Reply(client, changes)
+
+    def _begin(self, id: SubscriptionId, placement: Placement) -> Subscription:
+        _, bucket, key, is_prefix = id
+        subscription = Subscription(id, None if is_prefix else partition_of(bucket, key, placement.partitions))
+        self._by_id[id] = subscription
+        self._index.add(subscription)
+        self._replica.observer = self
+        return subscription
+
+    def _end(self, subscription: Subscription) -> None:
+        self._clear(subscription)
+        self._unschedule(subscription)
+        self._index.remove(subscription)
+        del self._by_id[subscription.id]
+        if not self._by_id:
+            self._replica.observer = None
+
+    def _mark_gap(self, subscription: Subscription) -> None:
+        self._clear(subscription)
+        subscription.has_gap = True
+        self._answer_soon(subscription)
+
+    def _clear(self, subscription: Subscription) -> None:
+        self._dirty_bytes -= sum(map(len, subscription.dirty)) + KEY_OVERHEAD_BYTES * len(subscription.dirty)
+        subscription.dirty = {}
+
+    def _answer_soon(self, subscription: Subscription) -> None:
+        due_ms = max(self._pending.now_ms, subscription.answered_at_ms + RESPONSE_INTERVAL_MS)
+        if subscription.poll and due_ms < subscription.due_ms:
+            self._schedule(subscription, due_ms)
+
+    def _schedule(self, subscription: Subscription, due_ms: int) -> None:
+        self._unschedule(subscription)
+        if due_ms not in self._due:
+            self._due[due_ms] = {}
+            heappush(self._due_times, due_ms)
+            self._timer.by(due_ms)
+        self._due[due_ms][subscription] = None
+        subscription.due_ms = due_ms
+
+    def _unschedule(self, subscription: Subscription) -> None:
+        if subscription.due_ms != NEVER:
+            del self._due[subscription.due_ms][subscription]
+
+
+def _is_rewrite(before: Record, after: Record) -> bool:
+    """Return True if a register keeps its value and expiry. Reads cause such writes, and must not wake a watch."""
+    if not stamp_of(after):
+        return False
+    old, new = register_in(before), register_in(after)
+    return (old.version, old.expires_ms) == (new.version, new.expires_ms)
+
+
+def _poll_error(poll: PollChanges, key_bytes_max: int) -> str:
+    if not 0 < len(poll.bucket.encode()) <= BUCKET_BYTES_MAX:
+        return f"the bucket's name has {len(poll.bucket.encode())} bytes: use 1 to {BUCKET_BYTES_MAX}"
+    name, bytes_min = ("prefix", 0) if poll.is_prefix else ("key", 1)
+    if not bytes_min <= len(poll.key) <= key_bytes_max:
+        return f"the {name} has {len(poll.key)} bytes: use {bytes_min} to {key_bytes_max}"
+    if not UNSUBSCRIBE <= poll.wait_ms <= WAIT_MS_MAX:
+        return f"wait_ms is {poll.wait_ms}: use 0 to {WAIT_MS_MAX}, or {UNSUBSCRIBE} to unsubscribe"
+    return ""
