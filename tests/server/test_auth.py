@@ -20,6 +20,7 @@ from zdynamo.protocol.client import (
     Get,
     GetDigest,
     ListKeys,
+    Modify,
     Mutate,
     PollChanges,
     Put,
@@ -45,6 +46,7 @@ REQUESTS: dict[type, ClientRequest] = {
     PollChanges: PollChanges(ID, "", "orders", b"k", False, ID, 0, 0),
     Explain: Explain(ID, "", 1, "orders", b"k"),
     GetDigest: GetDigest(ID, "", "orders", b"k", 1),
+    Modify: Modify(ID, "", 1, "orders", b"k", "counter"),
     Mutate: Mutate(ID, "", 1, "orders", b"k", "increment"),
     ChangeBucket: ChangeBucket(ID, "", 1, "orders", "create"),
     Compact: Compact(ID, "", True),
@@ -58,7 +60,7 @@ REQUESTS: dict[type, ClientRequest] = {
 }
 LOOKING = {DescribeCluster, DescribeNode}
 READING = LOOKING | {Get, GetDigest, ListKeys, Explain, PollChanges}
-WRITING = READING | {Put, Delete, Touch, Mutate}
+WRITING = READING | {Put, Delete, Touch, Mutate, Modify}
 
 
 def shown(text: str) -> bytes:

@@ -72,4 +72,4 @@ BY_CONFLICT: dict[str, BucketType] = {"lww": LAST_WRITE_WINS} | {name: Convergen
 
 def type_of(bucket: Bucket) -> BucketType:
     """Return a bucket's type. A bucket with a merge function stores siblings, which its clients merge."""
-    return BY_CONFLICT[bucket.conflict] if bucket.conflict in BY_CONFLICT else SIBLINGS  # noqa: SIM401 (saves a call)
+    return BY_CONFLICT.get(bucket.conflict, SIBLINGS)

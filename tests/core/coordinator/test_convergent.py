@@ -1,0 +1,183 @@
+"""Coordinating and forwarding the writes of counter, set and map buckets."""
+
+import pytest
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+from support import nodes
+from support.nodes import LoneNode, request_id, responses, sent, view
+
+from zdynamo.core.events import Effect, FromClients, PeerUnreachable, Tick
+from zdynamo.core.records.dots import BLOCK
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.client import (
+    COLLECTION_BYTES_MAX,
+    Modified,
+    Modify,
+    OutcomeUnknown,
+    Overloaded,
+    QuorumNotMet,
+    Refused,
+    WrongType,
+)
+from zdynamo.protocol.cluster import DATA_TYPES, Bucket
+from zdynamo.protocol.levels import NEWEST
+from zdynamo.protocol.peer import (
+    FetchReplica,
+    Forward,
+    Forwarded,
+    ReplicaFetched,
+    ReplicasAgreed,
+    StoreReplica,
+    StoreReplicas,
+)
+
+
+def node_with(others: str = "bc", down: str = "", **limits: int) -> LoneNode:
+    seen = replace(view(others=others, layout="a" + others, down=down), level=NEWEST)
+    buckets = tuple(Bucket(kind, conflict=kind) for kind in DATA_TYPES)
+    return LoneNode(seen, buckets=buckets, limits=NodeLimits(**limits))
+
+
+def modify(number: int = 1, kind: str = "counter", key: bytes = b"k", **fields) -> Modify:
+    return Modify(request_id(number), "", 5000, kind, key, kind, **fields)
+
+
+def remove(**fields) -> Modify:
+    return modify(kind="set", value=encode([[], ["x"]]), **fields)
+
+
+def after(node: LoneNode, ms: int) -> list[Effect]:
+    node.monotonic_ms += ms
+    return node.step(Tick())
+
+
+def foreign_key(node: LoneNode) -> tuple[bytes, tuple[str, ...]]:
+    """Return a counter that the node does not own, and its owners."""
+    owners = {b"%d" % n: node.node.placement.readers_of(node.key(b"%d" % n, "counter")) for n in range(99)}
+    return next((key, nodes) for key, nodes in owners.items() if "a" not in nodes)
+
+
+def test_increments_that_arrive_together_share_one_message_to_each_replica() -> None:
+    node = node_with()
+
+    effects = node.submit(*(modify(number, amount=2) for number in (1, 2, 3)))
+    batches = sent(effects, StoreReplicas)
+    acknowledged = node.receive("b", ReplicasAgreed(batches[0][1].request, ()))
+
+    assert (len(effects), [len(batch.group) for _, batch in batches]) == (2, [3, 3])
+    assert responses(acknowledged) == [Modified(request_id(number), 2 * number) for number in (1, 2, 3)]
+    assert node.counter("modifies") == 3
+
+
+@pytest.mark.parametrize("failure", ["timeout", "unreachable"])
+@pytest.mark.parametrize(("id", "forwards"), [(b"", 0), (b"id", 1)])
+def test_only_an_increment_with_an_id_is_forwarded_again_after_a_failure(failure, id, forwards) -> None:
+    node = node_with("bcde")
+    key, owners = foreign_key(node)
+    [(first, _)] = sent(node.submit(modify(key=key, amount=1, id=id)), Forward)
+
+    effects = after(node, 1000) if failure == "timeout" else node.step(PeerUnreachable(first, full=False))
+    effects += after(node, 5000)
+
+    assert (first, len(sent(effects, Forward))) == (owners[0], forwards)
+    assert responses(effects) == [OutcomeUnknown(request_id(1), 1, 0)]
+    assert not node.record(node.key(key, "counter"))
+
+
+def test_a_refused_increment_is_forwarded_to_the_next_owner() -> None:
+    node = node_with("bcde")
+    key, owners = foreign_key(node)
+    [(_, forward)] = sent(node.submit(modify(key=key, amount=1)), Forward)
+
+    refused = node.receive(owners[0], Forwarded(forward.request, Overloaded(request_id(1), 50)))
+    applied = node.receive(owners[1], Forwarded(forward.request, Modified(request_id(1), 7)))
+
+    assert [to for to, _ in sent(refused, Forward)] == [owners[1]]
+    assert responses(applied) == [Modified(request_id(1), 7)]
+
+
+def test_the_duplicate_of_a_refused_forward_is_not_executed() -> None:
+    node, forward = node_with(), Forward(7, 5000, 1, modify(amount=1))
+    node.node.stopping = True
+    [(_, response)] = sent(node.receive("b", forward), Forwarded)
+
+    node.node.stopping = False
+
+    assert (type(response.answer), node.receive("b", forward)) == (Refused, [])
+
+
+def test_a_remove_waits_for_r_replicas_only_until_their_timeout() -> None:
+    node = node_with(r=3)
+    fetches = sent(node.submit(remove()), FetchReplica)
+
+    waiting = node.receive("b", ReplicaFetched(fetches[0][1].request, True, 0, b""))
+    timed_out = after(node, 1000)
+
+    assert (len(fetches), waiting) == (2, [])
+    assert sent(timed_out, StoreReplica)
+
+
+def test_a_remove_continues_when_a_replica_that_the_write_does_not_need_fails() -> None:
+    node = node_with(r=3)
+    [(_, fetch), _] = sent(node.submit(remove()), FetchReplica)
+    node.receive("b", ReplicaFetched(fetch.request, True, 0, b""))
+
+    assert sent(node.step(PeerUnreachable("c", full=False)), StoreReplica)
+
+
+@pytest.mark.parametrize(("pw", "response"), [(0, Modified), (1, QuorumNotMet)])
+def test_a_remove_needs_r_owners_only_with_pw(pw: int, response: type) -> None:
+    node = node_with(down="bc")
+
+    assert [type(each) for each in responses(node.submit(remove(w=1, pw=pw)))] == [response]
+
+
+@pytest.mark.parametrize(("issued_ms", "response"), [(0, Refused), (nodes.WALL_MS, WrongType)])
+def test_a_put_is_refused_with_a_response_that_its_client_can_decode(issued_ms: int, response: type) -> None:
+    node = node_with()
+
+    [refusal] = responses(node.submit(nodes.put(bucket="set", issued_ms=issued_ms)))
+
+    assert (type(refusal), node.record(node.key(b"k", "set"))) == (response, b"")
+
+
+@pytest.mark.parametrize(
+    ("request_", "reason"),
+    [
+        (modify(value=b"\x90"), "a counter accepts only amount and id"),
+        (remove(amount=1), "a set or map only value"),
+        (modify(amount=2**63), "amount is 9223372036854775808"),
+        (modify(id=bytes(1025)), "the id has 1025 bytes"),
+        (modify(w=4), "w is 4"),
+        (modify(ttl_ms=-2), "ttl_ms is -2"),
+        (modify(attempt=0), "attempt is 0"),
+        (modify(kind="map", value=bytes(COLLECTION_BYTES_MAX + 1)), "the update has 1048577 bytes"),
+        (modify(kind="map", value=b"\xc1"), "not [written, removed] for a map"),
+    ],
+    ids=range(9),
+)
+def test_an_invalid_update_is_refused(request_: Modify, reason: str) -> None:
+    [refusal] = responses(node_with().submit(request_))
+
+    assert reason in refusal.reason
+
+
+def test_updates_are_refused_below_their_feature_level() -> None:
+    node = LoneNode(replace(view(), level=replace(NEWEST, active=1)))
+
+    [refusal] = responses(node.submit(modify(amount=1)))
+
+    assert "requires feature level 2" in refusal.reason
+
+
+def test_an_update_is_shed_if_it_could_exhaust_the_dots_of_one_commit() -> None:
+    node = node_with()
+    dots = node.node.replica.quarantine._dots
+    for _ in range(BLOCK * 3 // 4):
+        dots.mint(0)
+
+    shed = node.node.step(FromClients([(b"client", [modify(amount=1, w=1)])], 0), node.now)
+    node.store.commit()
+
+    assert [type(each) for each in responses(shed)] == [Overloaded]
+    assert responses(node.submit(modify(amount=1, w=1))) == [Modified(request_id(1), 1)]
