@@ -154,7 +154,7 @@ class Modify(Struct, array_like=True, tag=19, frozen=True):
     deadline_ms: int
     bucket: str
     key: bytes
-    kind: DataType  # the bucket's type
+    kind: DataType
     value: bytes = b""  # MessagePack `[added, removed]` for a set, or `[{field: value}, removed]` for a map
     amount: int = 0  # for a counter
     id: bytes = b""  # for a counter; increments with the same ID count once

@@ -45,8 +45,11 @@ def test_deleted_emptied_and_expired_keys_are_absent_and_reaped(zdynamo_simulati
 
     assert deleted == [True, False, False]
     assert [(db.get("k", bucket=kind).value, list(db.keys(bucket=kind))) for kind in DATA_TYPES] == [(None, [])] * 3
-    zdynamo_simulation.purge_tombstones()
-    assert not any(replica.digest for kind in DATA_TYPES for replica in db.explain("k", kind).replicas)
+    for _ in range(20):
+        zdynamo_simulation.run(5_000)
+        if not (copies := [each for kind in DATA_TYPES for each in db.explain("k", kind).replicas if each.digest]):
+            break
+    assert copies == []
     assert db.counter_add("k", bucket="counter") == 1
 
 
@@ -73,10 +76,7 @@ def test_a_side_without_owners_accepts_updates_that_merge_afterwards(zdynamo_sim
     cluster = zdynamo_simulation
     owners = cluster.owners("k", bucket="set")
     others = [name for name in cluster.names if name not in owners]
-    majority, minority = (
-        cluster.client(beside=owners[0], via=owners[0]),
-        cluster.client(beside=others[0], via=others[0]),
-    )
+    majority, minority = cluster.client(via=owners[0]), cluster.client(via=others[0])
     majority.set_update("k", bucket="set", add=["removed", "added again"])
     cluster.split(owners, others)
     cluster.run(5_000)
@@ -137,7 +137,7 @@ def test_an_update_beyond_a_limit_writes_nothing(zdynamo_simulation: SimulatedCl
 
 def test_a_set_that_a_merge_has_made_too_large_can_change_without_growing(zdynamo_simulation: SimulatedCluster) -> None:
     cluster = zdynamo_simulation
-    clients = [cluster.client(beside=name, via=name) for name in "ab"]
+    clients = [cluster.client(via=name) for name in "ab"]
     cluster.isolate("a")
     cluster.run(5_000)
     for db, members in zip(clients, (range(200), range(200, 400)), strict=True):

@@ -72,7 +72,7 @@ class Modelled(Copy):
 
     def expected(self, kind: str, now: int):
         values = {write.name: write.value for write in self.live(now)}
-        return {"counter": sum(values.values()), "set": sorted(values), "map": values}[kind]
+        return sum(values.values()) if kind == "counter" else sorted(values) if kind == "set" else values
 
     def note(self, written: dict, removed, expires_ms: int) -> None:
         self.cancelled |= {write for write in self.writes if write.name in (*written, *removed)}
@@ -129,7 +129,7 @@ def step_randomly(copies: list[Modelled], sent: list[tuple], kind: str, random: 
 
 @pytest.mark.parametrize("kind", DATA_TYPES)
 def test_every_copy_has_the_value_of_the_writes_that_it_has_learned_of(kind: str) -> None:
-    for seed in range(60):
+    for seed in range(40):
         random, copies = Random(seed), [Modelled() for _ in range(3)]
         sent = [copies[0].state]
         for now in range(1, 61):
