@@ -72,6 +72,7 @@ nav:
       - guide/cli.md
       - guide/buckets.md
       - guide/linearizable.md
+      - guide/watch.md
       - guide/testing.md
   - Operations:
       - operations/deploy.md

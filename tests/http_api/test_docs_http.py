@@ -1,15 +1,16 @@
-"""Run the commands in docs/guide/http.md and compare their output; `...` matches anything."""
+"""Run the curl commands in the guides and compare their output; `...` matches anything."""
 
 import re
 import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
 from support.http_server import http_server
 
 from zdynamo.testkit.cluster import InProcessCluster
 
-PAGE = Path(__file__).parent.parent.parent / "docs" / "guide" / "http.md"
+GUIDES = Path(__file__).parent.parent.parent / "docs" / "guide"
 BLOCK = re.compile(r"```bash\n(.*?)```", re.DOTALL)
 HEADER_BY_NAME = (7, 84)  # The first curl version with %header{...}.
 
@@ -21,10 +22,11 @@ def curl_version() -> tuple[int, ...]:
     return tuple(map(int, output.split()[1].split(".")[:2]))
 
 
-def test_the_examples_produce_the_documented_output(cluster: InProcessCluster) -> None:
+@pytest.mark.parametrize("page", ["http.md", "watch.md"])
+def test_the_examples_produce_the_documented_output(cluster: InProcessCluster, page: str) -> None:
     assert curl_version() >= HEADER_BY_NAME, "install curl 7.84 or later"
     commands, expected = [], ""
-    for line in "".join(BLOCK.findall(PAGE.read_text())).splitlines(keepends=True):
+    for line in "".join(BLOCK.findall((GUIDES / page).read_text())).splitlines(keepends=True):
         if line.startswith("$ "):
             commands.append(line.removeprefix("$ "))
         else:

@@ -6,11 +6,11 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from zdynamo.errors import MergeFunctionError, SiblingsFound
+from zdynamo.errors import Malformed, MergeFunctionError, SiblingsFound
 from zdynamo.protocol.linearizable import version_in
 
 if TYPE_CHECKING:
-    from zdynamo.client.values import Value
+    from zdynamo.client import Value, WatchEvent
 
 Warn = Callable[[str], None]
 
@@ -55,6 +55,19 @@ def value_fields(found: "Value", warn: Warn | None = None) -> dict[str, Any]:
     fields = {"value": json_value(merged[0])} if len(merged) == 1 else {}
     fields |= {"siblings": json_value(found.siblings)} if len(found.siblings) > 1 else {}
     return fields | ({"expires_ms": found.expires_ms} if found.expires_ms else {})
+
+
+def event_fields(event: "WatchEvent", warn: Warn | None = None) -> dict[str, Any]:
+    """Return the JSON fields of a watch event. A put whose value cannot be decoded has `error` instead of the value."""
+    fields = {} if event.key is None else {"key": json_value(event.key)}
+    try:
+        if found := event.found:
+            fields |= {**value_fields(found, warn), "context": encode_context(found.context)}
+    except Malformed as error:
+        fields["error"] = str(error)
+    except RecursionError:
+        fields["error"] = "the stored value is nested too deeply to be shown as JSON"
+    return fields if event.version is None else fields | {"version": event.version}
 
 
 def merged_siblings(found: "Value", warn: Warn | None = None) -> list[Any]:

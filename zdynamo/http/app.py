@@ -7,9 +7,9 @@ from zdynamo.http.app_state import AppState
 from zdynamo.http.framework.openapi import documentation
 from zdynamo.http.framework.operation import Operation, by_path
 from zdynamo.http.framework.resource import Resource, unknown_path
-from zdynamo.http.routes import assets, atomic, buckets, bulk, events, keys, listing, locks, monitoring, simple
+from zdynamo.http.routes import assets, atomic, buckets, bulk, events, keys, listing, locks, monitoring, simple, watch
 
-GROUPS = (simple, keys, listing, bulk, atomic, locks, buckets, monitoring, events)
+GROUPS = (simple, keys, listing, watch, bulk, atomic, locks, buckets, monitoring, events)
 OPERATIONS: tuple[Operation, ...] = tuple(each for group in GROUPS for each in group.OPERATIONS)
 
 

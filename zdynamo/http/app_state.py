@@ -9,6 +9,7 @@ from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.http.broadcaster import Broadcaster
 from zdynamo.http.framework.problems import busy
+from zdynamo.http.watch_streams import WatchStreams
 from zdynamo.redis.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ class AppState:
         self.served_by = served_by
         self.node = node
         self.broadcaster = Broadcaster(client, node)
+        self.watch_streams = WatchStreams()
         self.spans = spans
         self.names = names
         self.log = log or ProcessLog(served_by)

@@ -63,6 +63,7 @@ class Server:
 
     async def _finish_requests(self) -> None:
         self.state.broadcaster.end()  # Event streams never finish otherwise.
+        self.state.watch_streams.end()
         for connection in list(self.connections):
             connection.shut_down()
         for limit_s in (FINISH_S, CANCEL_S):

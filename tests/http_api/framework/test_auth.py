@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 from structlog.testing import capture_logs
-from support.asgi import Http, ask, http_app
+from support.asgi import Http, HttpResponse, ask, http_app
 from support.secured import secured_node, token
 
 from zdynamo.client.io.loop import LoopClient
@@ -111,6 +111,33 @@ def test_a_stream_ends_when_its_token_expires(http: Http, monkeypatch: pytest.Mo
 
     assert answer.status == 200
     assert 1 <= answer.body.count(b"event: snapshot") <= 4
+
+
+def test_concurrent_watches_keep_their_own_tokens(http: Http) -> None:
+    async def both() -> list[HttpResponse]:
+        headers = [bearer(token(reads=("default",))), bearer(token("other"))] * 2
+        paths = [f"/v1/buckets/default/watch{rest}limit=2" for rest in ("/a?", "?prefix=a&")]
+        return await asyncio.gather(*(ask(http.app, "GET", path, b"", each) for path in paths for each in headers))
+
+    responses = http.run(both())
+
+    assert [(each.status, b"event: put" in each.body) for each in responses] == [(200, True), (403, False)] * 4
+
+
+@pytest.mark.slow
+def test_a_watch_ends_with_an_error_when_its_token_expires(http: Http) -> None:
+    async def watch(lifetime_s: int) -> HttpResponse:
+        expiring = bearer(token(reads=("default",), until_s=int(time.time()) + lifetime_s))
+        stream = asyncio.create_task(ask(http.app, "GET", "/v1/buckets/default/watch/busy", b"", expiring))
+        while not stream.done():  # Each write causes a read, which ends the stream sooner than the next poll would.
+            await ask(http.app, "PUT", "/v1/buckets/default/keys/busy", b"", bearer(token(writes=("*",))))
+            await asyncio.wait([stream], timeout=0.1)
+        return stream.result()
+
+    # On a busy machine, a short-lived token can expire before the stream starts.
+    response = next(each for seconds in (2, 8, 32) if (each := http.run(watch(seconds))).status == 200)
+
+    assert b'event: error\ndata: {"error":{"code":"token"' in response.body and b"has expired" in response.body
 
 
 def test_the_openapi_document_describes_authentication(http: Http) -> None:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 EXAMPLES = 12  # Per operation, generated deterministically.
 API = json.loads(document(DESCRIBED))
 OPERATIONS = [(method, path) for path, item in API["paths"].items() for method in item if method != "parameters"]
-ENDLESS = "/v1/events"  # Streams indefinitely by default.
+ENDLESS = ("/v1/events", "/v1/buckets/{bucket}/watch")  # These stream indefinitely by default.
 
 
 def has_wrong_requests(method: str, path: str) -> bool:
@@ -65,8 +65,9 @@ def test_the_application_conforms_to_the_document(
         suppress_health_check=list(HealthCheck),
     )
     def holds(case: "schemathesis.Case") -> None:
-        if path == ENDLESS:
-            case.query = {"limit": 1, **(case.query or {})} if mode == "negative" else {"limit": 1}
+        if path.startswith(ENDLESS):
+            query = case.query or {}
+            case.query = {"limit": 1, **query} if mode == "negative" else {**query, "limit": 1}
         if mode == "positive" and "wait_ms" in (case.query or {}):  # An earlier example may hold the lock.
             case.query["wait_ms"] = 0
         answer = case.call_and_validate(base_url=server.url, excluded_checks=not_asked)

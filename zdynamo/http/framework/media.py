@@ -82,11 +82,16 @@ def response_type(stored: str) -> str:
 
 def data_of(sibling: SiblingValue) -> Any:
     """Decode a stored value. Raises Malformed if it is invalid, and Problem if it is too complex."""
+    check_complexity(sibling)
+    return _decode(sibling.content_type, sibling.value)
+
+
+def check_complexity(sibling: SiblingValue) -> None:
+    """Raise Problem if decoding a stored value would need too much memory."""
     kind, stored = sibling.content_type, sibling.value
     if (kind == JSON and is_json_too_complex(stored)) or (kind in PACKED_TYPES and is_msgpack_too_complex(stored)):
         remedy = "GET its bytes from /v1/buckets/BUCKET/keys/KEY with Accept: multipart/mixed, */*"
         raise Problem(406, "too_complex", f"the value {TOO_MANY}: {remedy}")
-    return _decode(kind, stored)
 
 
 def _decode(kind: str, stored: bytes) -> Any:

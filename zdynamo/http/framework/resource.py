@@ -22,6 +22,7 @@ from zdynamo.http.framework.request import Request
 
 READING = ("GET", "HEAD")
 DATA = ("/kvstore", "/v1/buckets/")  # Prefixes of the data routes, which are the only routes traced.
+WATCH = "/v1/buckets/{bucket}/watch"  # Not traced, because the trace of a stream would grow without limit.
 # Headers that restrict a write. Ignoring one would write more than the client asked for.
 RESTRICTIONS = frozenset(
     b"if if-match if-none-match if-modified-since if-unmodified-since if-range".split()
@@ -37,6 +38,7 @@ class Resource(BaseRoute):
     def __init__(self, state: AppState, path: str, operations: Iterable[Operation]) -> None:
         self._state = state
         self._path = path
+        self._is_traced = path.startswith(DATA) and not path.startswith(WATCH)
         self._literal = path.partition("{")[0].encode()
         self._with_slash = None if self._literal.endswith(b"/") else self._literal + b"/"
         self._pattern = pattern_of(path)
@@ -55,7 +57,7 @@ class Resource(BaseRoute):
         return (Match.FULL, {"path_params": found.groupdict()}) if found else (Match.NONE, {})
 
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
-        spans = self._state.spans if self._path.startswith(DATA) and scope["method"] in self._operations else None
+        spans = self._state.spans if self._is_traced and scope["method"] in self._operations else None
         span = spans.start(scope, self._path) if spans else None
         if spans is None or span is None:
             await self._serve(scope, receive, send)

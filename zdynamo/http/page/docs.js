@@ -2,9 +2,8 @@
 
 import { byId, html, setText } from "./dom.js";
 
-const STREAM = "/v1/events";
 const ROOT = new URL(".", location.href).href.slice(0, -1);  // Includes the path prefix of a proxy.
-const EXAMPLES = { bucket: "default", key: "greeting" };
+const EXAMPLES = { bucket: "default", key: "greeting", prefix: "greeting" };
 
 try {
   const api = await (await fetch("openapi.json")).json();
@@ -19,10 +18,11 @@ try {
 }
 
 function route(method, path, parameters, operation) {
-  const fields = parameters.map(({ name, in: source, description }) => {
+  const isStream = Boolean(operation.responses[200]?.content?.["text/event-stream"]);
+  const fields = parameters.map(({ name, in: source, description, required }) => {
     const control = field(name, description || (source === "path" ? "Path parameter." : ""));
-    if (source === "path") control.input.value = EXAMPLES[name] || "";
-    if (path === STREAM && name === "limit") control.input.value = "2";  // Without a limit, the stream never ends.
+    if (source === "path" || required) control.input.value = EXAMPLES[name] || "";
+    if (isStream && name === "limit") control.input.value = "2";  // Without a limit, the stream never ends.
     return { ...control, name, source };
   });
   const body = operation.requestBody ? bodyFields(operation.requestBody) : null;
