@@ -1,6 +1,7 @@
 """Command-line output: exit codes, tables, JSON, progress bars, and formatting of numbers and untrusted text."""
 
 import json
+import os
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -138,6 +139,11 @@ def note(text: str) -> None:
     """Print one line to standard error. Ignore write errors, so that they do not abort the command."""
     with suppress(OSError):
         print(f"zdynamo: {one_line(text)}", file=sys.stderr, flush=True)
+
+
+def discard_output() -> None:
+    """Redirect a broken standard output to /dev/null, so that the flush at exit succeeds."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def show_line(text: str) -> None:

@@ -61,7 +61,7 @@ COMMANDS = (
     "simulate --seeds 1 --jobs 1 --nodes 3 --seconds 1 --faults kill",
     "bucket create exact --consistency linearizable", "bucket set exact --expiry 1h", "bucket list",
     "increment count --bucket exact", "append log v --bucket exact", "put log v --if-version 0 --bucket exact",
-    "lock job --bucket exact -- true",
+    "lock job --bucket exact -- true", "watch expiring --count 1",
 )  # fmt: skip
 PATHS = ("/healthz", "/readyz", "/kvstore/expiring", "/v1/buckets/default/keys", "/v1/buckets/default/keys/missing")
 VARIABLE_FIELDS = re.compile(

@@ -11,7 +11,7 @@ from typing import Any
 import typer
 from typer.core import TyperGroup
 
-from zdynamo.console import DONE, FAILED, INTERRUPTED, QUORUM_NOT_MET, USAGE, WrongUsage, note, one_line
+from zdynamo.console import DONE, FAILED, INTERRUPTED, QUORUM_NOT_MET, USAGE, WrongUsage, discard_output, note, one_line
 from zdynamo.errors import QuorumNotMet, ZdynamoError
 from zdynamo.system.processes import end_as_interrupted
 
@@ -19,7 +19,8 @@ from zdynamo.system.processes import end_as_interrupted
 SECTIONS = {
     "Run nodes": {"start": "start", "local": "local", "gateway": "gateway"},
     "Read and write data": {
-        "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "keys": "keys", "dump": "dump", "load": "load",
+        "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "keys": "keys", "watch": "watch", "dump": "dump",
+        "load": "load",
     },
     "Buckets, counters and locks": {"bucket": "bucket", "increment": "atomic", "append": "atomic", "lock": "lock"},
     "Inspect the cluster": {
@@ -49,7 +50,7 @@ SUGGESTIONS = {
 # Further NODE arguments arrive as extra arguments, because typer shows list types in Python syntax.
 VARIADIC_COMMANDS = {"join", "plan"}
 DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
-LONG_RUNNING = {"start", "local", "gateway", "top"}  # Commands for which Ctrl-C is a normal exit.
+LONG_RUNNING = {"start", "local", "gateway", "top", "watch"}  # Commands for which Ctrl-C is a normal exit.
 
 NO_ROCKSDB = (
     "storing data on disk needs the package rocksdict, which supports Python 3.11 to 3.14: "
@@ -131,7 +132,8 @@ def run() -> None:
     except OSError as error:
         if code == DONE and not isinstance(error, BrokenPipeError):
             print(f"zdynamo: standard output: {error.strerror}", file=sys.stderr)
-        code = _discard_output()
+        discard_output()
+        code = FAILED
     sys.exit(code)
 
 
@@ -155,7 +157,8 @@ def main(arguments: list[str]) -> int:
     try:
         code = int(app(arguments, prog_name="zdynamo", standalone_mode=False) or DONE)
     except BrokenPipeError:
-        return _discard_output()
+        discard_output()
+        return FAILED
     except (KeyboardInterrupt, typer.Abort):
         code = INTERRUPTED
     except Exception as error:
@@ -195,9 +198,3 @@ def _format_usage_error(error: Exception, arguments: list[str]) -> str:
         suggestion = shlex.join(["zdynamo", *arguments[:place], "--", *arguments[place:]])
         return f"no such option: {unknown[1]}: to pass it as a key or value, run {suggestion}"
     return f"{message[:1].lower()}{message[1:]}{see}"
-
-
-def _discard_output() -> int:
-    """Redirect a broken standard output to /dev/null so that the flush at exit succeeds. Return FAILED."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    return FAILED

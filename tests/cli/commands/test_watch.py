@@ -1,0 +1,230 @@
+"""The command `watch`."""
+
+import codecs
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from harness.cluster import wait_until
+from support.cli import ENVIRONMENT
+from support.ipc_cluster import IpcCluster, ipc_cluster
+
+from zdynamo.cli.watch_state import StateFile
+from zdynamo.client import Client
+from zdynamo.console import WrongUsage
+
+WITHIN_S = 60
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[IpcCluster]:
+    with ipc_cluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def db(cluster: IpcCluster) -> Client:
+    client = cluster.client()
+    client.topology()
+    return client
+
+
+def lines_of(cluster: IpcCluster, count: int, *arguments: str) -> list[str]:
+    """Run the command until it has printed `count` changes, and return its sorted output."""
+    done = cluster.run("watch", *arguments, "--count", str(count), "--for", f"{WITHIN_S}s")
+    assert done.returncode == 0, done.stderr
+    return sorted(done.stdout.splitlines())
+
+
+@contextmanager
+def synced_watch(cluster: IpcCluster, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+    """Start the command in a new process, and yield the process once it has reported `synced`."""
+    command = [sys.executable, "-m", "zdynamo", "watch", "--node", cluster.address("a"), "--for", "5m", *arguments]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, env=ENVIRONMENT, stdout=pipe, stderr=pipe, text=True) as process:
+        try:
+            assert process.stderr and process.stderr.readline() == "zdynamo: synced\n"
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "line"),
+    [
+        ("flags/é", {"on": "é"}, 'put flags/é {"on": "é"}'),
+        ("two words", None, 'put "two words" null'),
+        ('"quoted"', "a\nb", r'put "\"quoted\"" "a\nb"'),
+        ("x\ndelete y", 1, r'put "x\ndelete y" 1'),
+        ("\x1b[2J\x9b\u202e", "\x7f\x85", r'put "\u001b[2J\u009b\u202e" "\u007f\u0085"'),
+        (b"\xff", b"\xfe", 'put {"base64": "/w=="} {"base64": "/g=="}'),
+    ],
+)
+def test_a_put_is_one_unambiguous_line(
+    cluster: IpcCluster, db: Client, key: str | bytes, value: object, line: str
+) -> None:
+    db.put(key, value)
+
+    assert lines_of(cluster, 1, os.fsdecode(key)) == [line]
+
+
+def test_siblings_are_listed(cluster: IpcCluster, db: Client) -> None:
+    context = db.put("siblings", 0)
+    db.put("siblings", 1, context=context)
+    db.put("siblings", 2, context=context)
+
+    [line] = lines_of(cluster, 1, "siblings")
+
+    assert sorted(json.loads(line.removeprefix("put siblings "))["siblings"]) == [1, 2]
+
+
+def test_a_state_file_resumes_with_only_the_differences(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
+    arguments = ("--prefix", "resume/", "--state", str(tmp_path / "state"))
+    db.put_many({b"resume/same": 1, b"resume/\xff": 1, b"resume/changed": 1, b"resume/deleted": 1})
+    first = lines_of(cluster, 1, *arguments) + lines_of(cluster, 3, *arguments)
+    db.put("resume/changed", 2)
+    db.delete("resume/deleted")
+
+    second = lines_of(cluster, 2, *arguments)
+
+    assert len(set(first)) == 4
+    assert second == ["delete resume/deleted", "put resume/changed 2"]
+    assert len(StateFile(tmp_path / "state", "default", None, b"resume/").known) == 3
+
+
+def test_json_lines_have_a_type(cluster: IpcCluster, db: Client) -> None:
+    db.put("json", [1])
+
+    [put] = map(json.loads, lines_of(cluster, 1, "json", "--json"))
+
+    assert list(put) == ["type", "key", "value", "context", "version"]
+    assert (put["type"], put["key"], put["value"]) == ("put", "json", [1])
+
+
+@pytest.mark.parametrize(("arguments", "code"), [((), 0), (("--count", "1"), 3)])
+def test_the_end_of_the_duration_is_an_error_only_before_the_count(
+    cluster: IpcCluster, arguments: tuple[str, ...], code: int
+) -> None:
+    done = cluster.run("watch", "absent", "--for", "10ms", *arguments)
+
+    assert (done.returncode, done.stdout) == (code, "")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "message"),
+    [
+        ((), 2, "exactly one"),
+        (("k", "--prefix", "k"), 2, "exactly one"),
+        (("k", "--for", "0"), 2, "must not be 0"),
+        (("k", "--for", "5"), 2, "no unit"),
+        (("k", "--count", "0"), 2, "--count"),
+        (("",), 1, "key"),
+        (("k", "-r", "9"), 1, "r "),
+        (("k", "--state", "/dev/null/state"), 1, "cannot write the state file"),
+    ],
+)
+def test_bad_arguments_get_one_line(cluster: IpcCluster, arguments: tuple[str, ...], code: int, message: str) -> None:
+    done = cluster.run("watch", *arguments)
+
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (code, "", 1)
+    assert message in done.stderr and "unexpected" not in done.stderr
+
+
+@pytest.fixture
+def saved(tmp_path: Path) -> Path:
+    state = StateFile(tmp_path / "state", "default", None, b"a")
+    state.record(b"a\xff", "v1")
+    state.save()
+    return tmp_path / "state"
+
+
+@pytest.mark.parametrize(
+    "convert",
+    [
+        lambda text: codecs.BOM_UTF8 + text.encode(),
+        lambda text: text.encode("utf-16"),
+        lambda text: json.dumps(json.loads(text), indent=2, sort_keys=True).replace("\n", "\r\n").encode(),
+    ],
+    ids=["byte order mark", "UTF-16", "reformatted with CRLF"],
+)
+def test_a_state_file_survives_an_editor(saved: Path, convert: Callable[[str], bytes]) -> None:
+    saved.write_bytes(convert(saved.read_text()))
+
+    assert StateFile(saved, "default", None, b"a").known == {b"a\xff": "v1"}
+
+
+@pytest.mark.parametrize("content", [b"", b"\r\n", codecs.BOM_UTF8])
+def test_a_blank_state_file_lists_no_keys(saved: Path, content: bytes) -> None:
+    saved.write_bytes(content)
+
+    assert StateFile(saved, "default", None, b"a").known == {}
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [(b"]]", b"]"), (b'"v1"', b"1"), (b"Yf8=", b"?"), (b"Yf8=", b"Yg=="), (b"known", b"other"), (b"{", b"\xff\x00")],
+    ids=["syntax", "version", "key", "key outside the prefix", "field", "binary"],
+)
+def test_a_damaged_state_file_is_refused_and_kept(cluster: IpcCluster, saved: Path, old: bytes, new: bytes) -> None:
+    saved.write_bytes(damaged := saved.read_bytes().replace(old, new))
+
+    done = cluster.run("watch", "--prefix", "a", "--state", str(saved), "--for", "1ms")
+
+    assert (done.returncode, done.stderr.count("\n"), saved.read_bytes()) == (2, 1, damaged)
+    assert "is damaged" in done.stderr
+
+
+@pytest.mark.parametrize("watched", [("other", None, b"a"), ("default", None, b""), ("default", b"a", None)])
+def test_the_state_of_another_watch_is_refused(saved: Path, watched: tuple[str, bytes | None, bytes | None]) -> None:
+    with pytest.raises(WrongUsage, match="is the state of the prefix 'a' in bucket default, not "):
+        StateFile(saved, *watched)
+
+
+@pytest.mark.parametrize("create", [os.mkdir, os.mkfifo])
+def test_only_a_regular_file_stores_the_state(tmp_path: Path, create: Callable[[Path], None]) -> None:
+    create(tmp_path / "state")
+
+    with pytest.raises(WrongUsage, match="not a regular file"):
+        StateFile(tmp_path / "state", "default", b"a", None)
+
+
+def test_saving_keeps_a_symbolic_link(saved: Path) -> None:
+    (link := saved.with_name("link")).symlink_to(saved)
+
+    StateFile(link, "default", None, b"a").save()
+
+    assert link.is_symlink()
+
+
+@pytest.mark.slow
+def test_changes_are_flushed_and_saved_until_a_signal(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
+    db.put("live", "hidden")
+    with synced_watch(cluster, "live", "--changes-only", "--state", str(tmp_path / "state")) as process:
+        assert process.stdout
+        wait_until(lambda: b"live" in StateFile(tmp_path / "state", "default", b"live", None).known)
+        db.delete("live")
+        line = process.stdout.readline()
+        process.send_signal(signal.SIGTERM)
+
+        assert (line, process.communicate(timeout=WITHIN_S), process.returncode) == ("delete live\n", ("", ""), 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", ["idle", "written"])
+def test_a_closed_pipe_ends_the_watch_and_unwritten_events_are_not_saved(
+    cluster: IpcCluster, db: Client, tmp_path: Path, key: str
+) -> None:
+    with synced_watch(cluster, key, "--state", str(tmp_path / "state")) as process:
+        assert process.stdout and process.stderr
+        process.stdout.close()
+        if key == "written":
+            db.put(key, 1)
+
+        assert (process.wait(WITHIN_S), process.stderr.read()) == (0, "")
+    assert StateFile(tmp_path / "state", "default", key.encode(), None).known == {}

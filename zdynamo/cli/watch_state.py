@@ -1,0 +1,93 @@
+"""The file of `watch --state`, which lists the version of each key that has been printed."""
+
+import json
+import os
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+from zdynamo.admin.json_values import json_value
+from zdynamo.backup.jsonl import decode_key
+from zdynamo.console import WrongUsage
+from zdynamo.errors import ZdynamoError
+from zdynamo.parsing.text import join_chunks, read_chunks, to_utf8
+from zdynamo.system.durable import write_atomically
+
+FILE_BYTES_MAX = 2**30  # A larger file is refused.
+REMEDY = "pass another file, or delete this one to start from the current state"
+
+
+class SavedState(Struct, forbid_unknown_fields=True):
+    """The content of the file. It is one JSON document, so a truncated file is never valid."""
+
+    bucket: str
+    known: list[tuple[Any, str]]  # Each key with its version.
+    key: Any = None
+    prefix: Any = None
+
+    @property
+    def selection(self) -> str:
+        """The watched keys, in words."""
+        kind, name = ("key", self.key) if self.prefix is None else ("prefix", self.prefix)
+        return f"the {kind} {name!r} in bucket {self.bucket}"
+
+
+class StateFile:
+    """The printed versions of one key or prefix, and the file that stores them."""
+
+    def __init__(self, path: Path, bucket: str, key: bytes | None, prefix: bytes | None) -> None:
+        """Load the file. A missing or blank file lists no keys.
+
+        Raises:
+            WrongUsage: The file is unreadable or damaged, or belongs to another watch.
+        """
+        self._name = path
+        self._path = Path(os.path.realpath(path))  # Replacing a symbolic link would leave its target outdated.
+        self._empty = SavedState(bucket, [], json_value(key), json_value(prefix))
+        self._is_watched = lambda each: each == key if prefix is None else each.startswith(prefix)
+        self._is_saved = False
+        try:
+            self.known = self._load()
+        except OSError as error:
+            raise WrongUsage(f"cannot read the state file {path}: {error.strerror}") from None
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise WrongUsage(f"{path} is damaged or is not a state file ({error}): {REMEDY}") from None
+
+    def record(self, key: bytes, version: str | None) -> None:
+        """Record a key's version, or its deletion if `version` is None."""
+        self._is_saved = False
+        if version is None:
+            self.known.pop(key, None)
+        else:
+            self.known[key] = version
+
+    def save(self) -> None:
+        """Replace the file atomically, unless it is up to date. Raises: ZdynamoError."""
+        if self._is_saved:
+            return
+        known = [(json_value(key), version) for key, version in self.known.items()]
+        document = msgspec.structs.asdict(self._empty) | {"known": known}
+        try:
+            write_atomically(self._path, json.dumps(document).encode() + b"\n")
+        except OSError as error:
+            raise ZdynamoError(f"cannot write the state file {self._name}: {error.strerror}") from None
+        self._is_saved = True
+
+    def _load(self) -> dict[bytes, str]:
+        if not self._path.exists():
+            return {}
+        if not self._path.is_file():  # Saving would replace a device or a pipe.
+            raise WrongUsage(f"{self._name} is not a regular file: pass the path of a state file")
+        with self._path.open("rb") as file:
+            text = to_utf8(join_chunks(read_chunks(file), FILE_BYTES_MAX))
+        if not text.strip():
+            return {}
+        saved = msgspec.json.decode(text, type=SavedState)
+        if saved.selection != self._empty.selection:
+            raise WrongUsage(f"{self._name} is the state of {saved.selection}, not {self._empty.selection}: {REMEDY}")
+        known = {decode_key(key): version for key, version in saved.known}
+        if not all(map(self._is_watched, known)):
+            raise ValueError(f"a listed key is outside {saved.selection}")
+        return known
