@@ -147,6 +147,23 @@ PANELS: dict[str, tuple[Panel, ...]] = {
             ),
         ),
     ),
+    "Watches": (
+        Panel(
+            "Watch subscriptions", "A watch subscribes to each owner of its keys.", "none",
+            ((total("zdynamo_watch_subscriptions"), "{{instance}}"),),
+        ),
+        Panel(
+            "Watch hints", "Changed keys reported to watchers, which then read them.", "ops",
+            ((rate("zdynamo_watch_hints_total", "instance"), "{{instance}}"),),
+        ),
+        Panel(
+            "Watch gaps", "After a gap, a watcher compares all of its keys. A refused watcher retries.", "ops",
+            (
+                (rate("zdynamo_watch_gaps_total", "instance"), "gaps {{instance}}"),
+                (rate("zdynamo_watch_refused_total", "instance"), "refused {{instance}}"),
+            ),
+        ),
+    ),
     "Redis gateway": (
         Panel(
             "Redis commands", "Commands received on the Redis port.", "reqps",

@@ -126,6 +126,11 @@ METRICS: dict[str, Metric] = {
     "linearizable.catching_up": Metric(
         "partitions_catching_up", "Partitions that this node is copying from a voting majority before it votes again."
     ),
+    "watch.subscriptions": Metric("watch_subscriptions", "Watches that are subscribed to this node."),
+    "watch.dirty_bytes": Metric("watch_pending_bytes", "Memory for changed keys that watches have yet to receive."),
+    "watch.hints": Metric("watch_hints_total", "Changed keys reported to watches."),
+    "watch.gaps": Metric("watch_gaps_total", "Responses that made a watch compare all of its keys."),
+    "watch.refused": Metric("watch_refused_total", "Subscriptions refused at `limits.watches_max`."),
     "rebalance.lacks_space": Metric("rebalance_lacks_space", "1 if the disk is too full to receive partitions."),
     "rebalance.stalled": Metric("rebalance_stalled", "1 if moving partitions to or from this node makes no progress."),
     "rebalance.leave_waits": Metric("rebalance_leave_waits", "1 if leaving is blocked to preserve N replicas."),
