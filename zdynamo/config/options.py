@@ -220,7 +220,7 @@ class LimitSettings(Section):
     """Maximum concurrent client requests. Above this, the node responds *overloaded*."""
 
     watches_max: Positive = 10_000
-    """Maximum watch subscriptions. Further watches poll every 5 seconds."""
+    """Maximum watch subscriptions. Further watches compare state every 5 s."""
 
     in_flight_bytes_max: Positive = 64 * 2**20
     """Bytes of client writes and read responses in progress. Above this, the node responds *overloaded*."""

@@ -15,6 +15,7 @@ from zdynamo.core.records.record import Record
 from zdynamo.core.records.register import register_in, stamp_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
+from zdynamo.errors import Malformed
 from zdynamo.keyspace import BUCKET_BYTES_MAX, partition_of, split_storage_key
 from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused
 
@@ -232,7 +233,10 @@ def _is_rewrite(before: Record, after: Record) -> bool:
     """Return True if a register keeps its value and expiry. Reads cause such writes, and must not wake a watch."""
     if not stamp_of(after):
         return False
-    old, new = register_in(before), register_in(after)
+    try:
+        old, new = register_in(before), register_in(after)
+    except Malformed:
+        return False
     return (old.version, old.expires_ms) == (new.version, new.expires_ms)
 
 

@@ -1,0 +1,219 @@
+"""A node's watch subscriptions: hints, gaps, limits and lapses."""
+
+import pytest
+from support.nodes import WALL_MS, LoneNode, layout_changing, put, request_id, responses, view
+
+from zdynamo.core.events import Tick, ViewChanged
+from zdynamo.core.settings import NodeLimits
+from zdynamo.core.subscriptions import DIRTY_BYTES_MAX, DIRTY_KEYS_MAX, LAPSE_MS, RESPONSE_INTERVAL_MS
+from zdynamo.core.turn import Incoming, Turn
+from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused
+
+POLL = request_id(10**6)
+
+
+def poll(key=b"k", sequence=0, wait_ms=5000, *, is_prefix=False, watch=1, bucket="default"):
+    return PollChanges(POLL, "", bucket, key, is_prefix, request_id(watch), sequence, wait_ms)
+
+
+def changes_after(node, for_ms):
+    node.monotonic_ms += for_ms
+    return [response for response in responses(node.step(Tick())) if isinstance(response, Changes)]
+
+
+def hints(node):
+    """Return the keys and the gap flag of each response that is due after the minimum interval."""
+    return [(response.keys, response.gap) for response in changes_after(node, RESPONSE_INTERVAL_MS)]
+
+
+def subscribe(node, key=b"k", **fields):
+    """Create a subscription, and leave a poll waiting."""
+    node.submit(poll(key, **fields))
+    assert hints(node) == [((), True)]
+    node.submit(poll(key, 1, **fields))
+
+
+@pytest.fixture
+def node():
+    return LoneNode(view(others="", layout="a", n=1), limits=NodeLimits(r=1, w=1, watches_max=10))
+
+
+def test_a_new_subscription_reports_a_gap_immediately(node):
+    node.submit(poll())
+
+    assert changes_after(node, 0) == [Changes(POLL, 1, (), True, 1, WALL_MS)]
+
+
+def test_an_idle_poll_is_answered_within_its_wait_and_keeps_the_node_idle(node):
+    subscribe(node)
+
+    assert (node.node.idle, node.busy) == (True, {})
+    assert changes_after(node, 3999) == []
+    assert changes_after(node, 1001) == [Changes(POLL, 2, (), False, 1, WALL_MS)]
+
+
+def test_idle_polls_that_arrive_at_different_times_are_answered_together(node):
+    for watch in range(5):
+        subscribe(node, watch=watch)
+
+    node.monotonic_ms = 5999
+
+    assert (len(changes_after(node, 0)), len(changes_after(node, 1))) == (0, 5)
+
+
+@pytest.mark.parametrize(
+    ("key", "is_prefix", "expected"),
+    [(b"k1", False, (b"k1",)), (b"k1", True, (b"k1", b"k12")), (b"", True, (b"k", b"k1", b"k12", b"x"))],
+)
+def test_only_matching_keys_of_the_bucket_are_reported_and_each_only_once(node, key, is_prefix, expected):
+    subscribe(node, key, is_prefix=is_prefix)
+
+    for number, written in enumerate([b"k", b"k1", b"k12", b"k1", b"x"]):
+        node.submit(put(number, written))
+    node.submit(put(9, b"k13", bucket="other"))
+
+    assert hints(node) == [(expected, False)]
+    assert node.counter("watch.hints") == len(expected)
+
+
+def test_a_hint_is_sent_in_the_turn_of_its_write_but_after_the_commit(node):
+    subscribe(node)
+    node.monotonic_ms += RESPONSE_INTERVAL_MS
+    turn = Turn(node.node)
+
+    turn.begin(Incoming(requests=[(b"writer", [put()])]), node.now)
+
+    assert turn.before_commit() is None
+    assert turn.end().to_clients[b"client"] == [Changes(POLL, 2, (b"k",), False, 1, WALL_MS)]
+
+
+def test_hints_coalesce_after_a_response(node):
+    subscribe(node)
+
+    node.submit(put())
+
+    assert changes_after(node, RESPONSE_INTERVAL_MS - 1) == []
+    assert len(changes_after(node, 1)) == 1
+
+
+def test_a_change_between_two_polls_is_kept(node):
+    subscribe(node)
+    changes_after(node, 5000)
+
+    node.submit(put())
+    node.submit(poll(sequence=2))
+
+    assert hints(node) == [((b"k",), False)]
+
+
+def test_a_dropped_record_is_reported(node):
+    node.submit(put())
+    subscribe(node)
+
+    node.node.replica.drop(node.key(b"k"))
+
+    assert hints(node) == [((b"k",), False)]
+
+
+def test_a_lost_response_causes_a_gap(node):
+    subscribe(node)
+    node.submit(put())
+    hints(node)
+
+    node.submit(poll(sequence=1))
+
+    assert hints(node) == [((), True)]
+    assert node.counter("watch.gaps") == 1
+
+
+def test_a_layout_change_causes_a_gap():
+    node = LoneNode(view(others="bcd"))
+    subscribe(node)
+
+    node.step(ViewChanged(view(others="bcd", number=2, layout=layout_changing("abc", "abcd"))))
+
+    assert [(each.gap, each.layout) for each in changes_after(node, RESPONSE_INTERVAL_MS)] == [(True, 2)]
+
+
+def test_a_recovered_partition_causes_a_gap_only_for_its_keys(node):
+    subscribe(node)
+    partition = int.from_bytes(node.key(b"k")[:2], "big")
+
+    node.node.replica.observer.on_recovered(partition ^ 1)
+    assert changes_after(node, 500) + hints(node) == []
+    node.node.replica.observer.on_recovered(partition)
+
+    assert changes_after(node, 500) == []
+    assert hints(node) == [((), True)]
+
+
+@pytest.mark.parametrize(("count", "has_gap"), [(DIRTY_KEYS_MAX, False), (DIRTY_KEYS_MAX + 1, True)])
+def test_too_many_dirty_keys_are_replaced_by_a_gap(node, count, has_gap):
+    subscribe(node, b"", is_prefix=True)
+
+    node.submit(*(put(number, b"%d" % number) for number in range(count)))
+
+    assert [(len(keys), gap) for keys, gap in hints(node)] == [(0 if has_gap else count, has_gap)]
+    assert node.describe().counters["watch.dirty_bytes"] == 0
+
+
+def test_the_dirty_keys_of_all_subscriptions_share_a_byte_limit(node):
+    for watch in range(10):
+        subscribe(node, b"", is_prefix=True, watch=watch)
+
+    node.submit(*(put(number, b"%04096d" % number) for number in range(900)))
+
+    assert 0 < node.describe().counters["watch.dirty_bytes"] <= DIRTY_BYTES_MAX
+    assert {(len(keys), gap) for keys, gap in hints(node)} == {(900, False), (0, True)}
+
+
+def test_a_subscription_lapses_without_polls_and_then_costs_nothing(node):
+    subscribe(node)
+    changes_after(node, 5000)
+    node.submit(put())
+
+    changes_after(node, LAPSE_MS - 1)
+    assert node.describe().counters["watch.subscriptions"] == 1
+    changes_after(node, 1)
+
+    counters = node.describe().counters
+    assert (counters["watch.subscriptions"], counters["watch.dirty_bytes"], node.node.replica.observer) == (0, 0, None)
+
+
+def test_subscriptions_beyond_the_limit_are_refused_until_one_ends(node):
+    for watch in range(10):
+        subscribe(node, watch=watch)
+
+    refused = responses(node.submit(poll(watch=10)))
+    node.submit(poll(sequence=1, wait_ms=UNSUBSCRIBE, watch=0))
+    subscribe(node, watch=10)
+    node.submit(put())
+
+    assert refused == [Overloaded(POLL, 5000)]
+    assert (len(hints(node)), node.counter("watch.refused")) == (10, 1)
+
+
+def test_a_poll_for_another_bucket_cannot_fetch_the_keys_of_a_subscription(node):
+    """Tokens are checked against the bucket of each poll."""
+    subscribe(node)
+    changes_after(node, 5000)
+    node.submit(put())
+
+    node.submit(poll(sequence=2, bucket="other"))
+
+    assert hints(node) == [((), True)]
+
+
+@pytest.mark.parametrize(
+    ("request_", "reason"),
+    [
+        (poll(b""), "the key has 0 bytes: use 1 to 4096"),
+        (poll(b"k" * 4097, is_prefix=True), "the prefix has 4097 bytes: use 0 to 4096"),
+        (poll(bucket="b" * 256), "the bucket's name has 256 bytes: use 1 to 255"),
+        (poll(wait_ms=20_001), "wait_ms is 20001: use 0 to 20000, or -1 to unsubscribe"),
+        (poll(wait_ms=-2), "wait_ms is -2: use 0 to 20000, or -1 to unsubscribe"),
+    ],
+)
+def test_an_invalid_poll_is_refused_and_creates_no_subscription(node, request_, reason):
+    assert responses(node.submit(request_)) == [Refused(POLL, reason)]
+    assert node.describe().counters["watch.subscriptions"] == 0
