@@ -312,7 +312,9 @@ def test_a_resumed_watch_delivers_only_differences_and_still_notices_expiry():
     assert script.run(3000) == [("delete", b"kt")]
 
 
-@pytest.mark.parametrize(("value", "reads"), [(b"1", READ_AHEAD_MAX), (bytes(READ_AHEAD_BYTES // 2), 2)], ids=["small", "large"])
+@pytest.mark.parametrize(
+    ("value", "reads"), [(b"1", READ_AHEAD_MAX), (bytes(READ_AHEAD_BYTES // 2), 2)], ids=["small", "large"]
+)
 def test_a_stopped_consumer_bounds_the_reads_and_known_has_only_delivered_keys(value, reads):
     script = Script(many(reads + 5, value), prefix="k")
 
