@@ -19,6 +19,7 @@ Run a benchmark. Use an otherwise idle machine.
   scale         membership cost by cluster size
   linearizable  linearizable buckets compared with etcd
   locks         records and memory left behind by locks
+  watch         watch latency compared with etcd, and the cost of idle and stopped watches
   grow          effect of a joining node on clients
   refill        effect of recovering a lost disk on clients
   drain         effect of hinted handoff on clients
@@ -39,7 +40,7 @@ MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",
     "bookkeeping", "memory", "reclaim", "balance", "scale", "consensus.linearizable", "consensus.locks",
     "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup", "redis_gateway.failover",
-    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
+    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "watches.watch",
 ]  # fmt: skip
 
 if __name__ == "__main__":

@@ -7,12 +7,14 @@ from textwrap import fill
 
 from harness.output import draw_lines, format_cell
 from msgspec import Struct
+from msgspec.structs import astuple
 from peers import Comparison
 
 from benchmarks.consensus import linearizable as consensus
 from benchmarks.redis_gateway.failover import Comparison as FailoverComparison
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
+from benchmarks.watches.watch import Result as WatchResult
 from zdynamo.console import counted
 
 Figures = dict[str, dict[str, float]]  # By row and column.
@@ -28,6 +30,11 @@ LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in fl
 use {in_flight} connections, and a compare-and-swap loop on etcd. The write gap is the longest interval between
 acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts). Ratios
 divide zdynamo's figure by etcd's."""
+WATCH = """`tools/bench.py watch` times {samples} puts and gets in milliseconds, each after a short pause. The clock
+starts before the put is sent, and stops when a watch on another connection delivers the value. zdynamo uses `Client`,
+and etcd a minimal client. Only the first row acknowledges puts before fsync."""
+WATCH_COSTS = """In one run, {watches:,} idle key watches changed a node's CPU use from {without:.1f}% to {watched:.1f}%
+of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s and {puts:,} puts, resident memory was:"""
 FAILOVER = """`tools/bench.py failover` runs zdynamo and Redis {version} with Sentinel (`down-after-milliseconds
 {down_after_ms}`, `appendfsync always`) on three servers. The server with the primary, or the key's first owner, is
 killed or cut off. Four clients each send INCR every 20 ms, and switch to another server's sentinel or gateway after an
@@ -68,13 +75,14 @@ class Section(Struct, omit_defaults=True):
     figures: Figures = {}
     comparison: Comparison | None = None
     linearizable: consensus.Comparison | None = None
+    watch: WatchResult | None = None
     failover: FailoverComparison | None = None
     redis: RateComparison | None = None
     idle_connections: IdleResult | None = None
 
     @property
     def is_valid(self) -> bool:
-        comparison = self.comparison or self.linearizable or self.failover or self.idle_connections
+        comparison = self.comparison or self.linearizable or self.watch or self.failover or self.idle_connections
         return comparison.holds if comparison else all(all(row.values()) for row in self.figures.values())
 
     def method(self, stated_environment: str = "") -> str:
@@ -90,12 +98,14 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     """
     method, environment = mode([(section.method(), section.environment) for section in sections.values()] or [("", "")])
     blocks = ["# Benchmarks", INTRODUCTION.format(method=method)]
-    for name in filter(sections.__contains__, ["peers", "linearizable", "failover", "redis", *TABLES]):
+    for name in filter(sections.__contains__, ["peers", "linearizable", "watch", "failover", "redis", *TABLES]):
         section = sections[name]
         if section.comparison:
             blocks += _comparison(section.comparison)
         elif section.linearizable:
             blocks += _linearizable(section.linearizable)
+        elif section.watch:
+            blocks += _watch(section.watch)
         elif section.failover:
             blocks += _failover(section.failover)
         elif section.redis and section.idle_connections:
@@ -140,6 +150,23 @@ def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:
     )
     yield _table(["Measurement", "zdynamo", f"etcd {comparison.etcd_version}", "Ratio"], rows)
     yield from (f"Error in {problem}." for problem in comparison.problems)
+
+
+def _watch(result: WatchResult) -> Iterator[str]:
+    yield from ("## Watches", WATCH.format(samples=result.samples))
+    rows = (
+        [f"etcd {result.etcd_version}" if system == "etcd" else system, *map(format_cell, figures)]
+        for system, *figures in map(astuple, result.latencies)
+    )
+    yield _table(["System", "Event p50", "Event p99", "Get p50", "Get p99", "Event/get"], rows)
+    idle, stopped = result.idle, result.stopped
+    yield WATCH_COSTS.format(
+        watches=idle.watches, without=idle.without_percent, watched=idle.with_percent, seconds=stopped.seconds,
+        puts=stopped.puts,
+    )  # fmt: skip
+    rows = ([each.process, *(f"{mib:.1f}" for mib in each.mib[:: len(each.mib) // 2])] for each in stopped.memory)
+    yield _table(["MiB", "Start", "Halfway", "End"], rows)
+    yield from (f"Error in {problem}." for problem in result.problems)
 
 
 def _failover(comparison: FailoverComparison) -> Iterator[str]:

@@ -34,6 +34,7 @@ from benchmarks import ceiling, throughput
 from benchmarks.consensus import linearizable
 from benchmarks.page import Figures, Section, write_page
 from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
+from benchmarks.watches import watch
 from zdynamo import __version__
 from zdynamo.console import WrongUsage, note
 from zdynamo.devtools.load import LoadGenerator
@@ -47,9 +48,10 @@ KEYS_BY_VALUE_BYTES = {100: KEYS, 1_000: KEYS, 10_000: 100, 100_000: 100, 1_000_
 YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # Share of gets, by workload.
 ZIPFIAN = 0.99  # YCSB's exponent.
 SEQUENCE_LENGTH = 200_000  # A workload repeats after this many operations.
-SECTIONS = ("peers", "linearizable", "failover", "redis", "engines", "workloads", "nodes", "sizes", "bare")
+SECTIONS = ("peers", "linearizable", "watch", "failover", "redis", "engines", "workloads", "nodes", "sizes", "bare")
 REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.
     ("linearizable", "etcd", "etcd"),
+    ("watch", "etcd", "etcd"),
     ("failover", "redis", "redis-server"),
     ("redis", "redis", "redis-server"),
 ]
@@ -131,6 +133,9 @@ def measure_section(name: str, options: Options) -> Section:
     if name == "linearizable":
         chosen = linearizable.Options(seconds=options.seconds, rounds=options.rounds, etcd=[*options.etcd, "etcd"][0])
         return Section(environment, options.rounds, options.seconds, linearizable=linearizable.run(chosen))
+    if name == "watch":
+        watched = watch.run(watch.Options(etcd=[*options.etcd, "etcd"][0]))
+        return Section(environment, options.rounds, options.seconds, watch=watched)
     redis = [*options.redis, "redis-server"][0]
     if name == "failover":
         failures = failover.Options(rounds=options.rounds, redis=redis)
