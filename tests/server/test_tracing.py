@@ -13,6 +13,8 @@ from zdynamo.protocol.client import (
     ClientRequest,
     Done,
     Get,
+    Modified,
+    Modify,
     Mutate,
     Mutated,
     QuorumNotMet,
@@ -97,6 +99,15 @@ def test_an_atomic_operation_has_a_span(traced: TracerHarness) -> None:
     traced.tracer.on_effects([Reply(CLIENT, Mutated(request.request, 7, 1))])
 
     assert traced.outcomes == [("zdynamo.mutate", "done")]
+
+
+def test_an_update_of_a_counter_has_a_span(traced: TracerHarness) -> None:
+    request = Modify(bytes(16), "", 1_000, "views", b"key", "counter", amount=1, w=2, trace=context())
+    traced.tracer.on_requests(CLIENT, [request], 0)
+
+    traced.tracer.on_effects([Reply(CLIENT, Modified(request.request, 1))])
+
+    assert traced.outcomes == [("zdynamo.modify", "done")]
 
 
 def test_a_sampled_request_is_marked_so_that_it_is_not_batched() -> None:

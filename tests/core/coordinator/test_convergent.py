@@ -6,8 +6,10 @@ from msgspec.structs import replace
 from support import nodes
 from support.nodes import LoneNode, request_id, responses, sent, view
 
-from zdynamo.core.events import Effect, FromClients, PeerUnreachable, Tick
+from zdynamo.core.coordinator.convergent import ACTORS_WARN
+from zdynamo.core.events import Effect, FromClients, LogEvent, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.dots import BLOCK
+from zdynamo.core.records.record import Clock, Record, Sibling, encode_record
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
     COLLECTION_BYTES_MAX,
@@ -19,7 +21,7 @@ from zdynamo.protocol.client import (
     Refused,
     WrongType,
 )
-from zdynamo.protocol.cluster import DATA_TYPES, Bucket
+from zdynamo.protocol.cluster import DATA_TYPES, Bucket, ClusterBucket
 from zdynamo.protocol.levels import NEWEST
 from zdynamo.protocol.peer import (
     FetchReplica,
@@ -51,9 +53,9 @@ def after(node: LoneNode, ms: int) -> list[Effect]:
     return node.step(Tick())
 
 
-def foreign_key(node: LoneNode) -> tuple[bytes, tuple[str, ...]]:
-    """Return a counter that the node does not own, and its owners."""
-    owners = {b"%d" % n: node.node.placement.readers_of(node.key(b"%d" % n, "counter")) for n in range(99)}
+def foreign_key(node: LoneNode, bucket: str = "counter") -> tuple[bytes, tuple[str, ...]]:
+    """Return a key that the node does not own, and its owners."""
+    owners = {b"%d" % n: node.node.placement.readers_of(node.key(b"%d" % n, bucket)) for n in range(99)}
     return next((key, nodes) for key, nodes in owners.items() if "a" not in nodes)
 
 
@@ -181,3 +183,43 @@ def test_an_update_is_shed_if_it_could_exhaust_the_dots_of_one_commit() -> None:
 
     assert [type(each) for each in responses(shed)] == [Overloaded]
     assert responses(node.submit(modify(amount=1, w=1))) == [Modified(request_id(1), 1)]
+
+
+def create_sets(node: LoneNode) -> None:
+    """Deliver a layout in which the bucket `sets` is being created."""
+    entry = ClusterBucket(Bucket("sets", conflict="set"), state="creating")
+    layout = replace(node.view.layout, number=2, buckets=(entry,))
+    node.step(ViewChanged(replace(node.view, number=2, layout=layout)))
+
+
+def test_a_bucket_that_is_being_created_accepts_no_put_not_even_one_that_was_admitted_before() -> None:
+    node = node_with()
+    [(_, fetch), _] = sent(node.submit(nodes.put(1, bucket="sets", condition="absent")), FetchReplica)
+
+    create_sets(node)
+    effects = node.receive("b", ReplicaFetched(fetch.request, True, 0, b"")) + node.submit(nodes.put(2, bucket="sets"))
+
+    assert [(type(each), each.retry) for each in responses(effects)] == [(Refused, True)] * 2
+    assert not node.record(node.key(b"k", "sets"))
+
+
+def test_a_forwarded_put_is_not_taken_over_once_its_bucket_has_a_data_type() -> None:
+    node = node_with("bcde")
+    key, owners = foreign_key(node, "sets")
+    node.submit(nodes.put(key=key, bucket="sets"))
+
+    create_sets(node)
+    effects = [effect for owner in owners * 2 for effect in node.step(PeerUnreachable(owner, full=False))]
+
+    assert [type(each) for each in responses(effects)] == [OutcomeUnknown]
+    assert not node.record(node.key(key, "sets"))
+
+
+def test_a_key_with_many_actors_is_logged() -> None:
+    node, actors = node_with(), tuple((actor, 1, 1) for actor in range(ACTORS_WARN - 1))
+    record = Record(Clock(actors), (Sibling(actors[0], 0, 0, True, "", b"", b""),))
+    node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k", "counter"), encode_record(record)))
+
+    [logged] = [effect for effect in node.submit(modify(amount=1)) if isinstance(effect, LogEvent)]
+
+    assert logged.fields["actors"] == ACTORS_WARN

@@ -90,9 +90,11 @@ def encode_value(kind: DataType, record: Record, wall_ms: int) -> bytes:
 
 def total_of(record: Record, wall_ms: int) -> int:
     """Return the value of a counter. Concurrent increments can push it beyond 64 bits."""
-    live, floors = _live(record, wall_ms), _floors(record)
-    total: int = sum([amount - (floors[slot][1] if slot in floors else 0) for _, slot, amount in _parse(live, SLOT)])
-    for amount in _entries(live).values():
+    live, total = _live(record, wall_ms), 0
+    slots, floors = _parse(live, SLOT), _floors(record) if len(live) < len(record.siblings) else {}
+    for _, slot, amount in slots:
+        total += amount - floors[slot][1] if slot in floors else amount
+    for amount in _entries(live).values() if len(slots) < len(live) else ():
         try:
             total += _AMOUNT.decode(amount)
         except msgspec.DecodeError:

@@ -202,19 +202,19 @@ def current(record: Record) -> tuple[Sibling, ...]:
     If attempts of several requests superseded each other in a cycle, all are kept, so at least one sibling remains.
     """
     siblings = record.siblings
-    if len(siblings) < 2 or not any(sibling.gone for sibling in siblings):
+    if len(siblings) < 2 or not (superseding := [sibling for sibling in siblings if sibling.gone]):
         return siblings
     requests = {sibling.request for sibling in siblings}
-    covered: dict[bytes, set[bytes]] = {request: set() for request in requests}  # The requests that each superseded.
-    for sibling in siblings:
-        covered[sibling.request] |= requests.intersection(sibling.gone)
+    covered: dict[bytes, set[bytes]] = {}  # The requests that each has superseded.
+    for sibling in superseding:
+        covered.setdefault(sibling.request, set()).update(requests.intersection(sibling.gone))
     hidden = {
         twin
         for request, twins in covered.items()
         for twin in twins
         if twin != request and request not in _reached(twin, covered)
     }
-    return tuple(sibling for sibling in siblings if sibling.request not in hidden)
+    return tuple(sibling for sibling in siblings if sibling.request not in hidden) if hidden else siblings
 
 
 def is_later(one: Sibling, other: Sibling) -> bool:
@@ -270,7 +270,7 @@ def _reached(start: bytes, covered: dict[bytes, set[bytes]]) -> set[bytes]:
     reached: set[bytes] = set()
     ahead = [start]
     while ahead:
-        new = covered[ahead.pop()] - reached
+        new = covered.get(ahead.pop(), set()) - reached
         reached |= new
         ahead += new
     return reached
