@@ -135,13 +135,12 @@ class Node:
         """Create the components, and list them in the order in which they receive views."""
         dots, throttle = Dots(self.store, random.getrandbits(64)), Throttle(self.limits.background_bytes_per_s)
         self.actor = dots.actor  # Identifies this process in version vectors.
-        requests_timer, handoff_timer, reaping_timer = (self.timers.add() for _ in range(3))
-        self._requests_timer = requests_timer  # The only timer that still fires during shutdown.
+        self._requests_timer, handoff_timer, reaping_timer = (self.timers.add() for _ in range(3))
         replica = self.replica = Replica(
             self.store, dots=dots, clock=self._clock, buckets=buckets, limits=self.limits,
             loss=self._startup.loss_reason, handoff_timer=handoff_timer, reaping_timer=reaping_timer,
         )  # fmt: skip
-        pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer, self.congestion)
+        pending = self._pending = Pending(random.getrandbits(48), throttle, self._requests_timer, self.congestion)
         context = NodeContext(
             replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._peer_timeouts,
             self._handshakes.is_complete,
@@ -287,7 +286,7 @@ class Node:
         effects: list[Effect] = []
         placement = self.placement
         for timer in self.timers.due(now.monotonic_ms):
-            if placement and (timer is self._requests_timer or not self.stopping):
+            if placement and (timer is self._requests_timer or not self.stopping):  # Only requests outlast a stop.
                 effects += timer.callback(placement, now)
         return effects
 
