@@ -173,7 +173,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
             self._release()
             running = self._servers.keys()
             found = (
-                missing(self.context, name, self.address(name), running, self.shape.linearizable) for name in running
+                missing(self.context, name, self.address(name), running, self.shape.awaited_buckets) for name in running
             )
             return list(itertools.chain.from_iterable(found))
 

@@ -5,8 +5,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Literal, get_args
 
-from zdynamo.client.values import decode_value
+from zdynamo.client.values import MSGPACK, decode_value
 from zdynamo.core.node import Node
+from zdynamo.core.records import convergent
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, decode_stored
 from zdynamo.core.records.register import register_in, stamp_of
@@ -14,7 +15,7 @@ from zdynamo.keyspace import BUCKET_BYTES_MAX, storage_key
 from zdynamo.protocol import codec, peer
 from zdynamo.protocol.background import AntiEntropyMessage, BackgroundMessage
 from zdynamo.protocol.client import DescribeCluster, Topology
-from zdynamo.protocol.cluster import Layout, NodeId
+from zdynamo.protocol.cluster import DataType, Layout, NodeId
 from zdynamo.protocol.gossip import Heartbeat, Rumor
 from zdynamo.protocol.layouts import LayoutMessage
 from zdynamo.simulation.node import SimulatedNode
@@ -36,7 +37,7 @@ class StoredCopy:
 
     Attributes:
         values: The stored values, oldest first, even if they have expired or lost under last-write-wins. Several
-            values are siblings. A tombstone has none.
+            values are siblings. A tombstone has none. A counter, set or map is one value.
         vector: The version vector: the highest write counter of each coordinating node. A node numbers its writes
             across all keys. Empty in a linearizable bucket.
         hints: The names of the owners to which this node has yet to deliver the copy.
@@ -103,8 +104,10 @@ class Inspector:
         copies = {}
         for name, disk in sorted(self._simulation.disks.items()):
             if stored := disk.store.get(key):
-                hints = sorted(map(self._name_of, self._processes[name].replica.hints.targets_of(key)))
-                copies[name] = self._copy_of(decode_stored(stored[BIRTH_BYTES:]), hints)
+                node = self._processes[name]
+                hints = sorted(map(self._name_of, node.replica.hints.targets_of(key)))
+                data_type = node.buckets.data_types.get(node.buckets.of_key(key).name)
+                copies[name] = self._copy_of(decode_stored(stored[BIRTH_BYTES:]), data_type, hints)
         return copies
 
     @contextmanager
@@ -129,13 +132,15 @@ class Inspector:
                 size = len(codec.encode(message))
                 messages.append(Message(self._simulation.time_ms, sender, target, type(message).__name__, size))
 
-    def _copy_of(self, record: Record, hints: list[str]) -> StoredCopy:
+    def _copy_of(self, record: Record, data_type: DataType | None, hints: list[str]) -> StoredCopy:
         if stamp_of(record):
             register = register_in(record)
             values = [decode_value(register.content_type, register.value)] if register.version else []
             return StoredCopy(values, {}, hints)
         siblings = sorted(record.siblings, key=lambda sibling: sibling.time)
         values = [decode_value(each.content_type, each.value) for each in siblings if not each.tombstone]
+        if data_type and values:
+            values = [decode_value(MSGPACK, convergent.encode_value(data_type, record, wall_ms=0))]
         counters = sorted((self._actors[actor], counter) for actor, _, counter in record.clock.entries)
         return StoredCopy(values, dict(counters), hints)  # The last and highest counter of each node remains.
 

@@ -63,9 +63,9 @@ def change_member(
 
 
 def missing(
-    context: "zmq.Context[Any]", name: str, address: str, running: Set[str], linearizable: Set[str]
+    context: "zmq.Context[Any]", name: str, address: str, running: Set[str], awaited: Set[str]
 ) -> Iterator[str]:
-    """Yield the reasons why the node is not ready. The buckets in `linearizable` must be active."""
+    """Yield the reasons why the node is not ready. The buckets in `awaited` must be active."""
     requests = DescribeCluster(os.urandom(16), ""), DescribeNode(os.urandom(16), "")
     answers = ask(context, address, *requests)
     if not answers:
@@ -75,7 +75,7 @@ def missing(
         if isinstance(answer, Topology):
             yield from _view_problems(name, answer, running)
             active = {bucket.name for bucket in answer.layout.buckets if bucket.state == "active"}
-            yield from (f"{name} is still creating the bucket {bucket}" for bucket in sorted(linearizable - active))
+            yield from (f"{name} is still creating the bucket {bucket}" for bucket in sorted(awaited - active))
         elif isinstance(answer, NodeDescription):
             yield from (f"{name}: {notice}" for notice in answer.notices if RECOVERY_NOTICE in notice)
             if answer.not_voting:

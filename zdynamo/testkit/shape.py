@@ -8,6 +8,7 @@ from zdynamo.config.checks import find_problems
 from zdynamo.config.loading import config_of
 from zdynamo.config.options import Config
 from zdynamo.errors import ConfigError
+from zdynamo.protocol.cluster import ClusterBucket
 
 NODES_MAX = 26  # Nodes are named a to z. Each in-process node runs several threads.
 PARTITIONS = 16  # Enough to spread across nodes, and few enough to compare quickly.
@@ -64,9 +65,10 @@ class Shape:
         return self.n or min(3, self.nodes)
 
     @property
-    def linearizable(self) -> frozenset[str]:
-        """The names of the linearizable buckets."""
-        return frozenset(name for name, each in self.buckets.items() if each.get("consistency") == "linearizable")
+    def awaited_buckets(self) -> frozenset[str]:
+        """The names of the buckets that refuse requests until the nodes have created them."""
+        buckets = self.config("a", "inproc://a").buckets
+        return frozenset(name for name, each in buckets.items() if isinstance(each.to_section(name), ClusterBucket))
 
     def config(
         self, name: str, host: str, seeds: tuple[str, ...] = (), *, found: bool = False, replace: str = ""
