@@ -206,7 +206,10 @@ def test_an_invalid_setting_is_named_as_given_with_exit_code_2(
             "invalid value for -r: -1 is not in the range x>=0: see zdynamo get --help",
         ),
         (["get", "k", "--bucket"], "option --bucket requires an argument"),
-        (["set", "k", "v"], "unknown command set: use put"),
+        (
+            ["set", "k", "v"],
+            "set changes the members of a set: pass --add or --remove for each, or use put to store a value",
+        ),
         (["get", "k", "--xyz"], "no such option: --xyz: see zdynamo get --help"),
         (
             ["put", "answer", "-42"],

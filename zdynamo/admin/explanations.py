@@ -7,9 +7,17 @@ from msgspec import Struct, convert
 
 from zdynamo.admin.json_values import json_value
 from zdynamo.admin.ownership import owners_before_and_after
+from zdynamo.core.records.convergent import ENTRY, FLOOR, MARKER, SLOT
 from zdynamo.core.ring.majorities import consistency_of
 from zdynamo.protocol.client import Explained, ReplicaState, SiblingState, Topology
 from zdynamo.protocol.cluster import Consistency, Dot, NodeId
+
+# The readable name of each sibling in a counter, set or map bucket, by the bucket's type and the content type.
+ELEMENTS = {
+    "counter": {ENTRY: "increment", SLOT: "subtotal", FLOOR: "deleted subtotal", MARKER: "marker"},
+    "set": {ENTRY: "member", MARKER: "marker"},
+    "map": {ENTRY: "field", MARKER: "marker"},
+}
 
 
 class NodeName(Struct):
@@ -41,6 +49,7 @@ class SiblingSummary(Struct):
     size: int
     request: str
     version: int | None = None  # Only in a linearizable bucket, where it is below 2**53.
+    element: str | None = None  # Only in a counter, set or map, whose siblings are the parts of one value.
 
 
 class ReplicaSummary(Struct):
@@ -97,7 +106,7 @@ def explanation(key: bytes, explained: Explained, topology: Topology) -> KeyExpl
         named(explained.fallbacks),
         convert(explained.bucket, BucketRules, from_attributes=True),
         [_replica(replica, explained, names) for replica in explained.replicas],
-        [_sibling(siblings[dot]) for dot in sorted(siblings)],
+        [_sibling(siblings[dot], explained.bucket.conflict) for dot in sorted(siblings)],
         named(node for node in after if node not in before),
         named(node for node in before if node not in after),
         consistency_of(explained.bucket.name, topology.layout),
@@ -131,7 +140,7 @@ def _replica(replica: ReplicaState, explained: Explained, names: dict[NodeId, st
     )
 
 
-def _sibling(sibling: SiblingState) -> SiblingSummary:
+def _sibling(sibling: SiblingState, conflict: str) -> SiblingSummary:
     return SiblingSummary(
         _dot(sibling.dot),
         sibling.time_ms,
@@ -141,6 +150,7 @@ def _sibling(sibling: SiblingState) -> SiblingSummary:
         sibling.size,
         sibling.request.hex(),
         sibling.version,
+        ELEMENTS.get(conflict, {}).get(sibling.content_type),
     )
 
 

@@ -6,6 +6,8 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from msgspec import Struct
+
 from zdynamo.errors import Malformed, MergeFunctionError, SiblingsFound
 from zdynamo.protocol.linearizable import version_in
 
@@ -13,6 +15,19 @@ if TYPE_CHECKING:
     from zdynamo.client import Value, WatchEvent
 
 Warn = Callable[[str], None]
+
+
+class BinaryMember(Struct, forbid_unknown_fields=True):
+    """A member of a set that consists of bytes."""
+
+    base64: bytes
+
+
+JsonMember = str | int | BinaryMember
+
+
+def member_of(given: JsonMember) -> str | int | bytes:
+    return given.base64 if isinstance(given, BinaryMember) else given
 
 
 def json_value(value: Any) -> Any:

@@ -3,7 +3,7 @@
 import base64
 import json
 import re
-from typing import Any
+from typing import Any, Literal
 
 import msgpack
 import msgspec
@@ -43,6 +43,7 @@ class KeyLine(Struct, forbid_unknown_fields=True, omit_defaults=True):
     siblings: list[LineSibling] = []
     context: str = ""
     value: Any = UNSET
+    type: Literal["", "counter", "set", "map"] = ""  # If not empty, the only sibling is the computed value.
 
 
 class Stored(Struct):
@@ -52,13 +53,15 @@ class Stored(Struct):
     key: bytes
     siblings: list[tuple[str, bytes, int]]  # (content type, value, expires_ms)
     is_linearizable: bool = False  # The line was dumped from a linearizable bucket.
+    data_type: str = ""  # The type of the counter, set or map bucket that the line was dumped from.
 
 
 def format_line(bucket: str, key: bytes, found: Found) -> bytes:
     siblings = [
         LineSibling(_encode_value(each), each.content_type, each.written_ms, each.expires_ms) for each in found.siblings
     ]
-    return msgspec.json.encode(KeyLine(json_value(key), bucket, siblings, encode_context(found.context))) + b"\n"
+    line = KeyLine(json_value(key), bucket, siblings, encode_context(found.context), type=found.kind)
+    return msgspec.json.encode(line) + b"\n"
 
 
 def escape_for_terminal(line: bytes) -> bytes:
@@ -80,9 +83,8 @@ def parse_line(line: bytes) -> Stored:
             siblings = [(*encode_value(given.value), -1)]
         if not siblings:
             raise ValueError('the line has no "value"')
-        return Stored(
-            check_bucket(given.bucket), check_key(decode_key(given.key)), siblings, _has_version(given.context)
-        )
+        bucket, key = check_bucket(given.bucket), check_key(decode_key(given.key))
+        return Stored(bucket, key, siblings, _has_version(given.context), given.type)
     except (msgspec.MsgspecError, TypeError, Refused, Malformed, RecursionError, OverflowError) as error:
         raise ValueError(str(error)) from None
 

@@ -22,7 +22,8 @@ SECTIONS = {
         "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "keys": "keys", "watch": "watch", "dump": "dump",
         "load": "load",
     },
-    "Buckets, counters and locks": {"bucket": "bucket", "increment": "atomic", "append": "atomic", "lock": "lock"},
+    "Buckets, atomic writes and locks": {"bucket": "bucket", "increment": "atomic", "append": "atomic", "lock": "lock"},
+    "Counters, sets and maps": {"counter": "convergent", "set": "convergent", "map": "convergent"},
     "Inspect the cluster": {
         "members": "views", "ring": "views", "status": "status", "top": "top", "health": "health", "explain": "explain",
     },
@@ -36,8 +37,8 @@ SECTIONS = {
     "Test and measure": {"check-merge": "check_merge", "bench": "bench", "simulate": "simulate"},
 }  # fmt: skip
 COMMANDS = {command: module for commands in SECTIONS.values() for command, module in commands.items()}
+FUNCTIONS = {"check-merge": "check_merge", "set": "update_set", "map": "update_map"}  # If not the command's name.
 SUGGESTIONS = {
-    "set": "put",
     "del": "delete",
     "rm": "delete",
     "ls": "keys",
@@ -47,8 +48,9 @@ SUGGESTIONS = {
     "buckets": "bucket list",
     "incr": "increment",
 }
-# Further NODE arguments arrive as extra arguments, because typer shows list types in Python syntax.
-VARIADIC_COMMANDS = {"join", "plan"}
+# Further NODE arguments arrive as extra arguments, because typer shows list types in Python syntax. `set` reads
+# them to recognize a user who means `put`.
+VARIADIC_COMMANDS = {"join", "plan", "set"}
 DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
 LONG_RUNNING = {"start", "local", "gateway", "top", "watch"}  # Commands for which Ctrl-C is a normal exit.
 
@@ -69,7 +71,8 @@ class LazyCommands(TyperGroup):
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         if self.commands.get(cmd_name) is None and cmd_name in COMMANDS:
-            function = getattr(import_module(f"zdynamo.cli.commands.{COMMANDS[cmd_name]}"), cmd_name.replace("-", "_"))
+            module = import_module(f"zdynamo.cli.commands.{COMMANDS[cmd_name]}")
+            function = getattr(module, FUNCTIONS.get(cmd_name, cmd_name))
             if isinstance(function, typer.Typer):  # A group of subcommands, or a command with its own parser.
                 sub_app = function
             else:
@@ -94,7 +97,7 @@ app = typer.Typer(
     cls=LazyCommands,
     epilog=(
         "Exit codes: 0 success, 1 refused or failed, 2 invalid usage or settings, 3 not found, 4 quorum not met, "
-        "5 outcome unknown (linearizable buckets), 75 lock not acquired or lost."
+        "5 outcome unknown (linearizable buckets, counter, set, map), 75 lock not acquired or lost."
     ),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
     **PLAIN,

@@ -12,6 +12,8 @@ from support.redis_gateway import redis_gateway
 
 from zdynamo import Client
 
+pytestmark = pytest.mark.slow
+
 CONFIG = """
 node = {{name = "a", host = "ipc://a", data = "{data}"}}
 cluster = {{found = true, n = 1, partitions = 4}}
@@ -61,3 +63,27 @@ def test_redis_values_keep_their_types_and_expiry():
 
     assert values == [b"\xff\x00", [b"field", b"value"], [b"b", b"a", b"b"], [b"x", b"y"], 0]
     assert expiries == [YEAR_2100_MS, YEAR_2100_MS + 1, -1]
+
+
+def test_counters_keep_their_increment_ids_and_members_their_own_expiry():
+    with node("original") as db:
+        db.create_bucket("totals", conflict="counter")
+        db.create_bucket("carts", conflict="set")
+        db.counter_add("sales", 2, bucket="totals")
+        db.counter_add("sales", 5, id="order-1", bucket="totals")
+        db.set_update("cart", add=["permanent", "removed"], bucket="carts")
+        db.set_update("cart", add=[b"expiring"], remove=["removed"], ttl_ms=3_600_000, bucket="carts")
+        expiries = member_expiries(db)
+        run("backup", "backups", "--full-speed")
+
+    run("restore", "backups", "--data=restored")
+
+    with node("restored/a") as db:
+        assert [db.counter_add("sales", 5, id=name, bucket="totals") for name in ("order-1", "order-2")] == [7, 12]
+        assert db.get("cart", bucket="carts").value == ["permanent", b"expiring"]
+        assert member_expiries(db) == expiries and expiries[0] == 0 < expiries[1]
+
+
+def member_expiries(db: Client) -> list[int]:
+    (replica,) = db.explain("cart", "carts").replicas
+    return sorted(element.expires_ms for element in replica.siblings if not element.tombstone)

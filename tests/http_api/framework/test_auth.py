@@ -68,7 +68,8 @@ def test_every_route_except_the_probes_requires_a_token(
 @pytest.mark.parametrize(("method", "path"), ROUTES, ids=str)
 def test_no_route_returns_data_without_permission(http: Http, method: str, path: str) -> None:
     query = "?limit=1" if path == "/v1/events" else "?fence=1" if "/locks/" in path and method != "POST" else ""
-    answer = http.ask(method, path_of(path) + query, BODIES.get(path, b""), bearer(token()))
+    body = {"increment": 1} if method == "PATCH" and "{key}" in path else BODIES.get(path, b"")
+    answer = http.ask(method, path_of(path) + query, body, bearer(token()))
 
     assert b"secret" not in answer.body
     if "{key}" in path or path in BODIES or path.endswith("/keys"):
@@ -83,6 +84,16 @@ def test_changing_a_bucket_needs_write_access_to_all_buckets(http: Http) -> None
     assert http.ask("PATCH", path, {"expiry_ms": 1}, limited).status_and_code == (403, "rights")
     assert http.ask("GET", path, headers=limited).json["expiry_ms"] == 0
     assert http.ask("POST", f"{path}/locks/a", headers=limited).status == 200
+
+
+def test_updating_a_map_needs_write_access_to_its_bucket(http: Http) -> None:
+    path, reader, writer = "/v1/buckets/users/keys/a", token(reads=("*",)), token(writes=("users",))
+    http.ask("PUT", "/v1/buckets/users", {"conflict": "map"}, bearer(token(writes=("*",))))
+
+    assert http.ask("PATCH", path, {"put": {"a": 1, "b": 2}}, bearer(writer)).status == 204
+    assert http.ask("PATCH", path, {"remove": ["a"]}, bearer(writer)).status == 204
+    assert http.ask("PATCH", path, {"remove": ["b"]}, bearer(reader)).status_and_code == (403, "rights")
+    assert http.ask("GET", path, headers=bearer(reader)).json == {"b": 2}
 
 
 @pytest.mark.parametrize("way", [bearer, basic])

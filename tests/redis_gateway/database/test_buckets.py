@@ -34,14 +34,15 @@ async def test_two_gateways_create_the_buckets_together_once_all_members_are_up(
 @in_event_loop
 async def test_names_in_use_are_reported_and_the_other_buckets_are_created() -> None:
     sections = {"redis1": {"conflict": "lww"}, "redis3": {"consistency": "linearizable", "expiry_ms": 5000}}
+    sections["redis4"] = {"conflict": "set"}
 
     with running(1, buckets=sections) as cluster:
         async with caller_of(cluster) as caller:
             await caller.client.put("k", "v", bucket="redis2")
 
-            with pytest.raises(BucketConflict, match="cannot use redis1, redis2, because"):
+            with pytest.raises(BucketConflict, match="cannot use redis1, redis2, redis4, because"):
                 await create_buckets(caller.client)
 
             created = {each.name: each for each in await caller.client.buckets() if each.consistency == "linearizable"}
-            assert created.keys() == set(BUCKETS) - {"redis1", "redis2"}
+            assert created.keys() == set(BUCKETS) - {"redis1", "redis2", "redis4"}
             assert created["redis3"].expiry_ms == 5000

@@ -38,7 +38,7 @@ Expiry = Annotated[
 ]
 Conflict = Annotated[
     str | None,
-    typer.Option("--conflict", metavar="MODE", help="Conflict resolution: siblings, lww or merge:MODULE:FUNCTION."),
+    typer.Option("--conflict", metavar="MODE", help="siblings, lww, merge:MODULE:FUNCTION, counter, set or map."),
 ]
 
 bucket = typer.Typer(
@@ -68,14 +68,17 @@ def create(
 ) -> None:
     """Create a bucket on all nodes.
 
-    A linearizable bucket supports compare-and-set, counters and locks. Creating one requires that all members are up
-    and that no key is stored under its name. Its only setting is --expiry.
+    A linearizable bucket supports compare-and-set, atomic increments and locks. Its only setting is --expiry. With
+    --conflict counter, set or map, a bucket stores that type, which cannot be changed later. Creating either kind of
+    bucket requires that all members are up and that no key is stored under its name.
 
     The command is safe to repeat: it succeeds if the bucket exists with the same settings. Buckets cannot be dropped.
 
     Example: zdynamo bucket create locks --consistency linearizable
 
     Example: zdynamo bucket create sessions --expiry 30m --conflict lww
+
+    Example: zdynamo bucket create carts --conflict set
     """
     model: Any = parse_option(partial(parse_choice, choices=get_args(Consistency)), consistency, "--consistency")
     settings = _given_settings(r, w, pr, pw, expiry, conflict)

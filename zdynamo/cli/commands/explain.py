@@ -2,8 +2,9 @@
 
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
+from itertools import groupby
 
 from msgspec import to_builtins
 
@@ -20,8 +21,10 @@ from zdynamo.cli.options import (
 )
 from zdynamo.console import show_json, show_line, show_table
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.cluster import DATA_TYPES
 
 ACTOR_DIGITS = 6  # Hex digits of an actor ID in tables. --json prints all 16.
+RUN_MAX = 3  # More consecutive sibling numbers are shown as a range.
 TYPES = {"": "bytes", "text/plain": "text", "application/msgpack": "data"}
 
 
@@ -39,6 +42,9 @@ def explain(
     an lww bucket, losing writes remain until the next write, or until the winning write is deleted or expires.
 
     In a linearizable bucket, each owner stores one value, and the last number of its clock orders the writes.
+
+    A counter, set or map consists of elements, which do not conflict: members, fields, increments with an ID, and the
+    subtotal of each coordinator. A marker records that elements were removed or replaced.
 
     STATE: "recovering" while the owner copies records that it may lack, such as after a disk loss; otherwise "settled".
 
@@ -74,18 +80,19 @@ def show(key: str, document: KeyExplanation) -> None:
         show_line(f"change     {_join(change)}")
     show_line(f"fallbacks  {_join(fallback.name for fallback in document.fallbacks)}")
     print()
-    numbers = {sibling.dot: str(number) for number, sibling in enumerate(document.siblings, 1)}
+    part = "ELEMENT" if rules.conflict in DATA_TYPES else "SIBLING"
+    numbers = {sibling.dot: number for number, sibling in enumerate(document.siblings, 1)}
     show_table(
-        ("NODE", "STATE", "ROUND", "RECORD", "SIBLINGS", "DIFFERS FROM", "CLOCK"),
+        ("NODE", "STATE", "ROUND", "RECORD", f"{part}S", "DIFFERS FROM", "CLOCK"),
         [_replica_row(replica, numbers) for replica in document.replicas],
         right=("ROUND",),
     )
     if document.siblings:
         print(flush=True)
         show_table(
-            ("SIBLING", "VERSION" if is_linearizable else "DOT", "KIND", "TYPE", "SIZE", "WRITTEN", "EXPIRES"),
+            (part, "VERSION" if is_linearizable else "DOT", "KIND", "TYPE", "SIZE", "WRITTEN", "EXPIRES"),
             [(numbers[sibling.dot], *_sibling_row(sibling)) for sibling in document.siblings],
-            right=("SIBLING", "SIZE"),
+            right=(part, "SIZE"),
         )
     waiting = [(replica.name, replica.waits) for replica in document.replicas if replica.waits]
     if waiting:
@@ -93,7 +100,7 @@ def show(key: str, document: KeyExplanation) -> None:
         show_table(("NODE", "REASON"), waiting)
 
 
-def _replica_row(replica: ReplicaSummary, numbers: dict[str, str]) -> tuple[object, ...]:
+def _replica_row(replica: ReplicaSummary, numbers: dict[str, int]) -> tuple[object, ...]:
     if replica.state == "unreachable":
         return (replica.name, replica.state, *"-----")
     return (
@@ -101,7 +108,7 @@ def _replica_row(replica: ReplicaSummary, numbers: dict[str, str]) -> tuple[obje
         replica.state + (f", hint for {_join(replica.hints)}" if replica.hints else ""),
         replica.round,
         replica.digest[:8] if replica.digest else "none",
-        _join(numbers[dot] for dot in replica.siblings),
+        _join(_abbreviate([numbers[dot] for dot in replica.siblings])),
         _join(replica.differs_from),
         " ".join(map(_short_dot, (*replica.clock, *replica.cloud))) or "-",
     )
@@ -114,7 +121,15 @@ def _sibling_row(sibling: SiblingSummary) -> tuple[object, ...]:
         kind = "expired" if 0 < sibling.expires_ms <= time.time() * 1000 else "value"
         content, size = TYPES.get(sibling.content_type, sibling.content_type), str(sibling.size)
     identity = _short_dot(sibling.dot) if sibling.version is None else sibling.version
-    return (identity, kind, content, size, _time(sibling.written_ms) if sibling.written_ms else "-", expires)
+    written = _time(sibling.written_ms) if sibling.written_ms else "-"
+    return (identity, kind, sibling.element or content, size, written, expires)
+
+
+def _abbreviate(numbers: list[int]) -> Iterator[str]:
+    """Yield ascending numbers as text, with long consecutive runs as ranges."""
+    for _, pairs in groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0]):
+        run = [str(number) for _, number in pairs]
+        yield from [f"{run[0]}-{run[-1]}"] if len(run) > RUN_MAX else run
 
 
 def _join(names: Iterable[str]) -> str:

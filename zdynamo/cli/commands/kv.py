@@ -312,7 +312,7 @@ def _report_condition(
 def read_value(argument: str) -> str | bytes:
     """Return the text or bytes that the VALUE argument denotes. Raises: typer.BadParameter, Refused."""
     if argument != "-":
-        return _text_or_bytes(argument)
+        return text_or_bytes(argument)
     try:
         return join_chunks(read_chunks(standard_input("VALUE")), INPUT_BYTES_MAX)
     except ValueError as error:
@@ -331,7 +331,7 @@ def _parse_structured(raw: str | bytes) -> object:
     return parsed
 
 
-def _text_or_bytes(argument: str) -> str | bytes:
+def text_or_bytes(argument: str) -> str | bytes:
     """Return the argument as text if it is valid UTF-8, and as bytes otherwise."""
     raw = os.fsencode(argument)
     try:

@@ -51,6 +51,7 @@ def load(
     --json, the outcome of every line is printed.
 
     In a linearizable bucket, which you must create first, keys get new versions and a line with siblings fails.
+    A counter, set or map bucket must also exist, and accepts integers, lists or objects respectively.
 
     Example: zdynamo load carts.json
     """

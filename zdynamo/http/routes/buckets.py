@@ -20,6 +20,7 @@ from zdynamo.protocol.cluster import Consistency
 
 PATH = "/v1/buckets/{bucket}"
 NO_BUCKET = Answer("The bucket has no settings (`no_bucket`).")
+CONFLICT_MODES = "siblings, lww or merge:MODULE:FUNCTION, or one of the permanent types counter, set and map."
 
 Quorum = Annotated[int, Meta(ge=0, le=COPIES_MAX)]
 
@@ -32,7 +33,7 @@ class BucketSettings(Struct, forbid_unknown_fields=True):
     pr: Quorum | UnsetType = UNSET
     pw: Quorum | UnsetType = UNSET
     expiry_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | UnsetType = UNSET
-    conflict: str | UnsetType = UNSET
+    conflict: Annotated[str, Meta(description=CONFLICT_MODES)] | UnsetType = UNSET
 
 
 class NewBucket(BucketSettings):

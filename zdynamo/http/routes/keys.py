@@ -1,9 +1,14 @@
 """The `/v1` routes for a single key, with raw bodies, contexts, siblings, quorums and conditions."""
 
-from msgspec import Struct
+from typing import Annotated, Any
+
+from msgspec import UNSET, Meta, Struct, UnsetType
 from starlette.responses import Response
 
 from zdynamo.admin.explanations import KeyExplanation, explanation
+from zdynamo.admin.json_values import JsonMember, member_of
+from zdynamo.client.api.buckets import buckets_of
+from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
 from zdynamo.client.api.linearizable import EXPIRES_MS_MAX, make_compare_and_delete, make_compare_and_set
 from zdynamo.client.api.validation import make_delete, make_explain, make_get, make_touch
 from zdynamo.client.engine.outcomes import answer_of
@@ -26,8 +31,16 @@ from zdynamo.http.routes.conditions import (
     expected_version,
     put_value,
 )
-from zdynamo.http.routes.siblings import MULTIPART, Siblings, choices_response, merge_siblings, value_response
-from zdynamo.protocol.client import Absent, Explained, Found, Mutate, Mutated
+from zdynamo.http.routes.siblings import (
+    DATA_TYPE,
+    MULTIPART,
+    Siblings,
+    choices_response,
+    merge_siblings,
+    value_response,
+)
+from zdynamo.protocol.client import Absent, Explained, Found, Modified, Modify, Mutate, Mutated
+from zdynamo.protocol.linearizable import INTEGER_MAX
 
 PATH = "/v1/buckets/{bucket}/keys/{key}"
 ACCEPT = Header(
@@ -42,6 +55,25 @@ EXPIRES_AT = Query(
     most=EXPIRES_MS_MAX,
     is_duration=False,
 )
+WRONG_TYPE = {409: Answer("The bucket's type does not support this request (`wrong_type`).")}
+UPDATE_FIELDS = {"counter": {"increment", "id"}, "set": {"add", "remove"}, "map": {"put", "remove"}}
+UPDATE_FORMS = "send increment and optionally id for a counter, add or remove for a set, and put or remove for a map"
+
+
+class KeyUpdate(Struct, forbid_unknown_fields=True):
+    """An update of a counter (`increment`, `id`), a set (`add`, `remove`) or a map (`put`, `remove`)."""
+
+    increment: Annotated[int, Meta(ge=-INTEGER_MAX - 1, le=INTEGER_MAX)] | UnsetType = UNSET
+    id: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    add: list[JsonMember] | UnsetType = UNSET
+    put: dict[str, Any] | UnsetType = UNSET
+    remove: list[JsonMember] | UnsetType = UNSET
+
+
+class Total(Struct):
+    """The value of a counter on the node that coordinated the increment."""
+
+    value: int
 
 
 class Touched(Struct):
@@ -54,7 +86,7 @@ class Touched(Struct):
     "GET",
     PATH,
     {
-        200: Answer("The value, with its content type.", {"*/*": {}}, (*CONTEXT_HEADERS, "ETag", EXPIRES)),
+        200: Answer("The value, with its content type.", {"*/*": {}}, (*CONTEXT_HEADERS, "ETag", EXPIRES, DATA_TYPE)),
         300: Answer(
             "Siblings. Resolve them with a PUT that has this context.", {JSON: Siblings, MULTIPART: {}}, CONTEXT_HEADERS
         ),
@@ -82,7 +114,7 @@ async def get(request: Request) -> Response:
 @operation(
     "PUT",
     PATH,
-    {204: Answer("Stored by W replicas.", {}, CONTEXT_HEADERS), **WRITE_ANSWERS},
+    {204: Answer("Stored by W replicas.", {}, CONTEXT_HEADERS), **WRONG_TYPE, **WRITE_ANSWERS},
     query=(W, PW, TTL, TIMEOUT, CONVERT, IF_VERSION, EXPIRES_AT),
     headers=WRITE_HEADERS,
     body=Body("The value, of any media type. JSON, UTF-8 text and MessagePack are validated.", {}),
@@ -113,9 +145,28 @@ async def put(request: Request) -> Response:
 
 
 @operation(
+    "PATCH",
+    PATH,
+    {200: Answer("The counter's total.", {JSON: Total}), 204: Answer("The set or map was updated."), **WRONG_TYPE},
+    query=(W, PW, TTL, TIMEOUT),
+    body=Body("The update, for the bucket's type.", KeyUpdate, (JSON,), {"add": ["milk"], "remove": ["eggs"]}),
+)
+async def modify(request: Request) -> Response:
+    """Update a counter, set or map."""
+    update = await request.json(KeyUpdate)
+    data_type = await _data_type_of(update, request)
+    try:
+        message = _make_modify(update, data_type, request)
+    except (TypeError, ValueError) as error:
+        raise malformed(str(error)) from None
+    modified = answer_of(await request.client.ask(message, request.remaining_ms()), Modified)
+    return JsonResponse(Total(modified.total)) if data_type == "counter" else Response(None, 204)
+
+
+@operation(
     "POST",
     "/v1/buckets/{bucket}/touch/{key}",
-    {200: Answer("Whether a value now has at least this TTL.", {JSON: Touched}), **WRITE_ANSWERS},
+    {200: Answer("Whether a value now has at least this TTL.", {JSON: Touched}), **WRONG_TYPE, **WRITE_ANSWERS},
     query=(R, W, TTL, TIMEOUT),
     headers=WRITE_HEADERS,
 )
@@ -130,7 +181,7 @@ async def touch(request: Request) -> Response:
 @operation(
     "DELETE",
     PATH,
-    {204: Answer("Deleted.", {}, CONTEXT_HEADERS), 404: Answer("The key had no value."), **WRITE_ANSWERS},
+    {204: Answer("Deleted.", {}, CONTEXT_HEADERS), 404: Answer("The key had no value."), **WRONG_TYPE, **WRITE_ANSWERS},
     query=(R, W, TIMEOUT, IF_VERSION),
     headers=WRITE_HEADERS,
 )
@@ -159,9 +210,36 @@ async def explain(request: Request) -> Response:
     return JsonResponse(explanation(request.key, explained, topology))
 
 
+async def _data_type_of(update: KeyUpdate, request: Request) -> str:
+    """Return the type that an update is for. Raises: Problem if its fields belong to no single type."""
+    given = {name for name in update.__struct_fields__ if getattr(update, name) is not UNSET}
+    matches = [data_type for data_type, fields in UPDATE_FIELDS.items() if given <= fields]
+    if not matches or given <= {"id"}:
+        raise malformed(f"the body has {' and '.join(sorted(given)) or 'no field'}: {UPDATE_FORMS}")
+    if len(matches) == 1:
+        return matches[0]
+    # A lone `remove` fits sets and maps. If the bucket is neither, the coordinator refuses the request.
+    known = request.client.topology_known
+    buckets = buckets_of(known) if known else []
+    if not any(info.name == request.bucket for info in buckets):
+        buckets = await request.client.buckets(deadline_ms=request.remaining_ms())
+    return "map" if any(info.name == request.bucket and info.conflict == "map" for info in buckets) else "set"
+
+
+def _make_modify(update: KeyUpdate, data_type: str, request: Request) -> Modify:
+    key, bucket = request.key, request.bucket
+    options: dict[str, Any] = {name: request.query.get(name) for name in ("ttl_ms", "w", "pw")}
+    if data_type == "counter":
+        return make_counter_add(key, bucket, amount=update.increment or 0, id=update.id or None, **options)
+    removed: list[Any] = list(map(member_of, update.remove or ()))
+    if data_type == "set":
+        return make_set_update(key, bucket, add=map(member_of, update.add or ()), remove=removed, **options)
+    return make_map_update(key, bucket, fields=update.put or {}, remove=removed, **options)
+
+
 async def _write_if_version(request: Request, message: Mutate) -> Response:
     mutated = answer_of(await request.client.ask(message, request.deadline_ms), Mutated)
     return Response(None, 204, {VERSION: str(mutated.version)})
 
 
-OPERATIONS = (get, put, delete, touch, explain)
+OPERATIONS = (get, put, modify, delete, touch, explain)

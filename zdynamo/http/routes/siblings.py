@@ -8,7 +8,7 @@ from msgspec import Struct
 from starlette.responses import Response
 
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.client.values import encode_value, ends_ms
+from zdynamo.client.values import MSGPACK, encode_value, ends_ms
 from zdynamo.errors import Malformed, MergeFunctionError
 from zdynamo.http.framework.media import data_of, json_of, needs_json, parse_accept, response_type
 from zdynamo.http.framework.problems import CONTEXT, EXPIRES, Problem, context_headers
@@ -18,6 +18,7 @@ from zdynamo.protocol.client import Found, SiblingValue
 
 MULTIPART = "multipart/mixed"
 STORED_TYPE = "zdynamo-stored-type"  # Sent with a value that was converted to JSON.
+DATA_TYPE = "zdynamo-type"  # Sent with the value of a counter, set or map.
 SANDBOX_HEADERS = {  # Prevents stored HTML from running with this server's origin.
     "x-content-type-options": "nosniff",
     "content-security-policy": "sandbox; default-src 'none'",
@@ -50,9 +51,14 @@ def merge_siblings(client: LoopClient, bucket: str, siblings: tuple[SiblingValue
 
 
 def value_response(value: SiblingValue, found: Found, accept: str) -> Response:
-    """Return a 200 with the stored bytes of the value, or with JSON if the client cannot accept those."""
-    is_converted = needs_json(value, accept)
+    """Return a 200 with the stored bytes of the value, or with JSON if the client cannot accept those.
+
+    A counter, set or map has no bytes that a client stored, so it is JSON unless the client prefers MessagePack.
+    """
+    is_converted = not _prefers_msgpack(accept) if found.kind else needs_json(value, accept)
     headers = {**version_headers(found, is_converted=is_converted), "vary": "Accept", **SANDBOX_HEADERS}
+    if found.kind:
+        headers[DATA_TYPE] = found.kind
     if value.expires_ms:
         headers[EXPIRES] = str(value.expires_ms)
     if is_converted:
@@ -89,6 +95,11 @@ def prefers_multipart(accept: str) -> bool:
     qualities = parse_accept(accept)
     multipart = qualities.get(MULTIPART, qualities.get("multipart/*", 0.0))
     return multipart > qualities.get(JSON, 0.0) or (multipart > 0 and JSON not in qualities)
+
+
+def _prefers_msgpack(accept: str) -> bool:
+    qualities = parse_accept(accept)
+    return qualities.get(MSGPACK, 0.0) > qualities.get(JSON, 0.0)
 
 
 def _multipart(siblings: tuple[SiblingValue, ...], boundary: str) -> bytes:
