@@ -71,6 +71,7 @@ nav:
       - guide/redis.md
       - guide/cli.md
       - guide/buckets.md
+      - guide/types.md
       - guide/linearizable.md
       - guide/watch.md
       - guide/testing.md

@@ -21,6 +21,7 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
         "docs/guide/python.md",
         "docs/guide/buckets.md",
         "docs/guide/watch.md",
+        "docs/guide/types.md",
         "docs/design/verification.md",
     ],
 )

@@ -204,3 +204,9 @@ def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
 
     result.assert_outcomes(passed=tests + seeds)
     assert PAGE.read_text().count("```python") == len(files)
+
+
+def test_the_cart_in_the_guide_to_sets_passes_with_several_seeds(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(**dict(FILE.findall(PAGE.with_name("types.md").read_text())))
+
+    pytester.runpytest_inprocess("--zdynamo-seeds=3").assert_outcomes(passed=3)

@@ -11,7 +11,10 @@ from zdynamo.merge.marking import merge_function
 
 @merge_function
 def union(one: list[Any], other: list[Any]) -> list[Any]:
-    """Return the sorted set union of two lists. An element that was removed from only one list reappears."""
+    """Return the sorted set union of two lists.
+
+    An element that was removed from only one list reappears. A bucket with `conflict = "set"` supports removal.
+    """
     for value in (one, other):
         if not isinstance(value, list):
             raise TypeError(f"union merges lists, not {type(value).__name__}")
@@ -35,7 +38,8 @@ def longest(one: str | bytes | list[Any], other: str | bytes | list[Any]) -> str
 def counts(one: dict[str, int], other: dict[str, int]) -> dict[str, int]:
     """Merge two grow-only counters by keeping the greater count for each name.
 
-    Each writer increments only the entry under its own name. The counter's value is the sum of the entries.
+    Each writer increments only the entry under its own name. The counter's value is the sum of the entries. A bucket
+    with `conflict = "counter"` needs no names.
     """
     for value in (one, other):
         if not isinstance(value, dict):
