@@ -280,7 +280,7 @@ class Watcher:
     # Status
 
     def _started_at_ms(self, sent_at_ms: int, now_ms: int) -> int:
-        """Return the time from which a failure counts, excluding any time for which the consumer was away."""
+        """Return the time from which a failure counts, excluding any pause of the consumer."""
         return max(sent_at_ms, now_ms - self._deadline_ms)
 
     def _stale_at_ms(self) -> int:
