@@ -21,7 +21,8 @@ for _ in range(2):
     run.result()
     operations = [(each.request, each.end_ms, each.answer, each.siblings) for each in run.workload.operations]
     linearizable = result_of(RunPlan(seed=5, nodes=4, seconds=8, kind="linearizable"))
-    print(operations, run.simulation.notes, run.simulation.messages, linearizable)
+    convergent = result_of(RunPlan(seed=5, nodes=3, seconds=8, kind="convergent"))
+    print(operations, run.simulation.notes, run.simulation.messages, linearizable, convergent)
 """
 
 

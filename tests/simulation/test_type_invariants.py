@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from zdynamo.core.records.record import Clock
-from zdynamo.simulation.checks.type_invariants import Attempt, Kind, Reading, TypeChecker, TypedHistory, Update
+from zdynamo.protocol.cluster import DataType
+from zdynamo.simulation.checks.type_invariants import Attempt, Reading, TypeChecker, TypedHistory, Update
 
 TOLERANCE_MS = 500
 _actors = count(1)
@@ -35,13 +36,13 @@ def remove(at_ms: int, *observed: Update, **fields: Any) -> Update:
     return update(at_ms, *observed, removed=("x",), **fields)
 
 
-def checker(kind: Kind, value: Any, *updates: Update, at_ms: int = 10_000, **fields: Any) -> TypeChecker:
+def checker(kind: DataType, value: Any, *updates: Update, at_ms: int = 10_000, **fields: Any) -> TypeChecker:
     reading = Reading(client="r", value=value, begin_ms=at_ms, end_ms=at_ms + 10, **{"is_final": True} | fields)
     history = TypedHistory(place=("bucket", b"key"), kind=kind, updates=list(updates), readings=[reading])
     return TypeChecker(history, lambda _: TOLERANCE_MS)
 
 
-def violated(kind: Kind, value: Any, *updates: Update, **fields: Any) -> list[str]:
+def violated(kind: DataType, value: Any, *updates: Update, **fields: Any) -> list[str]:
     return [violation.promise for violation in checker(kind, value, *updates, **fields).violations()]
 
 
@@ -91,6 +92,8 @@ def test_an_increment_may_inherit_the_expiry_of_its_counter() -> None:
     history = update(0, written={"a": 1}, ttl_ms=100), update(50, written={"b": 4})
 
     assert violated("counter", None, *history) == []
+    assert violated("counter", 5, *history) == ["removes-hold"]
+    assert violated("counter", None, update(0, written={"a": 1}), update(50, written={"b": 4}, ttl_ms=100)) != []
 
 
 def test_a_remove_cancels_only_the_adds_that_it_observed() -> None:
@@ -119,6 +122,12 @@ def test_an_attempt_that_the_remove_did_not_observe_may_survive() -> None:
     first = retried(add(0))
 
     assert verdicts(first, remove(50, first)) == EITHER
+
+
+def test_the_late_attempt_of_a_delete_that_found_nothing_may_be_lost() -> None:
+    first = add(0)
+
+    assert verdicts(first, update(50, first, is_delete=True, found_nothing=True)) == EITHER
 
 
 def test_a_late_remove_need_not_cancel_a_later_add_of_its_client() -> None:
@@ -158,4 +167,5 @@ def test_the_checker_counts_its_obligations() -> None:
     first = add(0)
     counted = checker("set", ["x"], first, remove(50, first), add(100), add(100), add(0, ttl_ms=100))
 
-    assert (list(counted.violations()), counted.kept, counted.removed, counted.expired) == ([], 2, 1, 1)
+    assert list(counted.violations()) == []
+    assert (len(counted.kept), counted.removed, len(counted.expired)) == (2, {first}, 1)

@@ -18,6 +18,7 @@ from zdynamo.simulation.checks.client_invariants import Violation, check
 from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry
 from zdynamo.simulation.checks.history import History, Key
 from zdynamo.simulation.checks.trace import Versions, format_trace
+from zdynamo.simulation.convergent.run import ConvergentRun
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.clocks import undetectable_errors
 from zdynamo.simulation.faults.kinds import KINDS
@@ -190,13 +191,15 @@ CONVERGED: list[Audit] = [
 
 
 def run(plan: RunPlan) -> RunResult:
+    if plan.kind == "convergent":
+        return ConvergentRun(plan).result()
     return (LinearizableRun(plan) if plan.kind == "linearizable" else RandomRun(plan)).result()
 
 
 def story(plan: RunPlan, key: Key | None) -> list[str]:
     """Repeat a run and return the event trace of `key`. If `key` is None, the trace contains only faults."""
-    if plan.kind == "linearizable":
-        repeated = LinearizableRun(plan)
+    if plan.kind != "eventual":
+        repeated = LinearizableRun(plan) if plan.kind == "linearizable" else ConvergentRun(plan, versions_of=key)
         repeated.result()
         return repeated.trace(key)
     replay = RandomRun(plan, versions_of=key)

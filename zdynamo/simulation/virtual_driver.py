@@ -57,6 +57,8 @@ class VirtualDriver(Driver):
         self.simulation = simulation
         self._random = random
         self.may_send_pieces = False  # Ignored: simulated client connections have unlimited bandwidth.
+        self.poll_ms = POLL_MS
+        self.unreachable: set[str] = set()  # Nodes that only this client cannot reach.
         self._beside = beside
         self._up: dict[str, SimulatedNode | None] = {}  # The connected process by name, or None.
         self._unreachable_since_ms: dict[str, int] = {}  # Since when each node has been unreachable.
@@ -90,7 +92,7 @@ class VirtualDriver(Driver):
 
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         name = name_of(address)
-        if (self._beside, name) not in self.simulation.network.cut:
+        if (self._beside, name) not in self.simulation.network.cut and name not in self.unreachable:
             self.simulation.request_all(name, messages, partial(self._answered, name, self._broken[name]))
 
     def _step(self, *events: Event) -> None:
@@ -100,10 +102,10 @@ class VirtualDriver(Driver):
         self._plan()
 
     def _plan(self) -> None:
-        """Schedule a wake-up for the core's next timer, and at least every `POLL_MS` while calls are pending."""
+        """Schedule a wake-up for the core's next timer, and at least every `poll_ms` while calls are pending."""
         now_ms = self.simulation.time_ms
         dues_ms = [self._due_ms] if self._due_ms is not None else []
-        dues_ms += [now_ms + POLL_MS] if self.pending else []
+        dues_ms += [now_ms + self.poll_ms] if self.pending else []
         if dues_ms and not now_ms <= self._wakes_at_ms <= min(dues_ms):
             self._wakes_at_ms = max(now_ms, min(dues_ms))
             self.simulation.at(self._wakes_at_ms, self._wake, self._wakes_at_ms)
@@ -136,7 +138,8 @@ class VirtualDriver(Driver):
             self._step(Disconnected(address_of(name)))
 
     def _answered(self, name: str, broken: int, answer: ClientAnswer) -> None:
-        if broken == self._broken[name] and (name, self._beside) not in self.simulation.network.cut:
+        is_cut = (name, self._beside) in self.simulation.network.cut or name in self.unreachable
+        if broken == self._broken[name] and not is_cut:
             self._step(Answered(address_of(name), answer))
 
     def _break(self, name: str) -> None:
@@ -147,7 +150,7 @@ class VirtualDriver(Driver):
 
     def _reaches(self, name: str) -> bool:
         cut = self.simulation.network.cut
-        return (self._beside, name) not in cut and (name, self._beside) not in cut
+        return (self._beside, name) not in cut and (name, self._beside) not in cut and name not in self.unreachable
 
 
 def address_of(name: str) -> str:

@@ -60,6 +60,13 @@ def test_every_fifth_seed_is_linearizable_and_exports_its_history(
     assert sum(counts) == len(history) > 0
 
 
+def test_the_default_mix_includes_convergent_runs(capsys: pytest.CaptureFixture[str]) -> None:
+    code = main(["simulate", "--seed", "3", "--seeds", "1", "--nodes", "3", "--seconds", "3", "--json"])
+
+    document = json.loads(capsys.readouterr().out)
+    assert (code, document["convergent"]["runs"], document["linearizable"]) == (0, 1, {})
+
+
 def test_a_failure_reports_the_seed_invariant_trace_and_rerun_command(capsys: pytest.CaptureFixture[str]) -> None:
     result = run(RunPlan(seed=7, nodes=3, faults=(), seconds=2.0))
     result.violations = [Violation("no-lost-write", "it is gone", ("default", b"register-0"))]
@@ -102,6 +109,7 @@ def test_every_fault_is_documented() -> None:
         (["--faults", "kil"], "unknown fault 'kil': use none, or any of kill, "),
         (["--faults", "none,kill"], "unknown fault 'none': use none, or any of kill, "),
         (["--faults", "blackout", "--consistency", "eventual"], "use --consistency linearizable"),
+        (["--faults", "lost-majority", "--consistency", "convergent"], "use --consistency linearizable"),
         (["--seed", "5", "--seeds", "1", "--seconds", "1", "--json", "--histories", __file__], "cannot write to"),
         (["--seconds", "inf"], "expected a duration"),
         (["--seconds", "1e30"], "use at most 86400s"),
@@ -127,4 +135,6 @@ def test_the_rerun_command_runs_exactly_the_failed_seed() -> None:
     )
     assert _command(RunPlan(seed=7), None) == "zdynamo simulate --seed 7 --seeds 1 --seconds 20"
     assert _command(RunPlan(seed=7, kind="linearizable"), None).endswith(" --consistency linearizable")
+    assert _command(RunPlan(seed=7, kind="convergent"), None).endswith(" --consistency convergent")
+    assert _command(RunPlan(seed=8), None).endswith(" --consistency eventual")
     assert _command(RunPlan(seed=5), None).endswith(" --consistency eventual")

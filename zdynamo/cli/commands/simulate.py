@@ -27,8 +27,8 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
     "stall-accept, vote-and-lose-disk, blackout, lost-majority"
 )
-CONSISTENCIES = ("mixed", "eventual", "linearizable")
-MIXED_KINDS = ("linearizable", "eventual", "eventual", "eventual", "eventual")  # Indexed by the seed modulo 5.
+CONSISTENCIES = ("mixed", "eventual", "linearizable", "convergent")
+MIXED_KINDS = ("linearizable", "eventual", "eventual", "convergent", "eventual")  # Indexed by the seed modulo 5.
 
 
 def simulate(
@@ -49,7 +49,7 @@ def simulate(
             "--seconds",
             metavar="T",
             parser=duration_parser("s", 1, 86_400),
-            help="Virtual seconds of load and faults in each run. Linearizable runs use a quarter.",
+            help="Virtual seconds of load and faults in each run. Linearizable runs use 25%, convergent runs 15%.",
         ),
     ] = 20.0,
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,
@@ -57,7 +57,10 @@ def simulate(
     consistency: Annotated[
         str,
         Option(
-            "--consistency", metavar="MODEL", help="eventual, linearizable, or mixed: every fifth seed is linearizable."
+            "--consistency",
+            metavar="MODEL",
+            help="eventual, linearizable, convergent (watches, counters, sets and maps), or mixed: of every five seeds,"
+            " one is linearizable and one is convergent.",
         ),
     ] = "mixed",
     histories: Annotated[
@@ -131,7 +134,7 @@ def _export(result: "RunResult", directory: Path | None) -> None:
 
 
 def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
-    from zdynamo.simulation.faults.votes import VOTE_KINDS
+    from zdynamo.simulation.faults.votes import LOST_MAJORITY, VOTE_KINDS
     from zdynamo.simulation.run_base import ALL_KINDS
 
     if texts is None:
@@ -144,7 +147,7 @@ def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
             raise typer.BadParameter(
                 f"unknown fault {name!r}: use none, or any of {', '.join(ALL_KINDS)}", param_hint="--faults"
             )
-        if name in VOTE_KINDS and consistency == "eventual":
+        if (name in VOTE_KINDS and consistency == "eventual") or (name, consistency) == (LOST_MAJORITY, "convergent"):
             problem = f"the fault {name} applies only to linearizable buckets: use --consistency linearizable"
             raise typer.BadParameter(problem, param_hint="--faults")
     return tuple(dict.fromkeys(names))
@@ -166,9 +169,9 @@ def _show(done: "list[RunResult]", cpu_s: float) -> None:
         show_table(
             ("FAULTS", "COUNT"), [(name, f"{number:,}") for name, number in faults.most_common()], right=("COUNT",)
         )
-    if coverage := _coverage(done):
-        rows = [(name, f"{number:,}") for name, number in coverage.items()]
-        show_table(("LINEARIZABLE", "COUNT"), rows, right=("COUNT",))
+    for kind in ("linearizable", "convergent"):
+        if rows := [(name, f"{number:,}") for name, number in _coverage(done, kind).items()]:
+            show_table((kind.upper(), "COUNT"), rows, right=("COUNT",))
     sys.stdout.flush()
 
 
@@ -213,11 +216,12 @@ def _totals(done: "list[RunResult]") -> tuple[Counter[tuple[str, str]], Counter[
     return operations, faults
 
 
-def _coverage(done: "list[RunResult]") -> dict[str, int]:
-    """Return the total of each rare event of the linearizable runs, including events that never happened."""
+def _coverage(done: "list[RunResult]", kind: str) -> dict[str, int]:
+    """Return the total of each counted event in one kind of run, including events that never happened."""
     totals: Counter[str] = Counter()
     for result in done:
-        totals.update(result.coverage)
+        if result.plan.kind == kind:
+            totals.update(result.coverage)
     return dict(sorted(totals.items()))
 
 
@@ -232,7 +236,8 @@ def _document(
         "processor_s": round(cpu_s, 3),
         "operations": {f"{kind} {outcome}": number for (kind, outcome), number in sorted(operations.items())},
         "faults": dict(sorted(faults.items())),
-        "linearizable": _coverage(done),
+        "linearizable": _coverage(done, "linearizable"),
+        "convergent": _coverage(done, "convergent"),
         "failed": [
             {
                 "seed": result.plan.seed,

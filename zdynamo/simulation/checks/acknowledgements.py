@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, covers, decode_record
 from zdynamo.keyspace import storage_key
-from zdynamo.protocol.client import ClientAnswer, Done
+from zdynamo.protocol.client import ClientAnswer, Done, Modified
 from zdynamo.protocol.cluster import Dot
 from zdynamo.simulation.checks.client_invariants import Violation, name, text
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END
@@ -41,7 +41,7 @@ class CommitLog:
         self._replaced[key].add(stored)
 
     def on_answer(self, answer: ClientAnswer) -> None:
-        if isinstance(answer, Done):
+        if isinstance(answer, Done | Modified):
             self._acknowledged.setdefault(answer.request, self._sequence)
 
     def durable_at_reply(self, history: History, *, w: int, partitions: int) -> Iterator[Violation]:

@@ -56,7 +56,7 @@ class DotRegistry:
                     self._dots_by_request.setdefault(sibling.request, set()).add(sibling.dot)
                     continue
                 is_stripped = stored_sibling.tombstone and stored_sibling.expires_ms
-                if (known[0], strip(known[1]) if is_stripped else known[1]) != (key, sibling):
+                if known != (key, sibling) and not (is_stripped and (known[0], strip(known[1])) == (key, sibling)):
                     description = f"{sibling.dot} identifies both {known[1].value[:40]!r} and {sibling.value[:40]!r}"
                     self.violations.append(Violation("dots-are-unique", description, place_of(key)))
 

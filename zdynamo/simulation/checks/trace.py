@@ -2,6 +2,9 @@
 
 from collections.abc import Iterator
 
+from msgspec import msgpack
+
+from zdynamo.core.records.convergent import ENTRY, FLOOR, SLOT
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, Sibling, decode_record
 from zdynamo.core.replica.tombstones import KEY as INDEX
@@ -57,6 +60,10 @@ def _format_record(record: Record) -> str:
 def _format_sibling(sibling: Sibling) -> str:
     actor, birth, counter = sibling.dot
     what = "a tombstone" if sibling.tombstone else text(sibling.value)
+    if sibling.content_type in (ENTRY, SLOT, FLOOR):
+        first, *rest = msgpack.decode(sibling.value)
+        name = first if sibling.content_type == ENTRY else f"{first[0] % 997}/{first[1]}.{first[2]}"
+        what = f"{sibling.content_type} {name}={rest[-1]}"
     return f"{what} [{actor % 997}/{birth}.{counter}]"
 
 

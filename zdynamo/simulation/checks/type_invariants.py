@@ -8,19 +8,17 @@ Lost disks excuse nothing, because the fault schedule destroys at most W-1 repli
 
 from collections.abc import Callable, Iterator
 from math import inf
-from typing import Any, Literal
+from typing import Any
 
 from msgspec import Struct
 
 from zdynamo.core.records.record import CLIENT_BYTES, Clock, covers
-from zdynamo.protocol.cluster import Dot
+from zdynamo.protocol.cluster import DataType, Dot
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key, OperationOutcome
 
 BASE = 4
 INCREMENTS_MAX = 30  # Per counter, so that every total fits in 64 bits.
-
-Kind = Literal["counter", "set", "map"]
 
 
 class Attempt(Struct, frozen=True):
@@ -46,6 +44,7 @@ class Update(Struct, kw_only=True, eq=False):
     request: bytes = b""
     outcome: OperationOutcome = ""
     attempts: list[Attempt] = []
+    found_nothing: bool = False  # A delete of an absent key, which may be acknowledged without an attempt.
 
     def __str__(self) -> str:
         parts = [f"write {name}" if value is None else f"write {name}={value}" for name, value in self.written.items()]
@@ -63,9 +62,9 @@ class Update(Struct, kw_only=True, eq=False):
         return any(covers(mine.clock, theirs.dot) for mine in self.attempts for theirs in other.attempts)
 
     def has_observed(self, other: "Update") -> bool:
-        """Return True if every attempt of this update observed every attempt of `other`."""
+        """Return True if the acknowledged attempt, whichever it was, observed every attempt of `other`."""
         observations = [covers(mine.clock, theirs.dot) for mine in self.attempts for theirs in other.attempts]
-        return bool(observations) and all(observations)
+        return bool(observations) and all(observations) and not self.found_nothing
 
 
 class Reading(Struct, kw_only=True):
@@ -90,17 +89,19 @@ class TypedHistory(Struct, kw_only=True):
     """The updates and readings of one key."""
 
     place: Key
-    kind: Kind
+    kind: DataType
     updates: list[Update] = []
     readings: list[Reading] = []
 
 
 class TypeChecker:
-    """Checks the readings of one key, and counts the obligations that it verified."""
+    """Checks the readings of one key, and records the obligations that it verified."""
 
     def __init__(self, history: TypedHistory, tolerance_ms: Callable[[float], int]) -> None:
         """`tolerance_ms` returns how far the clock errors until a given time may shift an expiry or a timestamp."""
-        self.kept = self.removed = self.expired = 0  # Elements that had to be present, or absent for either reason.
+        self.kept: set[Update] = set()  # The writes that some reading had to show.
+        self.removed: set[Update] = set()  # The writes that some reading had to omit because of a later update.
+        self.expired: set[Update] = set()
         self._history = history
         self._tolerance_ms = tolerance_ms
         self._updates = [update for update in history.updates if update.outcome != "nothing"]
@@ -127,13 +128,13 @@ class TypeChecker:
             yield self._violation("one-answer", f"{reading} shows {name}={elements[name]}, which was not written")
         elif sources and all(ends[source] for source in sources):
             yield self._violation("removes-hold", f"{reading} shows {name}, but {sources[-1]} {ends[sources[-1]]}")
-        self.expired += sum(end == _EXPIRED for end in ends.values())
-        self.removed += sum(end not in ("", _EXPIRED) for end in ends.values())
+        self.expired.update(write for write, end in ends.items() if end == _EXPIRED)
+        self.removed.update(write for write, end in ends.items() if end not in ("", _EXPIRED))
         required = [write for write in writes if reading.must_reflect(write)]
         excused = self._possibly_ended(name, writes, reading) if required else set()
         for write in required:
             if write not in excused:
-                self.kept += 1
+                self.kept.add(write)
                 if not any(self._may_stand_for(source, write, reading) for source in sources):
                     yield self._violation("no-lost-update", f"{reading} lacks {name} of the acknowledged {write}")
 
@@ -195,7 +196,9 @@ class TypeChecker:
 
     def _expiry_sources(self, write: Update) -> list[Update]:
         """Return the updates that may determine a write's expiry. An increment inherits the expiry of its counter."""
-        return [each for each in self._updates if each.written] if self._history.kind == "counter" else [write]
+        if self._history.kind != "counter":
+            return [write]
+        return [each for each in self._updates if each.written and each.begin_ms <= _last_ms(write)]
 
     def _violation(self, invariant: str, description: str) -> Violation:
         return Violation(invariant, description, self._history.place)

@@ -1,0 +1,77 @@
+"""Convergent runs exercise watches and typed buckets, and their checks detect what the guarantees do not cover."""
+
+from collections import Counter
+from random import Random
+
+from zdynamo.simulation.convergent.run import ConvergentRun
+from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule
+from zdynamo.simulation.runs import RunPlan, run, story
+
+VERIFIED = {
+    *(f"{kind} writes verified as {state}" for kind in ("counter", "set", "map") for state in ("present", "removed")),
+    *(f"{state} consumers" for state in ("stalled", "partitioned", "resumed")),
+    "set writes verified as expired",
+    "watched values compared",
+    "emptied keys reaped",
+    "deletions reported after reaping",
+}
+
+
+def plan(seed: int, *faults: str) -> RunPlan:
+    return RunPlan(seed=seed, nodes=3, faults=faults, seconds=10, kind="convergent")
+
+
+def test_runs_pass_and_every_check_has_something_to_verify() -> None:
+    reached: Counter[str] = Counter()
+
+    for seed in range(1, 20):  # A few are enough.
+        result = run(RunPlan(seed=seed, kind="convergent"))
+        assert result.violations == []
+        reached += result.coverage
+        if reached.keys() >= VERIFIED:
+            break
+
+    assert reached.keys() >= VERIFIED
+
+
+def _roll_back_undetected(faults: FaultSchedule) -> ActiveFault:
+    """Revert all machines to snapshots that were taken since their last start, which no node can detect."""
+    simulation = faults.simulation
+    snapshots = {name: disk.copy(snapshot=True) for name, disk in simulation.disks.items()}
+
+    def end() -> None:
+        for name, snapshot in snapshots.items():
+            simulation.kill(name)
+            simulation.disks[name] = snapshot
+        faults.revive()
+
+    return ActiveFault("all nodes", 1_000, end)
+
+
+def test_the_loss_of_every_replica_is_a_violation() -> None:
+    def violated(seed: int) -> set[str]:
+        broken = ConvergentRun(plan(seed))
+        kinds = {"rollback": _roll_back_undetected}
+        broken.faults = FaultSchedule(broken.simulation, Random(seed), kinds, losses=1, lanes=1)
+        return {violation.promise for violation in broken.result().violations}
+
+    assert any("no-lost-update" in violated(seed) for seed in range(1, 10))
+
+
+def test_a_watch_that_misses_a_change_is_a_violation() -> None:
+    broken = ConvergentRun(plan(1))
+    assert broken.form() and broken.work() and broken.converge()
+
+    for node in broken.simulation.nodes.values():
+        node.node.replica.observer = None  # The subscriptions receive no more changes.
+
+    assert not broken.empty()
+    assert {violation.promise for violation in broken.violations} == {"watch-converges"}
+
+
+def test_the_trace_of_a_key_shows_updates_records_and_faults() -> None:
+    lines = story(plan(1, "kill"), ("counters", b"a/hot"))
+
+    assert any("> [write i0=" in line for line in lines)
+    assert any("stores slot " in line for line in lines)
+    assert any("! kill begins" in line for line in lines)

@@ -1,0 +1,1 @@
+"""Runs that test watches, counters, sets and maps."""

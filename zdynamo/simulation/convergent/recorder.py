@@ -1,0 +1,55 @@
+"""Records the history of each counter, set and map: the calls of clients, and the attempts of coordinators."""
+
+from collections import defaultdict
+
+from zdynamo.core.records.convergent import REQUEST_BYTES
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import decode_stored
+from zdynamo.protocol.cluster import DataType, Dot
+from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, place_of
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.checks.trace import Line
+from zdynamo.simulation.checks.type_invariants import Attempt, TypedHistory
+from zdynamo.simulation.simulator import Simulation
+
+KINDS: dict[str, DataType] = {"counters": "counter", "sets": "set", "maps": "map"}  # by bucket
+KEYS = (b"a/hot", b"a/brief", b"b/kept")
+
+
+class TypeRecorder:
+    """The history of every typed key."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self.histories: dict[Key, TypedHistory] = {
+            (bucket, key): TypedHistory(place=(bucket, key), kind=kind)
+            for bucket, kind in KINDS.items()
+            for key in KEYS
+        }
+        self.attempts: defaultdict[bytes, list[Attempt]] = defaultdict(list)  # by request
+        self._simulation = simulation
+        self._dots: set[Dot] = set()
+
+    def is_typed(self, key: bytes) -> bool:
+        """Return True if a key of a store belongs to a counter, set or map."""
+        return key < RECORDS_END and place_of(key) in self.histories
+
+    def on_staged(self, key: bytes, stored: bytes) -> None:
+        """Record an attempt when its dots first appear, which is in the record that its coordinator computed."""
+        if not self.is_typed(key):
+            return
+        record = decode_stored(stored[BIRTH_BYTES:])
+        new = [sibling for sibling in record.siblings if sibling.dot not in self._dots]
+        self._dots.update(sibling.dot for sibling in new)
+        for request, dot in {sibling.request[:REQUEST_BYTES]: sibling.dot for sibling in new}.items():
+            self.attempts[request].append(Attempt(self._simulation.time_ms, dot, record.clock))
+
+    def trace(self, place: Key | None) -> list[Line]:
+        """Return the start and the end of each update of a key, and its readings."""
+        if place is None or place not in self.histories:
+            return []
+        history = self.histories[place]
+        lines = [(each.end_ms, f"< {each} returns {each.value}") for each in history.readings]
+        for update in history.updates:
+            options = " (strict)" * update.strict + f", expires after {update.ttl_ms} ms" * bool(update.ttl_ms)
+            lines += [(update.begin_ms, f"> {update}{options}"), (update.end_ms, f"< {update}: {update.outcome}")]
+        return lines

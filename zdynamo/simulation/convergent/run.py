@@ -1,0 +1,290 @@
+"""A seeded run of watches, counters, sets and maps. It is short and has few partitions, so that seeds are cheap."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import partial
+from random import Random
+
+from msgspec.structs import replace
+
+from zdynamo.client.api.update import Steps
+from zdynamo.client.values import Value
+from zdynamo.core.records.register import decode_register
+from zdynamo.core.settings import NodeLimits
+from zdynamo.keyspace import storage_key
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.checks.acknowledgements import CommitLog
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry, place_of, records
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.checks.register_invariants import all_vote
+from zdynamo.simulation.checks.trace import Versions, format_trace
+from zdynamo.simulation.checks.type_invariants import TypeChecker, TypedHistory
+from zdynamo.simulation.checks.watch_invariants import WatchHistory, converged
+from zdynamo.simulation.clients import connect
+from zdynamo.simulation.convergent.consumer import Consumer
+from zdynamo.simulation.convergent.recorder import KEYS, KINDS, TypeRecorder
+from zdynamo.simulation.convergent.workload import (
+    LINEARIZABLE,
+    PLAIN_BUCKETS,
+    PLAIN_PLACES,
+    TTLS_MS,
+    Session,
+    bucket_sections,
+)
+from zdynamo.simulation.disk import Disk, SimulatedStore
+from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
+from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.faults.votes import LOST_MAJORITY
+from zdynamo.simulation.run_base import ALL_KINDS, CONVERGENCE_MS, FORMING_MS, REAPED_MS, Run, RunPlan, RunResult
+from zdynamo.simulation.scripts import Scripts
+from zdynamo.simulation.simulator import Simulation
+
+WORKLOAD_PACE, FAULT_PACE = 0.15, 0.25  # Durations, relative to those in an eventually consistent run.
+CLUSTERS = (  # N, R, W and the number of nodes. R + W > N.
+    *[(3, 2, 2, 3)] * 6, *[(3, 2, 2, 4)] * 7, *[(3, 2, 2, 5)] * 3, (3, 1, 3, 4), (3, 3, 1, 4), (5, 3, 3, 5),
+)  # fmt: skip
+LANES = 3
+KINDS_RATIO = 0.35  # Each run uses a random subset of the faults, so that some runs repeat a rare combination.
+SLOW_GOSSIP_RATIO = 0.7  # These runs are cheaper, and their faults usually end before a node is marked down.
+STRICT_RATIO = 0.25  # The share of runs whose typed buckets require strict quorums.
+CLIENTS, SESSIONS = 3, 2  # The sessions are those of each client.
+CALM_MS = (0, 0, 500)  # How long the writers continue after the faults.
+CAUGHT_UP_MS = 20_000  # The time that a watch has to catch up with a converged cluster.
+IDLE_MS = 600  # A watch that has caught up starts no read for this long.
+
+
+class ConvergentRun(Run):
+    """Writers and watches work under faults. All must then agree, both before and after every key is emptied."""
+
+    poll_ms = 100
+
+    def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
+        """Derive the run from the plan's seed. Record every stored version of the key `versions_of`, if given."""
+        random = self._random = Random(plan.seed)
+        n, r, w, count = random.choice([each for each in CLUSTERS if each[0] <= (plan.nodes or each[0])])
+        count = plan.nodes or count
+        limits = NodeLimits(
+            r=r,
+            w=w,
+            reap_interval_ms=random.choice((100, 300, 1_000)),
+            repair_interval_ms=random.choice((300, 1_000)),
+            receipt_ms=400,
+        )
+        simulation = Simulation(
+            random.getrandbits(64), n=n, partitions=random.choice((2, 4)), min_members=count, limits=limits
+        )
+        if random.random() < SLOW_GOSSIP_RATIO:
+            simulation.timing = replace(simulation.timing, heartbeat_ms=600, ping_ms=1_500)
+        self._durability = random.choice(("always", "interval"))
+        # These faults would destroy more replicas than the durability guarantee tolerates.
+        excessive = {LOST_MAJORITY} if self._durability == "always" else {LOST_MAJORITY, "blackout"}
+        allowed = [name for name in plan.faults if name not in excessive]
+        kinds = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
+        chosen = {name: ALL_KINDS[name] for name in kinds}
+        faults = FaultSchedule(simulation, self._fork(), chosen, losses=w - 1, lanes=LANES, pace=FAULT_PACE)
+        super().__init__(plan, simulation, faults, count)
+        self.recorder = TypeRecorder(simulation)
+        self.consumers: list[Consumer] = []
+        self.coverage: Counter[str] = Counter(runs=1)
+        self._scripts, self._dots, self._commits = Scripts(simulation), DotRegistry(), CommitLog()
+        self._versions = Versions(versions_of, simulation.partitions) if versions_of else None
+        self._values: dict[Key, Value] = {}  # The results of the last final reads.
+        self._cluster = ""
+        simulation.buckets = bucket_sections(limits, is_strict=random.random() < STRICT_RATIO)
+        simulation.make_disk, simulation.on_answer = self._make_disk, self._commits.on_answer
+
+    def result(self) -> RunResult:
+        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
+        with self._reporting_errors():
+            if self.form() and self.work() and self.converge():
+                self.empty()
+            self.violations += [
+                *self._check_types(),
+                *self._check_consumers(),
+                *self._dots.violations,
+                *cluster_invariants.answered_once(self.simulation),
+                *cluster_invariants.no_crash(self.simulation),
+            ]
+        histories = self.recorder.histories.values()
+        return RunResult(
+            plan=self.plan,
+            violations=self.violations,
+            operations=Counter((f"{each.kind} update", one.outcome) for each in histories for one in each.updates),
+            faults=self.faults.log,
+            virtual_ms=self.simulation.time_ms,
+            coverage=self.coverage,
+        )
+
+    def work(self) -> bool:
+        """Run writers and consumers under faults. Return True if all writers finish."""
+        simulation, random = self.simulation, self._random
+        self._cluster = next(node.view.cluster for node in simulation.nodes.values() if node.view)
+        self._driver = connect(simulation, self._fork(), self._cluster)
+        if not self._until([_buckets_created], FORMING_MS):
+            return False
+        for_ms, think_ms = int(self.plan.seconds * 1_000 * WORKLOAD_PACE), random.choice((200, 400, 400))
+        end_ms = simulation.time_ms + for_ms
+        writes_end_ms = end_ms + random.choice(CALM_MS)
+        for number, bucket in enumerate((*PLAIN_BUCKETS, random.choice(list(KINDS)))):
+            simulation.at(simulation.time_ms + random.choice((0, 0, for_ms // 2)), self._watch, number, bucket, end_ms)
+        for number in range(CLIENTS):
+            driver = connect(simulation, self._fork(), self._cluster, is_faulty=True)
+            for session in range(SESSIONS):
+                self._scripts.start(self._session(f"c{number}.{session}").work(writes_end_ms, think_ms), driver)
+        self.faults.begin(for_ms)
+        while simulation.time_ms < end_ms and not self.violations:
+            simulation.run(self.poll_ms)
+            self.violations += cluster_invariants.bounded(simulation)
+        self.faults.end_all()
+        return self._complete([]) and not self.violations
+
+    def converge(self) -> bool:
+        """Wait for the replicas, and then for the watches. Return True if all converge in time."""
+        self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)
+        return self._until([self._consumers_recovered, *CONVERGED], CONVERGENCE_MS) and self._watches_catch_up()
+
+    def empty(self) -> bool:
+        """Empty every key. Return True if the keys are reaped, and if both running and resumed watches report this."""
+        saved = [consumer.saved(f"{consumer.history.name}'") for consumer in self.consumers]
+        session, live = self._session("final"), {place: found for place, found in self._values.items() if found}
+        if not self._complete(session.empty(place, found) for place, found in live.items()):
+            return False
+        if not self._until(CONVERGED, CONVERGENCE_MS) or not self._watches_catch_up():
+            return False
+        self._skip_future(self._kept_until_ms())
+        if not self._until([_no_records], REAPED_MS):
+            return False
+        self.coverage["emptied keys reaped"] += len(live)
+        self.consumers += [Consumer(self.simulation, self._fork(), self._cluster, history) for history in saved]
+        self.coverage["deletions reported after reaping"] += sum(len(history.view()) for history in saved)
+        self._values.clear()
+        return self._until([self._watches_converged], CAUGHT_UP_MS)
+
+    def trace(self, key: Key | None) -> list[str]:
+        """Return the faults, and the updates, events and stored records of a key, in chronological order."""
+        lines = [*self.recorder.trace(key), *(line for each in self.consumers for line in each.trace(key))]
+        return list(format_trace([], self.faults.log, lines + (self._versions.lines if self._versions else [])))
+
+    def _watch(self, number: int, bucket: str, until_ms: int) -> None:
+        key = self._random.choice((b"", b"", b"a/", b"a/", self._random.choice(KEYS)))
+        history = WatchHistory(name=f"w{number}", bucket=bucket, key=key, is_prefix=key not in KEYS)
+        self.consumers.append(Consumer(self.simulation, self._fork(), self._cluster, history))
+        if self.plan.faults:
+            self.consumers[-1].disturb(until_ms)
+
+    def _watches_catch_up(self) -> bool:
+        """Read every key, and wait for the watches to agree. Read again meanwhile, because a value may expire."""
+        session, end_ms = self._session("final"), self.simulation.time_ms + CAUGHT_UP_MS
+        places = (*self.recorder.histories, *PLAIN_PLACES)
+        while True:
+            self._until([self._watches_idle], end_ms - self.simulation.time_ms)
+            if self.violations or not self._complete(session.read_finally(place, self._values) for place in places):
+                return False
+            violations = list(self._watches_converged(self.simulation))
+            if not violations or self.simulation.time_ms >= end_ms:
+                self.violations += violations
+                self.coverage["watched values compared"] += sum(len(each.history.view()) for each in self.consumers)
+                return not violations
+            self.simulation.run(IDLE_MS)
+
+    def _watches_converged(self, simulation: Simulation) -> Iterator[Violation]:
+        for consumer in self.consumers:
+            yield from converged(consumer.history, self._values)
+
+    def _watches_idle(self, simulation: Simulation) -> Iterator[Violation]:
+        for consumer in self.consumers:
+            if consumer.read_at_ms + IDLE_MS > simulation.time_ms:
+                history = consumer.history
+                yield Violation("watch-idle", f"{history} keeps reading", (history.bucket, history.key))
+
+    def _consumers_recovered(self, simulation: Simulation) -> Iterator[Violation]:
+        return (Violation("progress", f"{each.history} is paused") for each in self.consumers if each.is_faulty)
+
+    def _check_consumers(self) -> Iterator[Violation]:
+        for consumer in self.consumers:
+            yield from consumer.check()
+            self.coverage.update(consumer.counts)
+
+    def _check_types(self) -> Iterator[Violation]:
+        is_vouched, clock_errors_ms = self._vouched_predicate(), expiry_tolerance_ms(self.faults)
+        for place, history in self.recorder.histories.items():
+            for update in history.updates:
+                update.vouched = is_vouched(place, update.begin_ms, update.end_ms)
+            for reading in history.readings:
+                reading.strict &= is_vouched(place, reading.begin_ms, reading.end_ms)
+            checker = TypeChecker(history, lambda ms: clock_errors_ms(ms) + self.simulation.limits.clock_skew_ms)
+            yield from checker.violations()
+            yield from self._durable_at_reply(history)
+            self.coverage[f"{history.kind} writes verified as present"] += len(checker.kept)
+            self.coverage[f"{history.kind} writes verified as removed"] += len(checker.removed)
+            self.coverage[f"{history.kind} writes verified as expired"] += len(checker.expired)
+            self.coverage["updates applied twice"] += sum(len(update.attempts) > 1 for update in history.updates)
+
+    def _durable_at_reply(self, history: TypedHistory) -> Iterator[Violation]:
+        (bucket, key), w = history.place, self.simulation.limits.w
+        stored_key = storage_key(bucket.encode(), key, self.simulation.partitions)
+        for update in history.updates:
+            dots = [attempt.dot for attempt in update.attempts]
+            if update.outcome != "ok" or update.found_nothing:
+                continue
+            if (disks := self._commits.disks_at_reply(stored_key, update.request, dots, w)) < w:
+                description = f"{update} was acknowledged when {disks} of the required {w} disks had it"
+                yield Violation("durable-at-reply", description, history.place)
+
+    def _kept_until_ms(self) -> int:
+        """Return the wall time until which a tombstone of the linearizable bucket must be kept."""
+        stored = (each for name in self.simulation.disks for each in records(self.simulation, name))
+        registers = (decode_register(record) for key, record in stored if place_of(key)[0] == LINEARIZABLE)
+        return max((register.kept_until_ms for register in registers), default=0)
+
+    def _complete(self, scripts: Iterable[Steps]) -> bool:
+        """Start the scripts. Return True if they and all earlier scripts finish in time."""
+        for steps in scripts:
+            self._scripts.start(steps, self._driver)
+        return self._until([self._scripts.finished], CONVERGENCE_MS)
+
+    def _session(self, name: str) -> Session:
+        return Session(name, self.simulation, self.recorder, self._fork())
+
+    def _fork(self) -> Random:
+        return Random(self._random.getrandbits(64))
+
+    def _make_disk(self, name: str) -> Disk:
+        store = SimulatedStore(f"made at {self.simulation.time_ms}")
+        store.durability, store.watch = self._durability, partial(self._on_commit, name)
+        store.on_staged = self.recorder.on_staged
+        return Disk(store)
+
+    def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
+        typed = {key: stored for key, stored in staged.items() if self.recorder.is_typed(key)}
+        self._dots.watch(typed)
+        self._commits.on_commit(name, typed)
+        if self._versions is not None:
+            self._versions.stored(name, self.simulation.time_ms, staged)
+
+
+def _buckets_created(simulation: Simulation) -> Iterator[Violation]:
+    for name, node in sorted(simulation.nodes.items()):
+        if node.node.buckets.awaited:
+            yield Violation("progress", f"{name} still awaits the buckets {', '.join(node.node.buckets.awaited)}")
+
+
+def _replicas_agree(simulation: Simulation) -> Iterator[Violation]:
+    """Check convergence, except for registers, which need only be on a majority of their owners."""
+    return (each for each in cluster_invariants.convergence(simulation) if each.key and each.key[0] != LINEARIZABLE)
+
+
+def _no_records(simulation: Simulation) -> Iterator[Violation]:
+    for name in sorted(simulation.disks):
+        for key, _ in records(simulation, name):
+            yield Violation("reaping", f"{name} still stores a record of an emptied key", place_of(key))
+
+
+CONVERGED: list[Audit] = [  # Without `all_own`: with so few partitions, a member may own none.
+    cluster_invariants.one_view,
+    cluster_invariants.settled,
+    all_vote,
+    cluster_invariants.hints_drained,
+    _replicas_agree,
+]
