@@ -13,12 +13,13 @@ from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
 MARKUP = "<img src=x onerror=window.hacked=1>"
+BUCKETS = {f"{name}s": {"conflict": name} for name in ("counter", "set", "map")}
 expect.set_options(timeout=WITHIN_MS)
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[InProcessCluster]:
-    with InProcessCluster(Shape()) as cluster:
+    with InProcessCluster(Shape(buckets=BUCKETS)) as cluster:
         cluster.wait_until_ready()
         yield cluster
 
@@ -459,3 +460,51 @@ def test_a_key_of_a_linearizable_bucket_shows_its_version(page: Page, cluster: I
     expect(page.locator("article")).to_contain_text(f"version {version}")
     ask(page, "Explain", "alice", "names")
     expect(page.get_by_role("table", name="Siblings")).to_contain_text(f"{version}valuetext5 B")
+
+
+def update(page: Page, button: str, **inputs: str) -> None:
+    for name, text in inputs.items():
+        page.locator(f"#update-form [name={name}]").fill(text)
+    page.get_by_role("button", name=button, exact=True).click()
+
+
+def test_a_set_is_edited_explained_and_deleted_without_put_or_siblings(page: Page, cluster: InProcessCluster) -> None:
+    with cluster.client() as client:
+        client.set_update("cart", add=["milk", 2**64 - 1], bucket="sets")
+    value = page.locator("#answer article")
+
+    ask(page, "Get", "cart", "sets")
+    expect(value).to_contain_text(re.compile(f"set · 2 members.*{2**64 - 1}", re.DOTALL))
+    expect(page.get_by_role("button", name="Put", exact=True)).to_be_hidden()
+    update(page, "Add member", member=MARKUP)
+    expect(value).to_contain_text(MARKUP)
+    update(page, "Remove member", member="milk")
+    expect(value).to_contain_text("2 members")
+    ask(page, "Explain", "cart", "sets")
+    expect(page.get_by_role("table", name="Elements")).to_contain_text("member")
+    expect(page.locator("#explained")).not_to_contain_text("Sibling")
+    ask(page, "Delete", "cart", "sets")
+    page.get_by_role("button", name="Delete cart in sets?").click()
+    expect(page.locator("#answer")).to_have_text("Deleted.")
+
+
+def test_the_form_follows_the_type_of_the_bucket_before_any_key_exists(page: Page) -> None:
+    answer = page.locator("#answer")
+    page.get_by_label("Key", exact=True).fill("new")
+
+    page.get_by_label("Bucket").fill("counters")
+    update(page, "Increment", amount=str(2**63 - 1))
+    expect(answer.locator("pre")).to_have_text(str(2**63 - 1))
+
+    page.get_by_label("Bucket").fill("maps")
+    page.get_by_label("Format").select_option("JSON")
+    update(page, "Put field", field="age", value='31, "other": 1')
+    expect(answer).to_contain_text("The value is not valid JSON")
+    update(page, "Put field", value="31")
+    expect(answer.locator("pre")).to_have_text('{ "age": 31 }')
+    update(page, "Remove field")
+    expect(answer).to_contain_text("There is no value")
+
+    page.get_by_label("Bucket").fill("default")
+    expect(page.get_by_role("button", name="Put", exact=True)).to_be_visible()
+    expect(page.locator("#update-form")).to_be_hidden()

@@ -2,11 +2,12 @@
 
 import { html, table } from "./dom.js";
 import { bytes, timestamp, duration } from "./format.js";
+import { isDataType } from "./updates.js";
 
 const TYPES = { "": "bytes", "text/plain": "text", "application/msgpack": "data" };
-const REPLICA = ["Node", "State", "Record", "Siblings", "Differs from", "Clock"].map(title => ({ title }));
-const SIBLING = [
-  { title: "Sibling", number: true }, { title: "Dot" }, { title: "Kind" }, { title: "Type" },
+const replicaColumns = part => ["Node", "State", "Record", `${part}s`, "Differs from", "Clock"].map(title => ({ title }));
+const siblingColumns = (part, identity) => [
+  { title: part, number: true }, { title: identity }, { title: "Kind" }, { title: "Type" },
   { title: "Size", number: true }, { title: "Written" }, { title: "Expires" },
 ];
 
@@ -17,7 +18,8 @@ export function renderExplanation(explanation) {
   const isLinearizable = explanation.consistency === "linearizable";
   const settings = isLinearizable
     ? `linearizable, ${expiry}` : `r=${rules.r} w=${rules.w}${strict}, ${expiry}, conflict ${rules.conflict}`;
-  const columns = isLinearizable ? SIBLING.with(1, { title: "Version" }) : SIBLING;
+  const part = isDataType(rules.conflict) ? "Element" : "Sibling";  // The elements of one value do not conflict.
+  const columns = siblingColumns(part, isLinearizable ? "Version" : "Dot");
   const changed = [
     ...explanation.takes_over.map(({ name }) => `${name} becomes an owner`),
     ...explanation.leaves.map(({ name }) => `${name} stops being an owner`),
@@ -33,9 +35,9 @@ export function renderExplanation(explanation) {
   return html("div.explanation", {},
     html("h3", {}, `Replicas of ${typeof explanation.key === "string" ? explanation.key : explanation.key.base64}`),
     html("dl", {}, ...facts.flatMap(([name, fact]) => [html("dt", {}, name), html("dd", {}, fact)])),
-    explanation.replicas.length ? table("Replicas", REPLICA,
+    explanation.replicas.length ? table("Replicas", replicaColumns(part),
       explanation.replicas.map(replica => replicaRow(replica, numbers))) : null,
-    siblings.length ? table("Siblings", columns, siblings.map(siblingRow))
+    siblings.length ? table(`${part}s`, columns, siblings.map(siblingRow))
       : html("p.empty", {}, "No replica stores a value or tombstone for this key."),
     waiting.length ? html("p.note", {}, `Tombstones or expired values are waiting to be removed: ${waiting.join("; ")}`) : null);
 }
@@ -58,9 +60,10 @@ function siblingRow(sibling, index) {
   const expires = sibling.expires_ms ? timestamp(sibling.expires_ms) : "–";
   const written = sibling.written_ms ? timestamp(sibling.written_ms) : "–";
   const number = String(index + 1), dot = html("code", { title: sibling.dot }, String(sibling.version ?? shortDot(sibling.dot)));
-  if (sibling.tombstone) return [number, dot, "tombstone", "–", "–", written, expires];
+  if (sibling.tombstone) return [number, dot, "tombstone", sibling.element ?? "–", "–", written, expires];
   const kind = sibling.expires_ms && sibling.expires_ms <= Date.now() ? "expired" : "value";
-  return [number, dot, kind, TYPES[sibling.content_type] ?? sibling.content_type, bytes(sibling.size), written, expires];
+  const type = sibling.element ?? TYPES[sibling.content_type] ?? sibling.content_type;
+  return [number, dot, kind, type, bytes(sibling.size), written, expires];
 }
 
 const names = nodes => nodes.map(node => node.name).join(", ") || "none";

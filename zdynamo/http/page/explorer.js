@@ -1,12 +1,14 @@
-// The key explorer: get, put, delete, list, explain and sibling resolution.
+// The key explorer: get, put, update, delete, list, explain and sibling resolution.
 
 import { byId, html, setText } from "./dom.js";
 import { renderExplanation } from "./explanation.js";
 import { RequestError, request, errorOf, jsonOf, listPath, partsOf, pathOf, textOf } from "./api.js";
 import { bytes as formatSize, timestamp, plural } from "./format.js";
+import { UpdateForm } from "./updates.js";
 
 const CONTEXT = "zdynamo-context";
 const VERSION = "zdynamo-version";  // Only linearizable buckets send this header.
+const DATA_TYPE = "zdynamo-type";  // Only counter, set and map buckets send this header.
 const EXPIRES = "zdynamo-expires-ms";
 const DATA = "application/msgpack";
 const STORED_TYPE = "zdynamo-stored-type";
@@ -18,13 +20,13 @@ const PAGE_KEYS = 50;  // Keys per page.
 const KEY_MAX = 40;  // Maximum characters of a key in a button or heading.
 const CONFIRM_MS = 5_000;  // Time allowed for the second click that confirms a delete.
 const ABSENT = 404, SIBLINGS = 300;
-const WRITES = ["PUT", "DELETE"];
+const WRITES = ["PUT", "PATCH", "DELETE"];
 
 /** The user started another action before the response arrived. */
 class Superseded extends Error {}
 
 export class Explorer {
-  #form; #put; #response; #explained; #choose; #button;
+  #form; #put; #updates; #response; #explained; #choose; #button;
   #action = 0;  // Number of the latest action. Responses to earlier actions are dropped.
   #version = null;  // {bucket, key, context, type} of the displayed value.
   #explainedKey = null;  // {bucket, key} of the displayed explanation.
@@ -35,6 +37,7 @@ export class Explorer {
     this.#choose = choose;
     [this.#form, this.#put] = ["key-form", "put-form"].map(byId);
     [this.#response, this.#explained] = ["answer", "explained"].map(byId);
+    this.#updates = new UpdateForm(body => this.#try(request => this.#update(request, this.#formTarget(), body())));
     const actions = {
       explain: () => this.#try(request => this.#explain(request, this.#formTarget())),
       list: () => this.#try(request => this.#list(request, this.#formTarget())),
@@ -49,6 +52,7 @@ export class Explorer {
     this.#onSubmit(this.#form, request => this.#get(request, this.#formTarget()));
     this.#onSubmit(this.#put, request => this.#putFormValue(request, this.#formTarget()));
     for (const name of ["bucket", "key"]) this.#form.elements[name].addEventListener("input", () => this.#onTargetChanged());
+    this.#form.elements.bucket.addEventListener("input", event => this.#updates.select(event.target.value));
     this.#showReplace();
   }
 
@@ -68,6 +72,7 @@ export class Explorer {
   async #show(request, target, tries = 3) {
     const response = await request("GET", pathOf("keys", target.bucket, target.key), { accept: "application/json" });
     this.#clearOtherExplanation(target);
+    this.#updates.learn(target.bucket, response.headers.get(DATA_TYPE));
     this.#rememberVersion(response, target);
     if (response.status === SIBLINGS) return this.#siblings(request, response, target, tries);
     if (response.ok) {
@@ -86,7 +91,12 @@ export class Explorer {
     const stored = hasVersion ? this.#version.type : await fetchStoredType(target);
     const type = stored && editedAs(stored) === chosen ? stored : chosen;
     headers["content-type"] = type === DATA ? JSON_TYPE : type;
-    await this.#write(request, target, headers, value, type === DATA ? "?convert=1" : "");
+    await this.#write(request, "PUT", target, headers, value, type === DATA ? "?convert=1" : "");
+  }
+
+  /** Update a counter, set or map. */
+  #update(request, target, body) {
+    return this.#write(request, "PATCH", target, { "content-type": JSON_TYPE }, body);
   }
 
   #deletePressed() {
@@ -160,6 +170,7 @@ export class Explorer {
     const get = () => {
       this.#form.elements.bucket.value = bucket;
       this.#form.elements.key.value = key;
+      this.#updates.select(bucket);
       this.#onTargetChanged();
       return this.#try(request => this.#get(request, { bucket, key }));
     };
@@ -189,12 +200,12 @@ export class Explorer {
   #keepButton(target, context, { type, bytes }, expires = 0) {
     const headers = { "content-type": type, [CONTEXT]: context };
     const query = () => expires ? `?ttl_ms=${Math.max(1, expires - Date.now())}` : "?ttl_ms=0";
-    const keep = () => this.#try(request => this.#write(request, target, headers, bytes, query()));
+    const keep = () => this.#try(request => this.#write(request, "PUT", target, headers, bytes, query()));
     return html("button", { type: "button", onclick: keep }, "Keep this one");
   }
 
-  async #write(request, target, headers, body, query = "") {
-    const response = await request("PUT", pathOf("keys", target.bucket, target.key) + query, headers, body);
+  async #write(request, method, target, headers, body, query = "") {
+    const response = await request(method, pathOf("keys", target.bucket, target.key) + query, headers, body);
     if (!response.ok) {
       setText(byId("request"), response.line);
       return this.#fail(errorOf(response));
@@ -225,7 +236,9 @@ export class Explorer {
     this.#choose(null);
   }
 
+  /** Return true if a write can carry the displayed value's context. Counters, sets and maps refuse contexts. */
   #hasVersion({ bucket, key }) {
+    if (this.#updates.typeOf(bucket)) return false;
     return this.#version !== null && this.#version.bucket === bucket && this.#version.key === key;
   }
 
@@ -277,6 +290,7 @@ async function fetchStoredType({ bucket, key }) {
 const editedAs = type => type === DATA || type === JSON_TYPE ? JSON_TYPE : TEXT;
 
 function formatValue(response) {
+  if (response.headers.has(DATA_TYPE)) return formatDataType(response.headers.get(DATA_TYPE), parseExactly(response));
   if (response.headers.get(STORED_TYPE) === DATA) return formatData(parseExactly(response));
   return formatBytes(response.headers.get("content-type"), response.bytes);
 }
@@ -317,6 +331,12 @@ function parseExactly({ bytes }) {
 function formatData(exact) {
   const text = JSON.stringify(exact, null, 2).replace(STRING_OR_NUMBER, quoted => JSON.parse(quoted));
   return { type: DATA, about: "as JSON", text };
+}
+
+/** Format a counter, set or map from a result of `parseExactly`. */
+function formatDataType(type, exact) {
+  const about = type === "counter" ? "" : plural(Object.keys(exact).length, type === "set" ? "member" : "field");
+  return { ...formatData(exact), type, about };
 }
 
 function card(title, { type, about, text }, ...more) {
