@@ -52,3 +52,13 @@ def test_separate_runs_keep_their_methods_and_the_comparison_comes_first(tmp_pat
     assert "2 rounds of 0.1 s" in introduction
     assert "5 rounds of 2 s" in comparison
     assert "| Workload | A | B | C |" in workloads
+
+
+@pytest.mark.slow
+def test_increments_are_compared_with_puts_on_many_keys_and_on_one(tmp_path):
+    figures = report.counters(report.Options(seconds=0.1, rounds=1), many_keys=50)
+
+    page = report.write_page({"counters": report.Section("", 1, 0.1, figures)}, tmp_path)
+
+    assert list(figures) == ["put", "increment", "increment / put"]
+    assert "| Keys | 50 | 1 |" in page.read_text()

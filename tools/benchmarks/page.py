@@ -52,6 +52,7 @@ DURABILITY = {
 }
 # Title, name of the varied parameter, and description.
 TABLES = {
+    "counters": ("Counters", "Keys", "Operations per second, in memory, concurrency 64. Increments have no ID."),
     "engines": ("Storage engines", "Concurrency", "Operations per second. RocksDB calls fsync once per second."),
     "workloads": ("YCSB", "Workload", "50% (A), 95% (B) or 100% (C) gets, Zipfian keys, concurrency 64, RocksDB."),
     "nodes": ("Cluster size", "Concurrency", "Operations per second, in memory. Added nodes share the same cores."),

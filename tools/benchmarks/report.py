@@ -35,9 +35,9 @@ from benchmarks.consensus import linearizable
 from benchmarks.page import Figures, Section, write_page
 from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
 from benchmarks.watches import watch
-from zdynamo import __version__
+from zdynamo import Client, Value, __version__
 from zdynamo.console import WrongUsage, note
-from zdynamo.devtools.load import LoadGenerator
+from zdynamo.devtools.load import LoadGenerator, Measurement
 from zdynamo.devtools.local_cluster import ClusterFailed
 
 T = TypeVar("T")
@@ -46,9 +46,12 @@ IN_FLIGHT = (1, 16, 64, 256)
 KEYS = 10_000
 KEYS_BY_VALUE_BYTES = {100: KEYS, 1_000: KEYS, 10_000: 100, 100_000: 100, 1_000_000: 100}
 YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # Share of gets, by workload.
+COUNTER_BUCKET = "counters"
 ZIPFIAN = 0.99  # YCSB's exponent.
 SEQUENCE_LENGTH = 200_000  # A workload repeats after this many operations.
-SECTIONS = ("peers", "linearizable", "watch", "failover", "redis", "engines", "workloads", "nodes", "sizes", "bare")
+SECTIONS = (
+    "peers", "linearizable", "watch", "failover", "redis", "counters", "engines", "workloads", "nodes", "sizes", "bare",
+)  # fmt: skip
 REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.
     ("linearizable", "etcd", "etcd"),
     ("watch", "etcd", "etcd"),
@@ -147,11 +150,46 @@ def measure_section(name: str, options: Options) -> Section:
         memory = idle_connections.run(idle_connections.Options(redis=redis))
         return Section(environment, options.rounds, options.seconds, redis=rates, idle_connections=memory)
     if name != "peers":
-        measure = {"engines": engines, "workloads": workloads, "nodes": nodes, "sizes": sizes, "bare": bare}[name]
+        measure = {each.__name__: each for each in (counters, engines, workloads, nodes, sizes, bare)}[name]
         return Section(environment, options.rounds, options.seconds, measure(options))
     settings = peers.Options(seconds=options.seconds, rounds=options.rounds, redis=options.redis, etcd=options.etcd)
     comparison = _read_json(options.peers_json, peers.Comparison) if options.peers_json else peers.run(settings)
     return Section(environment, comparison.rounds, comparison.seconds, comparison=comparison)
+
+
+def counters(options: Options, many_keys: int = KEYS) -> Figures:
+    """Compare increments with puts, on many keys and on one. Raises: ClusterFailed if the totals are wrong."""
+    figures: Figures = {"put": {}, "increment": {}, "increment / put": {}}
+    with running_cluster("report") as cluster, Client(*cluster.addresses, deadline_ms=60_000) as client:
+        client.create_bucket(COUNTER_BUCKET, conflict="counter")
+        for keys in (many_keys, 1):
+            generator = partial(LoadGenerator, cluster.topology(), keys=keys, value_bytes=100, named=f"of-{keys}")
+            with generator() as puts, generator(bucket=COUNTER_BUCKET) as increments:
+                loads = {"put": puts, "increment": increments}
+                warm_up = {op: load.measure(op, 64, requests=keys) for op, load in loads.items()}
+                measurements = {
+                    op: partial(measure_without_errors, load, op, 64, options.seconds) for op, load in loads.items()
+                }
+                results = alternate(options.rounds, measurements, f"{keys:,} keys")
+            _check_totals(client, increments.names, [warm_up["increment"], *results["increment"]])
+            rates = {op: median(result.ops_s for result in rounds) for op, rounds in results.items()}
+            rates["increment / put"] = round(rates["increment"] / rates["put"], 2) if rates["put"] else 0.0
+            for row, rate in rates.items():
+                figures[row][f"{keys:,}"] = rate
+    return figures
+
+
+def _check_totals(client: Client, keys: list[bytes], measurements: list[Measurement]) -> None:
+    """Raise ClusterFailed unless the counters add up to the increments. A failed increment may have counted."""
+    sent = sum(each.requests for each in measurements)
+    failed = sum(sum(each.errors.values()) for each in measurements)
+    total = 0
+    for found in client.get_many(keys, bucket=COUNTER_BUCKET, r=3).values():
+        if not isinstance(found, Value):
+            raise ClusterFailed(f"a counter cannot be read: {found}")
+        total += found.value or 0
+    if not sent - failed <= total <= sent:
+        raise ClusterFailed(f"the counters add up to {total} after {sent} increments, of which {failed} failed")
 
 
 def engines(options: Options) -> Figures:

@@ -19,7 +19,18 @@ from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begi
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import Absent, ClientAnswer, ClientRequest, Done, Found, Get, Put, Topology
+from zdynamo.protocol.client import (
+    Absent,
+    ClientAnswer,
+    ClientRequest,
+    Done,
+    Found,
+    Get,
+    Modified,
+    Modify,
+    Put,
+    Topology,
+)
 from zdynamo.protocol.codec import decode_answers
 from zdynamo.system.connections import is_readable
 
@@ -31,7 +42,7 @@ POLL_SECONDS = WITNESS_WAIT_MS / 1000
 FILL_IN_FLIGHT = 64
 FRAME_BYTES = 2**20  # Value bytes per frame. A node closes the connection if a frame exceeds its size limit.
 NOBLOCK = int(zmq.NOBLOCK)
-SUCCESS = (Done, Found, Absent)
+SUCCESS = (Done, Found, Absent, Modified)
 
 
 class WarmUpFailed(ZdynamoError):
@@ -60,7 +71,7 @@ class Session(Struct):
 class PendingRequest(Struct):
     """A request that awaits its response. `link` is the connection to the node that received it."""
 
-    request: Get | Put
+    request: Get | Put | Modify
     started: float
     session: Session
     link: Link
@@ -68,22 +79,30 @@ class PendingRequest(Struct):
 
 
 class LoadGenerator(AbstractContextManager["LoadGenerator"]):
-    """Measures puts and gets at a fixed concurrency, one measurement at a time."""
+    """Measures puts, gets and counter increments at a fixed concurrency, one measurement at a time."""
 
     def __init__(
-        self, topology: Topology, *, keys: int, value_bytes: int, named: str = "key", clients: int = 1
+        self,
+        topology: Topology,
+        *,
+        keys: int,
+        value_bytes: int,
+        named: str = "key",
+        clients: int = 1,
+        bucket: str = BUCKET,
     ) -> None:
         """Connect to the nodes and generate `keys` key names with the prefix `named`.
 
         Each of the `clients` has separate connections and routing state, and an equal share of the requests in flight.
         """
         self._cluster = topology.cluster
+        self._bucket = bucket
         self._value = os.urandom(value_bytes)
         self._requests_per_frame = max(1, FRAME_BYTES // (value_bytes + 1))
         self.names = [f"{named}-{number:07}".encode() for number in range(keys)]
         random.Random(0).shuffle(self.names)
         partitions = len(topology.owners)
-        self._keys = [(key, partition_of(BUCKET.encode(), key, partitions)) for key in self.names]
+        self._keys = [(key, partition_of(bucket.encode(), key, partitions)) for key in self.names]
         address = next(member.record.addresses.client for member in topology.members if member.state == "alive")
         self._credential = credential_for(address, DEADLINE_MS)
         self._context = zmq.Context()
@@ -145,23 +164,25 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         )
 
     def next_operation(self, op: str) -> tuple[str, int]:
-        """Return the next operation ("put" or "get") and the index of its key. "mixed" alternates between both."""
+        """Return the next operation ("put", "get" or "increment") and its key's index. "mixed" is half gets."""
         if op == "mixed":
             op = "get" if self._sequence % 2 else "put"
         return op, self._sequence % len(self._keys)
 
     def _issue(self, op: str, count: int, now: float) -> None:
-        token = self._credential.token
+        token, bucket = self._credential.token, self._bucket
         for _ in range(count):
             self._sequence += 1
             request = self._run + self._sequence.to_bytes(8, "big")
             kind, index = self.next_operation(op)
             key, partition = self._keys[index]
-            message: Get | Put = (
-                Put(request, self._cluster, DEADLINE_MS, BUCKET, key, self._value, CONTENT_TYPE, token=token)
-                if kind == "put"
-                else Get(request, self._cluster, DEADLINE_MS, BUCKET, key, token=token)
-            )
+            message: Get | Put | Modify
+            if kind == "put":
+                message = Put(request, self._cluster, DEADLINE_MS, bucket, key, self._value, CONTENT_TYPE, token=token)
+            elif kind == "increment":
+                message = Modify(request, self._cluster, DEADLINE_MS, bucket, key, "counter", amount=1, token=token)
+            else:
+                message = Get(request, self._cluster, DEADLINE_MS, bucket, key, token=token)
             session = self._idle.pop()
             routes = session.routes
             link = routes.pick(message, (), routes.partitions[partition])
