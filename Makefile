@@ -12,7 +12,7 @@ NODE_INSTALLED := $(VENV)/node/.installed
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run test test-slow test-all lint bench docs options metrics protocol clean
+.PHONY: run test test-slow test-all lint bench docs options metrics protocol learn clean
 
 run: $(RUNTIME_INSTALLED)
 	$(BIN)/zdynamo local --nodes 3 --data data
@@ -51,6 +51,10 @@ metrics: $(INSTALLED)
 # Generate docs/vectors.json and the tables of docs/reference/protocol.md from zdynamo/protocol/ and tools/generate/protocol.py.
 protocol: $(INSTALLED)
 	$(BIN)/python tools/generate/protocol.py
+
+# Run the scripts of docs/learn, and rewrite their output in the chapters and the diagrams in docs/learn/diagrams.
+learn: $(INSTALLED)
+	PYTHONPATH=tools $(BIN)/python -m generate.learn
 
 clean:
 	rm -rf $(VENV) site .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -45,6 +45,7 @@ hooks:
   - tools/generate/site.py
 
 markdown_extensions:
+  - md_in_html
   - tables
   - toc:
       permalink: true
@@ -65,6 +66,20 @@ nav:
   - Home: index.md
   - quickstart.md
   - consistency.md
+  - Learn:
+      - Overview: learn/index.md
+      - learn/01-gossip.md
+      - learn/02-consistent-hashing.md
+      - learn/03-replication.md
+      - learn/04-quorums.md
+      - learn/05-version-vectors.md
+      - learn/06-sloppy-quorums.md
+      - learn/07-hinted-handoff.md
+      - learn/08-read-repair.md
+      - learn/09-merkle-trees.md
+      - learn/10-failure-detection.md
+      - learn/11-tombstones.md
+      - learn/12-consensus.md
   - Guide:
       - guide/python.md
       - guide/http.md

@@ -150,6 +150,7 @@ def test_a_name_can_join_again_after_its_node_has_left() -> None:
         ({"n": "3"}, ConfigError, "n is '3'"),
         ({"r": 4}, ConfigError, "quorum.r is 4"),
         ({"partitions": 3}, ConfigError, "use a power of two"),
+        ({"partitions": 2, "n": 1}, ConfigError, "some nodes would own none"),
         ({"zones": ["east"]}, ConfigError, "zones is .*: use a dict"),
         ({"zones": {"b": 1}}, ConfigError, "node.zone"),
         ({"membership": {"heartbeat": 1}}, ConfigError, "heartbeat_ms"),

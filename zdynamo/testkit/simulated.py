@@ -386,6 +386,8 @@ def simulate(*, seed: int = 0, without: Mechanism | Iterable[Mechanism] = (), **
 
 def _simulation(seed: int, shape: Shape) -> Simulation:
     """Create a simulator with the same settings as an in-process cluster built from `shape`."""
+    if shape.partitions * shape.copies < shape.nodes:
+        raise ConfigError(f"partitions is {shape.partitions}, so some nodes would own none: use more, or fewer nodes")
     config = shape.config("a", "inproc://a")
     simulation = Simulation(
         seed,

@@ -1,0 +1,69 @@
+"""The tutorial's pages and diagrams match its scripts, which use only the public interface."""
+
+import ast
+import os
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from generate.learn.chapters import CHAPTERS, FOLDER, OUTPUT, generate
+
+from zdynamo import errors, testkit
+
+SCRIPTS = sorted(FOLDER.rglob("*.py"))
+PUBLIC = {"zdynamo.testkit": testkit.__all__, "zdynamo.errors": dir(errors)}
+WORDS_MAX = 6_400
+SCRIPT_LINES_MAX = 35
+REMEDY = "run `make learn`, and check that the chapter's text still describes the result"
+
+
+@pytest.mark.parametrize("chapter", CHAPTERS)
+def test_a_chapter_shows_the_output_and_diagram_of_its_scripts(chapter: str) -> None:
+    for path, text in generate(chapter).items():
+        assert path.read_text() == text, f"{path.name} is out of date: {REMEDY}"
+
+
+def test_each_of_the_twelve_chapters_shows_its_script_and_solution() -> None:
+    pages = [(FOLDER / f"{chapter}.md").read_text() for chapter in CHAPTERS]
+
+    shown = [FOLDER / match[2] for page in pages for match in OUTPUT.finditer(page)]
+
+    assert len(CHAPTERS) == 12
+    assert sorted(shown) == SCRIPTS
+    assert sum(len(page.read_text().split()) for page in FOLDER.glob("*.md")) <= WORDS_MAX
+
+
+@pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: str(path.relative_to(FOLDER)))
+def test_a_script_is_short_and_uses_only_public_names(script: Path) -> None:
+    nodes = list(ast.walk(ast.parse(script.read_text())))
+
+    imports = [node for node in nodes if isinstance(node, ast.ImportFrom) and node.module != "collections"]
+    attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+
+    assert not any(isinstance(node, ast.Import) for node in nodes)
+    assert all(name.name in PUBLIC.get(node.module or "", ()) for node in imports for name in node.names)
+    assert {name for name in attributes if name.startswith("_") or name == "simulation"} == set()
+    assert script.read_text().count("\n") <= SCRIPT_LINES_MAX
+
+
+@pytest.mark.parametrize("hash_seed", ["1", "2"])
+def test_a_script_prints_the_same_output_in_another_process_and_directory(hash_seed: str, tmp_path: Path) -> None:
+    script = FOLDER / "06-sloppy-quorums.py"  # Its output depends on the choice of owners and fallbacks.
+    environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
+
+    output = subprocess.check_output([sys.executable, script], cwd=tmp_path, env=environment, text=True)
+
+    assert f"```text\n{output}```" in script.with_suffix(".md").read_text(), REMEDY
+
+
+def test_the_site_shows_linked_scripts_and_modules() -> None:
+    site = runpy.run_path(str(FOLDER.parents[1] / "tools" / "generate" / "site.py"))
+    script = (FOLDER / "01-gossip.py").read_text()
+
+    page = site["with_sources"]("[It](01-gossip.py) runs\nnodes.\n\nSee [keys](../../zdynamo/keyspace.py).\n")
+
+    assert page == (
+        f"[It](01-gossip.py) runs\nnodes.\n\n````python\n{script}````\n\nSee [keys](../../zdynamo/keyspace.py.md).\n"
+    )

@@ -1,0 +1,225 @@
+"""The diagram of each chapter, drawn from a script's variables and its simulated cluster `sim`.
+
+Diagrams show only facts that do not depend on the seed, so that most changes to the protocol leave them unchanged.
+"""
+
+import itertools
+import math
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from generate.learn.svg import COLUMN, LINE, MARGIN, WIDTH, Drawing, Point, polar
+
+from zdynamo.testkit import Message, SimulatedCluster, StoredCopy
+
+Variables = dict[str, Any]
+Label = tuple[str, str]  # A line of text and its colour.
+
+FULL_WIDTH = WIDTH - 2 * MARGIN
+GAP = 6  # Between the boxes in a row.
+NODE_COLOURS = {"a": "blue", "b": "green", "c": "purple", "d": "orange"}
+STATE_COLOURS = {"alive": "green", "unreachable": "orange", "down": "red"}
+TIMELINE_MS = 70
+
+
+class Diagram(NamedTuple):
+    """A drawing function and its legend. If `shows_steps` is False, only the last step of each run is shown."""
+
+    draw: Callable[[Variables], Drawing]
+    legend: str
+    shows_steps: bool = True
+
+
+def draw_node(
+    drawing: Drawing, sim: SimulatedCluster, name: str, centre: Point, size: Point, labels: Sequence[Label] = ()
+) -> None:
+    """Draw a node as a box with its name above the labels. The box of a stopped node is dashed."""
+    x, top = centre[0], centre[1] - size[1] / 2 + 14
+    if name in sim.simulation.nodes:
+        drawing.box(centre, size)
+        drawing.text((x, top), name, style="bold")
+    else:
+        drawing.box(centre, size, "paper", "red", "dashed")
+        drawing.text((x, top), f"{name} (dead)", "red", style="bold")
+    for number, (text, colour) in enumerate(labels, 1):
+        drawing.text((x, top + number * LINE), text, colour)
+
+
+def columns(sim: SimulatedCluster, width: int) -> tuple[dict[str, float], float]:
+    """Return the horizontal centre of each node in a row, and the width of a node."""
+    pitch = (width + GAP) // len(sim.names)
+    return {name: number * pitch + (pitch - GAP) / 2 for number, name in enumerate(sim.names)}, pitch - GAP
+
+
+def draw_keys(variables: Variables) -> Drawing:
+    """Draw the nodes in a row, each with one square for each of twelve keys."""
+    sim, drawing = variables["sim"], Drawing(84)
+    centres, width = columns(sim, drawing.width)
+    for name, x in centres.items():
+        draw_node(drawing, sim, name, (x, 42), (width, 84))
+        for number, key in enumerate(variables["keys"]):
+            at = x + 16 * (number % 4 - 1.5), 36 + 16 * (number // 4)
+            copy = sim.replicas(key).get(name)
+            colour = "orange" if copy and copy.hints else "blue"
+            drawing.box(at, (10, 10), *((colour, colour) if copy else ("paper", "grey")))
+            if copy and copy.hints:
+                drawing.box(at, (4, 4), "paper", "")
+    return drawing
+
+
+def labels_of(copy: StoredCopy | None) -> list[Label]:
+    if copy is None:
+        return [("empty", "grey")]
+    texts = [", ".join(value) if isinstance(value, list) else value for value in copy.values]
+    labels = [(text, "orange" if text == "old" else "blue") for text in texts] or [("tombstone", "purple")]
+    return labels + [(f"hint for {owner}", "orange") for owner in copy.hints]
+
+
+def draw_copies(key: str, variables: Variables) -> Drawing:
+    """Draw the nodes in a row, each with its copy of one key."""
+    sim = variables["sim"]
+    drawing = Drawing(66, COLUMN if len(sim.names) <= 3 else FULL_WIDTH)
+    centres, width = columns(sim, drawing.width)
+    for name, x in centres.items():
+        draw_node(drawing, sim, name, (x, 33), (width, 66), labels_of(sim.replicas(key).get(name)))
+    return drawing
+
+
+def draw_acquaintances(variables: Variables) -> Drawing:
+    """Draw four nodes in a square, and connect those that know each other."""
+    sim, drawing = variables["sim"], Drawing(170)
+    centres = dict(zip(sim.names, [(60, 24), (COLUMN - 60, 24), (60, 146), (COLUMN - 60, 146)], strict=True))
+    for one, other in itertools.combinations(sim.names, 2):
+        if one in sim.members(other) and other in sim.members(one):
+            drawing.line(centres[one], centres[other], "blue")
+    for name, centre in centres.items():
+        draw_node(drawing, sim, name, centre, (116, 48), [(f"knows {' '.join(sim.members(name))}", "blue")])
+    return drawing
+
+
+def draw_triangle(sim: SimulatedCluster, labels: Mapping[str, Sequence[Label]]) -> Drawing:
+    """Draw three nodes and their links."""
+    drawing = Drawing(120)
+    centres = {"a": (62, 24), "b": (COLUMN / 2, 96), "c": (COLUMN - 62, 24)}
+    for one, other in itertools.combinations(sim.names, 2):
+        is_cut = (one, other) in sim.simulation.network.cut
+        drawing.line(centres[one], centres[other], *(("red", "dashed") if is_cut else ("grey", "")))
+    for name, centre in centres.items():
+        draw_node(drawing, sim, name, centre, (124, 48), labels.get(name, ()))
+    return drawing
+
+
+def draw_opinions(variables: Variables) -> Drawing:
+    sim = variables["sim"]
+    states = {observer: sim.state(observer, "c") for observer in "ab"}
+    return draw_triangle(sim, {name: [(f"c is {state}", STATE_COLOURS[state])] for name, state in states.items()})
+
+
+def draw_prices(variables: Variables) -> Drawing:
+    sim = variables["sim"]
+    return draw_triangle(sim, {name: labels_of(copy) for name, copy in sim.replicas("tea", bucket="prices").items()})
+
+
+def draw_ring(variables: Variables) -> Drawing:
+    """Draw each partition's former owner on an inner ring, and its new owner, if it has one, on an outer ring."""
+    before, after = (variables[moment][variables["title"]] for moment in ("before", "after"))
+    drawing, centre, step = Drawing(290), (COLUMN / 2, 145), 2 * math.pi / len(before)
+    for partition, owner in sorted(before.items()):
+        start = partition * step - math.pi / 2
+        rings = [(owner, 86)] + [(after[partition], 118)] * (after[partition] != owner)
+        for name, inner in rings:
+            corners = [(inner, 0.06), (inner + 26, 0.06), (inner + 26, 0.94), (inner, 0.94)]
+            drawing.polygon([polar(centre, r, start + part * step) for r, part in corners], NODE_COLOURS[name])
+            drawing.text(polar(centre, inner + 13, start + step / 2), name, "paper", style="bold")
+    drawing.text(centre, f"{sum(after[each] != before[each] for each in before)} of {len(before)} move", style="title")
+    return drawing
+
+
+def draw_timeline(variables: Variables) -> Drawing:
+    """Draw the messages of a put through a and a get through c, with time running to the right."""
+    network, messages = variables["sim"].simulation.network, variables["traces"][variables["title"]]
+    lanes = {name: 10 + 38 * number for number, name in enumerate(("writer", "a", "b", "c", "reader"))}
+    drawing = Drawing(194, FULL_WIDTH)
+
+    def point(ms: int, lane: str) -> Point:
+        return 64 + 8.6 * ms, lanes[lane]
+
+    for lane, level in lanes.items():
+        drawing.text((48, level), lane, anchor="end", style="bold")
+        drawing.line((56, level), point(TIMELINE_MS, lane), "rule")
+    for ms in range(0, TIMELINE_MS + 1, 10):
+        drawing.text((point(ms, "a")[0], 186), f"{ms} ms", "grey")
+    for message in messages:
+        is_read = message.kind in ("Get", "FetchReplica", "ReplicaFetched", "Found")
+        link = message.sender, message.target
+        sender, target = (("reader" if is_read else "writer") if end == "client" else end for end in link)
+        sent_ms = message.sent_at_ms - messages[0].sent_at_ms
+        arrived_ms = sent_ms + network.slow.get(link, network.delay_ms)[0]
+        colour = "orange" if is_read else "blue"
+        if arrived_ms <= TIMELINE_MS:
+            drawing.arrow(point(sent_ms, sender), point(arrived_ms, target), colour)
+        if label := {"Done": "stored", "Found": repr(variables["found"].value)}.get(message.kind):
+            x, y = point(arrived_ms, target)
+            drawing.text((x + 2, y + (-12 if is_read else 12)), label, colour, anchor="start", style="bold")
+    return drawing
+
+
+def draw_versions(variables: Variables) -> Drawing:
+    """Draw the distinct versions of the cart that the nodes store, each with its vector."""
+    copies = list({repr(copy): copy for copy in variables["sim"].replicas("cart").values()}.values())
+    drawing, pitch = Drawing(48), COLUMN // len(copies)
+    for number, copy in enumerate(copies):
+        x = pitch * (number + 0.5)
+        drawing.box((x, 24), (140, 48))
+        drawing.text((x, 14), labels_of(copy)[0][0], "blue", style="bold")
+        drawing.text((x, 14 + LINE), " ".join(f"{name}:{counter}" for name, counter in copy.vector.items()))
+    return drawing
+
+
+def draw_exchange(variables: Variables) -> Drawing:
+    """Draw the requests and responses of anti-entropy, up to the first transfer of a value."""
+    messages: list[Message] = variables["traces"][variables["title"]]
+    if not messages:
+        return Drawing(0, FULL_WIDTH)
+    end = [message.kind for message in messages].index("RecordsSwapped") + 1
+    hashes = iter(["one root per partition", "the leaves of the differing partition", "the same leaves again"])
+    questions = iter(["hash of all roots", "root of the differing partition", "the same root again"])
+    labels = {
+        "CompareKeys": "number of the differing leaf",
+        "LeafKeys": "keys and hashes in that leaf",
+        "SwapRecords": "the differing value",
+        "RecordsSwapped": "stored",
+    }
+    drawing, sides = Drawing(40 + 30 * end, FULL_WIDTH), {"a": 130, "b": FULL_WIDTH - 130}
+    for name, x in sides.items():
+        drawing.line((x, 28), (x, drawing.height), "rule")
+        draw_node(drawing, variables["sim"], name, (x, 14), (64, 28))
+    for number, message in enumerate(messages[:end]):
+        label = labels.get(message.kind) or next(hashes if message.kind == "Hashes" else questions)
+        size = round(message.size / 1_000)
+        y, colour = 60 + 30 * number, "orange" if size else "blue"
+        drawing.arrow((sides[message.sender], y), (sides[message.target], y), colour)
+        drawing.text((FULL_WIDTH / 2, y - 11), f"{label} ({size} kB)" if size else label, colour)
+    return drawing
+
+
+KEYS = "Each square is one key. A filled square is stored on that node."
+DIAGRAMS = {
+    "01-gossip": Diagram(draw_acquaintances, "A line connects two nodes that know each other.", False),
+    "02-consistent-hashing": Diagram(
+        draw_ring,
+        "Inner ring: the owner before d joins. Outer ring: the new owner of each partition that moves.",
+        False,
+    ),
+    "03-replication": Diagram(draw_keys, KEYS),
+    "04-quorums": Diagram(draw_timeline, "Blue arrows belong to the put, and orange arrows to the get.", False),
+    "05-version-vectors": Diagram(draw_versions, "Each box is a stored version of the cart, with its version vector."),
+    "06-sloppy-quorums": Diagram(partial(draw_copies, "cart"), "Each node's copy of the key after the put.", False),
+    "07-hinted-handoff": Diagram(draw_keys, f"{KEYS} An orange square also has a hint."),
+    "08-read-repair": Diagram(draw_keys, KEYS),
+    "09-merkle-trees": Diagram(draw_exchange, "Time runs downwards. Messages without a size are under 1 kB.", False),
+    "10-failure-detection": Diagram(draw_opinions, "A dashed line is a cut link."),
+    "11-tombstones": Diagram(partial(draw_copies, "secret"), "Each box shows that node's copy of the key."),
+    "12-consensus": Diagram(draw_prices, "Each box shows a node's value after the step. A dashed line is a cut link."),
+}
