@@ -1,4 +1,4 @@
-"""A node's watch subscriptions: hints, gaps, limits and lapses."""
+"""A node's watch subscriptions: notifications, gaps, limits and lapses."""
 
 import pytest
 from support.nodes import WALL_MS, LoneNode, layout_changing, put, request_id, responses, view
@@ -21,7 +21,7 @@ def changes_after(node, for_ms):
     return [response for response in responses(node.step(Tick())) if isinstance(response, Changes)]
 
 
-def hints(node):
+def notifications(node):
     """Return the keys and the gap flag of each response that is due after the minimum interval."""
     return [(response.keys, response.gap) for response in changes_after(node, RESPONSE_INTERVAL_MS)]
 
@@ -29,7 +29,7 @@ def hints(node):
 def subscribe(node, key=b"k", **fields):
     """Create a subscription, and leave a poll waiting."""
     node.submit(poll(key, **fields))
-    assert hints(node) == [((), True)]
+    assert notifications(node) == [((), True)]
     node.submit(poll(key, 1, **fields))
 
 
@@ -72,11 +72,11 @@ def test_only_matching_keys_of_the_bucket_are_reported_and_each_only_once(node, 
         node.submit(put(number, written))
     node.submit(put(9, b"k13", bucket="other"))
 
-    assert hints(node) == [(expected, False)]
-    assert node.counter("watch.hints") == len(expected)
+    assert notifications(node) == [(expected, False)]
+    assert node.counter("watch.notifications") == len(expected)
 
 
-def test_a_hint_is_sent_in_the_turn_of_its_write_but_after_the_commit(node):
+def test_a_notification_is_sent_in_the_turn_of_its_write_but_after_the_commit(node):
     subscribe(node)
     node.monotonic_ms += RESPONSE_INTERVAL_MS
     turn = Turn(node.node)
@@ -87,7 +87,7 @@ def test_a_hint_is_sent_in_the_turn_of_its_write_but_after_the_commit(node):
     assert turn.end().to_clients[b"client"] == [Changes(POLL, 2, (b"k",), False, 1, WALL_MS)]
 
 
-def test_hints_coalesce_after_a_response(node):
+def test_notifications_coalesce_after_a_response(node):
     subscribe(node)
 
     node.submit(put())
@@ -103,7 +103,7 @@ def test_a_change_between_two_polls_is_kept(node):
     node.submit(put())
     node.submit(poll(sequence=2))
 
-    assert hints(node) == [((b"k",), False)]
+    assert notifications(node) == [((b"k",), False)]
 
 
 def test_a_dropped_record_is_reported(node):
@@ -112,17 +112,17 @@ def test_a_dropped_record_is_reported(node):
 
     node.node.replica.drop(node.key(b"k"))
 
-    assert hints(node) == [((b"k",), False)]
+    assert notifications(node) == [((b"k",), False)]
 
 
 def test_a_lost_response_causes_a_gap(node):
     subscribe(node)
     node.submit(put())
-    hints(node)
+    notifications(node)
 
     node.submit(poll(sequence=1))
 
-    assert hints(node) == [((), True)]
+    assert notifications(node) == [((), True)]
     assert node.counter("watch.gaps") == 1
 
 
@@ -140,11 +140,11 @@ def test_a_recovered_partition_causes_a_gap_only_for_its_keys(node):
     partition = int.from_bytes(node.key(b"k")[:2], "big")
 
     node.node.replica.observer.on_recovered(partition ^ 1)
-    assert changes_after(node, 500) + hints(node) == []
+    assert changes_after(node, 500) + notifications(node) == []
     node.node.replica.observer.on_recovered(partition)
 
     assert changes_after(node, 500) == []
-    assert hints(node) == [((), True)]
+    assert notifications(node) == [((), True)]
 
 
 @pytest.mark.parametrize(("count", "has_gap"), [(DIRTY_KEYS_MAX, False), (DIRTY_KEYS_MAX + 1, True)])
@@ -153,7 +153,7 @@ def test_too_many_dirty_keys_are_replaced_by_a_gap(node, count, has_gap):
 
     node.submit(*(put(number, b"%d" % number) for number in range(count)))
 
-    assert [(len(keys), gap) for keys, gap in hints(node)] == [(0 if has_gap else count, has_gap)]
+    assert [(len(keys), gap) for keys, gap in notifications(node)] == [(0 if has_gap else count, has_gap)]
     assert node.describe().counters["watch.dirty_bytes"] == 0
 
 
@@ -164,7 +164,7 @@ def test_the_dirty_keys_of_all_subscriptions_share_a_byte_limit(node):
     node.submit(*(put(number, b"%04096d" % number) for number in range(900)))
 
     assert 0 < node.describe().counters["watch.dirty_bytes"] <= DIRTY_BYTES_MAX
-    assert {(len(keys), gap) for keys, gap in hints(node)} == {(900, False), (0, True)}
+    assert {(len(keys), gap) for keys, gap in notifications(node)} == {(900, False), (0, True)}
 
 
 def test_a_subscription_lapses_without_polls_and_then_costs_nothing(node):
@@ -190,7 +190,7 @@ def test_subscriptions_beyond_the_limit_are_refused_until_one_ends(node):
     node.submit(put())
 
     assert refused == [Overloaded(POLL, 5000)]
-    assert (len(hints(node)), node.counter("watch.refused")) == (10, 1)
+    assert (len(notifications(node)), node.counter("watch.refused")) == (10, 1)
 
 
 def test_a_poll_for_another_bucket_cannot_fetch_the_keys_of_a_subscription(node):
@@ -201,7 +201,7 @@ def test_a_poll_for_another_bucket_cannot_fetch_the_keys_of_a_subscription(node)
 
     node.submit(poll(sequence=2, bucket="other"))
 
-    assert hints(node) == [((), True)]
+    assert notifications(node) == [((), True)]
 
 
 @pytest.mark.parametrize(

@@ -114,10 +114,10 @@ def test_a_read_that_rewrites_a_register_wakes_no_watch(cluster):
         events(watch)
         proposer = max(cluster.names, key=lambda name: client.node_status(name).counters.get("linearizable.claims", 0))
         cluster.kill(proposer)
-        before = total(cluster, "watch.hints"), total(cluster, "linearizable.proposals")
+        before = total(cluster, "watch.notifications"), total(cluster, "linearizable.proposals")
 
         assert events(watch, 3000) == []  # The resync reads the key under a new term.
-        assert total(cluster, "watch.hints") == before[0]
+        assert total(cluster, "watch.notifications") == before[0]
         assert total(cluster, "linearizable.proposals") > before[1]
 
 

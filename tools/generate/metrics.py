@@ -153,8 +153,8 @@ PANELS: dict[str, tuple[Panel, ...]] = {
             ((total("zdynamo_watch_subscriptions"), "{{instance}}"),),
         ),
         Panel(
-            "Watch hints", "Changed keys reported to watchers, which then read them.", "ops",
-            ((rate("zdynamo_watch_hints_total", "instance"), "{{instance}}"),),
+            "Watch notifications", "Changed keys reported to watchers, which then read them.", "ops",
+            ((rate("zdynamo_watch_notifications_total", "instance"), "{{instance}}"),),
         ),
         Panel(
             "Watch gaps", "After a gap, a watcher compares all of its keys. A refused watcher retries.", "ops",

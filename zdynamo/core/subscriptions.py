@@ -1,6 +1,6 @@
 """The node's side of a watch: subscriptions that collect the keys of changed records, and the polls that fetch them.
 
-A reported key is only a hint. The client reads the key to learn its state. Whenever a hint may have been lost, the
+A *notification* only names a key, which the client then reads. Whenever a notification may have been lost, the
 subscription reports a *gap* instead, and the client compares all of its keys with the cluster.
 
 Subscriptions live in memory. Only a layout change or a recovered partition visits all of them.
@@ -22,7 +22,7 @@ from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChange
 DIRTY_KEYS_MAX = 1_000  # Per subscription. A subscription that exceeds a limit drops its keys and reports a gap.
 DIRTY_BYTES_MAX = 32 * 2**20  # Per node.
 KEY_OVERHEAD_BYTES = 96  # The memory of a dirty key beyond its length.
-RESPONSE_INTERVAL_MS = 20  # Hints coalesce for this long after a response.
+RESPONSE_INTERVAL_MS = 20  # Notifications coalesce for this long after a response.
 WAIT_MS_MAX = 20_000  # Bounds how long a subscription outlives its token.
 WAIT_STEPS = 5  # Waits end up to one step early, on a common grid, so that idle polls share turns and frames.
 LAPSE_MS = 30_000  # A subscription ends this long after its last response, unless a poll is waiting.
@@ -146,7 +146,7 @@ class Subscriptions(Service):
                 self._answer_soon(subscription)
 
     def on_recovered(self, partition: int) -> None:
-        """Note a partition that has recovered. Its records may have been set aside without a hint."""
+        """Note a partition that has recovered. Its records may have been set aside without a notification."""
         self._recovered.add(partition)
         self._recovery_timer.by(self._pending.now_ms + RECOVERY_INTERVAL_MS)
 
@@ -176,7 +176,7 @@ class Subscriptions(Service):
         self, subscription: Subscription, client: bytes, request: bytes, placement: Placement, now: Now
     ) -> Reply:
         keys, has_gap = tuple(subscription.dirty), subscription.has_gap
-        self._counters["watch.hints"] += len(keys)
+        self._counters["watch.notifications"] += len(keys)
         self._counters["watch.gaps"] += has_gap and subscription.sequence > 0
         self._clear(subscription)
         subscription.poll, subscription.has_gap, subscription.answered_at_ms = None, False, now.monotonic_ms

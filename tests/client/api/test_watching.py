@@ -46,7 +46,7 @@ def found(value, expires_ms=0, content_type=""):
 
 
 class Script:
-    """Drives a watcher against a dict of results. First polls are answered, and later ones wait for `hint`."""
+    """Drives a watcher against a dict of results. First polls are answered, and later ones wait for `notify`."""
 
     def __init__(self, results=(), topology=TOPOLOGY, unsubscribable=(), known=None, **scope):
         self.watcher = Watcher(scope_of(**scope), id=ID, jitter=lambda: 0, known=known, bootstrap=["mapped:1"])
@@ -70,7 +70,7 @@ class Script:
                     return [(event.type, event.key) for event in events]
                 self.now_ms = min(end_ms, self.watcher.due_ms)
 
-    def hint(self, *keys, at=A, gap=False, layout=1):
+    def notify(self, *keys, at=A, gap=False, layout=1):
         self.finish_poll(at, Changes(ID, self.polls[at].request.sequence + 1, keys, gap, layout, WALL_MS + self.now_ms))
 
     def finish_poll(self, at, outcome):
@@ -94,7 +94,7 @@ class Script:
             elif action.only_at in self.unsubscribable:
                 self.finish_poll(action.only_at, self.unsubscribable[action.only_at])
             elif not requests[0].sequence:
-                self.hint(at=action.only_at, gap=True)
+                self.notify(at=action.only_at, gap=True)
             return
         outcomes = [*map(self._respond, requests)]
         outcome = outcomes if isinstance(action, Batch) else outcomes[0]
@@ -147,23 +147,23 @@ def test_a_watch_subscribes_before_it_reads_but_does_not_wait_long_for_a_node():
     assert script.run(1) == [("synced", None)]
 
 
-def test_a_hint_without_a_new_version_produces_no_event():
+def test_a_notification_without_a_new_version_produces_no_event():
     script = synced({b"k": found(b"1")}, prefix="")
 
-    script.hint(b"k", b"absent")
+    script.notify(b"k", b"absent")
 
     assert (script.run(), script.reads) == ([], [b"k", b"absent"])
 
 
-def test_a_hint_during_a_read_causes_one_more_read_afterwards():
+def test_a_notification_during_a_read_causes_one_more_read_afterwards():
     script = synced(key="k")
     script.held = []
-    script.hint(b"k")
+    script.notify(b"k")
     script.run()
 
     script.results[b"k"] = found(b"1")
-    script.hint(b"k", at=B)
-    script.hint(b"k", at=C)
+    script.notify(b"k", at=B)
+    script.notify(b"k", at=C)
     assert (script.run(), script.reads) == ([], [b"k"])
     script.release()
 
@@ -175,7 +175,7 @@ def test_a_resync_reads_only_changed_new_and_unlisted_keys():
     script.results |= {b"k1": found(b"2"), b"knew": found(b"1")}
     del script.results[b"k2"]
 
-    script.hint(gap=True)
+    script.notify(gap=True)
 
     assert sorted(script.run(1000)) == [("delete", b"k2"), ("put", b"k1"), ("put", b"knew")]
     assert sorted(script.reads) == [b"k1", b"k2", b"knew"]
@@ -184,11 +184,11 @@ def test_a_resync_reads_only_changed_new_and_unlisted_keys():
 def test_a_read_from_before_a_gap_is_repeated():
     script = synced(prefix="k")
     script.results[b"k"], script.held = found(b"1"), []
-    script.hint(b"k")
+    script.notify(b"k")
     script.run()
 
     del script.results[b"k"]
-    script.hint(gap=True)
+    script.notify(gap=True)
     script.run(1000)
     script.release()
 
@@ -199,7 +199,7 @@ def test_gaps_coalesce_into_one_resync_per_second():
     script = synced(prefix="k")
 
     for _ in range(25):
-        script.hint(gap=True)
+        script.notify(gap=True)
         script.run(100)
 
     assert script.listings == 1 + 3
@@ -231,7 +231,7 @@ def test_an_idle_watch_reads_only_for_the_periodic_resync():
         {"topology": topology_of(others="bcd", layout="bcd", down="bcd")},
     ],
 )
-def test_a_watch_that_may_miss_hints_resyncs_every_five_seconds(arguments):
+def test_a_watch_that_may_miss_notifications_resyncs_every_five_seconds(arguments):
     script = synced(key="k", **arguments)
 
     script.run(20_000)
@@ -244,7 +244,7 @@ def test_behind_a_port_mapping_the_bootstrap_address_is_polled_until_an_owner_re
     script = synced(key="k", unsubscribable=dict.fromkeys((A, B, C), TIMEOUT))
     script.results[b"k"] = found(b"1")
 
-    script.hint(b"k", at="tcp://mapped:1")
+    script.notify(b"k", at="tcp://mapped:1")
     assert script.run() == [("put", b"k")]
     script.unsubscribable = {}
     script.run(1000)
@@ -266,7 +266,7 @@ def test_failed_reads_are_retried_and_make_the_watch_stale_but_never_delete():
     script = synced({b"k": found(b"1")}, key="k")
     script.results[b"k"] = QuorumNotMet(ID, 2, 1)
 
-    script.hint(b"k")
+    script.notify(b"k")
     assert script.run(9_999) == []
     assert script.run(1) == [("stale", None)]
     assert script.run(60_000) == []
@@ -324,11 +324,11 @@ def test_a_stopped_consumer_bounds_the_reads_and_known_has_only_delivered_keys(v
     assert len(script.run()) == reads + 5 + 1
 
 
-def test_a_resync_replaces_the_hints_that_a_slow_consumer_cannot_queue():
+def test_a_resync_replaces_the_notifications_that_a_slow_consumer_cannot_queue():
     script = synced(prefix="k", keys_max=100)
     script.results[b"klast"] = found(b"1")
 
-    script.hint(*many(1000), b"klast")
+    script.notify(*many(1000), b"klast")
 
     assert (script.run(1000), len(script.reads)) == ([("put", b"klast")], 101)
 

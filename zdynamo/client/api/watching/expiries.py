@@ -1,4 +1,4 @@
-"""The times at which a watch reads keys again, because expiry writes nothing and therefore causes no hint."""
+"""The times at which a watch reads keys again, because expiry writes nothing and therefore causes no notification."""
 
 from heapq import heapify, heappop, heappush
 

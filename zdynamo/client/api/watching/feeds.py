@@ -1,8 +1,8 @@
 """The subscriptions of one watch: the nodes to poll, and the state of each subscription.
 
-A read prompted by the first replica's hint may miss the write. The read's coordinator then lacks the write too, and
-sends its own hint on receiving it. A watch therefore polls every owner, and is *degraded* while it has no subscription
-at a live owner.
+A read prompted by the first replica's notification may miss the write. The read's coordinator then lacks the write
+too, and sends its own notification on receiving it. A watch therefore polls every owner, and is *degraded* while it has
+no subscription at a live owner.
 """
 
 from collections.abc import Iterable
@@ -100,7 +100,7 @@ class Feeds:
         return actions
 
     def on_outcome(self, poll: Poll, outcome: Outcome, now_ms: int) -> bool:
-        """Record the outcome of a poll. Return True if hints may have been lost."""
+        """Record the outcome of a poll. Return True if notifications may have been lost."""
         feed = self._feeds.get(poll.only_at)
         if feed is None or feed.poll is not poll:
             return False

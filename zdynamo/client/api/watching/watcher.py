@@ -1,6 +1,6 @@
-"""The watch algorithm: nodes send hints, the client reads, and a *resync* repairs any gap by comparing state.
+"""The watch algorithm: nodes send notifications, the client reads, and a *resync* repairs any gap by comparing state.
 
-The watcher subscribes, resyncs, and then reads each hinted key. It emits an event if the result differs from the
+The watcher subscribes, resyncs, and then reads each reported key. It emits an event if the result differs from the
 key's previous version. A resync of a prefix lists it, and reads each key that has another digest or is no longer
 listed. Reading the unlisted keys finds deletions even after their tombstones have been reaped.
 
@@ -132,7 +132,7 @@ class Watcher:
         handlers, self._handlers, self.due_ms = self._handlers, {}, NEVER
         return [*map(Cancelled, handlers), *self._feeds.close()]
 
-    # Topology and hints
+    # Topology and notifications
 
     def _follow(self, topology: Topology, now_ms: int) -> None:
         if self._topology is None:
@@ -174,7 +174,7 @@ class Watcher:
             self._fail(outcome)
 
     def _has_capacity(self) -> bool:
-        """Return True if more keys may wait to be read. Otherwise listing pauses, and a resync replaces new hints."""
+        """Return True if more keys may wait to be read. Otherwise listing pauses, and new keys wait for a resync."""
         return len(self._reads) < max(self._scope.keys_max, READ_AHEAD_MAX)
 
     # Resyncs
