@@ -410,6 +410,15 @@ def test_the_routes_can_be_tried_at_docs(browser: Browser, server: RunningServer
         assert {url for url in opened.requested if not url.startswith(f"{server.url}/")} == set()
 
 
+def test_a_watch_that_is_tried_at_docs_ends(browser: Browser, server: RunningServer) -> None:
+    with open_page(browser, f"{server.url}/docs") as opened:
+        route = opened.page.locator("details").filter(has_text="Stream the state of the keys with a prefix")
+        route.locator("summary").click()
+        route.get_by_role("button", name="Send").click()
+
+        expect(route.get_by_role("status")).to_contain_text("event: reset")
+
+
 def test_an_edit_keeps_the_type_of_the_value(page, cluster):
     with cluster.client() as client:
         client.put_many({"edit/dict": {"n": 1}, "edit/unseen": [1], "edit/bytes": b"old"})
