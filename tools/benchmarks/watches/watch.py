@@ -36,11 +36,11 @@ LATE_GROWTH_MIB_MAX = 4  # Allocators add some memory. A queue of the missed val
 
 
 class Options(Struct):
-    samples: Annotated[int, "number of puts and gets to time on each system"] = 400
+    samples: Annotated[int, "number of puts and gets to time on each system"] = 300
     watches: Annotated[int, "number of idle key watches"] = 1_000
     idle_seconds: Annotated[float, "duration of each CPU measurement; a watch polls every 5 s"] = 10.0
     keys: Keys = 2_000
-    stopped_seconds: Annotated[float, "duration of the writes while the consumers are stopped"] = 20.0
+    stopped_seconds: Annotated[float, "duration of the writes while the consumers are stopped"] = 16.0
     etcd: Annotated[str, "etcd executable"] = "etcd"
 
 
