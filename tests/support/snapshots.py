@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from support.nodes import view
 from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
 from zdynamo.core.admin.request_metrics import BOUNDS_US, RequestStatistics
-from zdynamo.protocol.client import Done, Found, Get, NodeDescription, Put, QuorumNotMet, Topology
+from zdynamo.protocol.client import Done, Found, Get, Modified, Modify, NodeDescription, Put, QuorumNotMet, Topology
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, Layout
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, Statistics, StoreSizes
 
@@ -19,6 +19,7 @@ def description(
     uptime_ms: int = 10_000,
     puts_us: tuple[int, ...] = (),
     gets_us: tuple[int, ...] = (),
+    modifies_us: tuple[int, ...] = (),
     missed: int = 0,
     busy_us: int = 0,
     held: tuple[HintsHeld, ...] = (),
@@ -28,7 +29,7 @@ def description(
 ) -> NodeDescription:
     """Return a node description with the given statistics.
 
-    `puts_us` and `gets_us` are request latencies. `missed` counts puts that missed their quorum. In the names of
+    The `_us` tuples are request latencies. `missed` counts puts that missed their quorum. In the names of
     `counters`, `__` stands for a dot.
     """
     served = RequestStatistics()
@@ -38,6 +39,9 @@ def description(
     for took_us in gets_us:
         served.on_requests([Get(bytes(16), "", 1, "b", b"k")], 0)
         served.on_responses([Found(bytes(16), b"", ())], took_us)
+    for took_us in modifies_us:
+        served.on_requests([Modify(bytes(16), "", 1, "b", b"k", "counter")], 0)
+        served.on_responses([Modified(bytes(16))], took_us)
     for _ in range(missed):
         served.on_requests([Put(bytes(16), "", 1, "b", b"k", b"", "")], 0)
         served.on_responses([QuorumNotMet(bytes(16), 2, 1)], 0)

@@ -11,6 +11,7 @@ from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import NodeId
 
 FAILED = ("quorum_not_met", "outcome_unknown", "overloaded", "refused")  # Request outcomes.
+PUT_KINDS = ("put", "mutate", "modify")  # The requests that tables show as puts.
 REPAIRS = {  # Maps each counter of repaired records to its repair mechanism.
     "repairs.sent": "read_repair",
     "compare.stored_here": "anti_entropy",

@@ -49,6 +49,14 @@ def test_the_table_has_a_line_per_node_and_a_total() -> None:
     assert reported == ["a: down: c"]
 
 
+def test_updates_of_counters_sets_and_maps_count_as_puts() -> None:
+    after = snapshot(description("a", uptime_ms=2_000, modifies_us=(700,) * 40))
+
+    _, _, a, *_ = top.lines(snapshot(description("a", uptime_ms=1_000)), after, 80)
+
+    assert cells(a)[3:5] == ["40", "0.8/1.0"]
+
+
 def test_the_table_always_fits_80_columns() -> None:
     much = {"uptime_ms": 1_000, "puts_us": (300_000, 9_999_999) * 20, "gets_us": (300_000, 9_999_999) * 20}
     before = snapshot(description("a", uptime_ms=0))

@@ -8,7 +8,7 @@ from msgspec.structs import asdict
 
 from zdynamo.admin.documents import member_document
 from zdynamo.admin.explanations import names_of
-from zdynamo.admin.rates import FAILED, load_between
+from zdynamo.admin.rates import FAILED, PUT_KINDS, load_between
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot, matches_name, take_snapshot
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
@@ -112,7 +112,7 @@ def row(member: MemberView, snapshot: ClusterSnapshot) -> tuple[object, ...]:
         short_duration(node.uptime_ms),
         short_count(sum(sum(each.values()) for each in outcomes)),
         short_count(sum(each.get(outcome, 0) for each in outcomes for outcome in FAILED)),
-        short_latency(*load.latency("put", "mutate")),
+        short_latency(*load.latency(*PUT_KINDS)),
         short_latency(*load.latency("get")),
         short_count(sum(hints.count for hints in node.hints)),
         node.counters.get("compare.known", 0),

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from zdynamo.admin.documents import agreement, cluster_document
-from zdynamo.admin.rates import Load, loads_between, total_load
+from zdynamo.admin.rates import PUT_KINDS, Load, loads_between, total_load
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
 from zdynamo.cli.options import (
@@ -170,7 +170,7 @@ def _cells(load: Load | None, hint_count: int | None) -> tuple[str, ...]:
     if load is None:
         return (*"------", hints, "-")
     requests: list[str] = []
-    for kinds in (("put", "mutate"), ("get",)):
+    for kinds in (PUT_KINDS, ("get",)):
         rate = sum(load.requests.get(kind, 0) for kind in kinds)
         requests += [short_count(rate), short_latency(*load.latency(*kinds))]
     repaired = short_count(sum(load.repaired.values()))

@@ -26,7 +26,7 @@ function chartValues(load, hints) {
   if (!load) return values;
   const { requests_per_s: requests, latency_ms: latency, repaired_per_s: repaired } = load;
   for (const kind of ["put", "get", "delete"]) values[kind] = requests[kind] ?? null;
-  values.put += requests.mutate ?? 0;
+  values.put += (requests.mutate ?? 0) + (requests.modify ?? 0);
   values.failed = load.failed_per_s;
   for (const kind of ["put", "get"]) {
     values[`${kind}50`] = latency[kind]?.p50 ?? null;

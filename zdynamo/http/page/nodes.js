@@ -11,7 +11,8 @@ const COLUMNS = [
   { title: "Owns", number: true, minor: true }, { title: "Keys", number: true }, { title: "Disk", number: true },
 ];
 
-const puts = ({ requests_per_s: rates }) => rates.put + (rates.mutate ?? 0);  // Includes atomic operations.
+// Puts include atomic operations and updates of counters, sets and maps.
+const puts = ({ requests_per_s: rates }) => rates.put + (rates.mutate ?? 0) + (rates.modify ?? 0);
 
 const HOST_PORT = /^([\w.-]+|\[[\da-f:.]+\]):\d+$/i;
 
