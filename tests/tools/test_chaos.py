@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from fault_tests.experiment import plan as plans
-from fault_tests.experiment.clients import clients_of
 from fault_tests.experiment.convergence import converge
 from fault_tests.experiment.history import (
     SLOPPY,
@@ -36,8 +35,9 @@ from fault_tests.experiment.history import (
 from fault_tests.experiment.plan import KINDS, LoadPlan, Plan, PlanError
 from fault_tests.experiment.run import Experiment, cluster_of, is_exit_expected, run_plan
 from fault_tests.experiment.verdict import judge
-from fault_tests.experiment.workers import working
 from fault_tests.faults.cluster import ChaosCluster, as_toml
+from fault_tests.workloads.clients import clients_of
+from fault_tests.workloads.workers import working
 from harness.cluster import wait_until
 from msgspec.structs import replace
 

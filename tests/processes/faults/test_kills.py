@@ -4,12 +4,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from fault_tests.experiment.clients import LoadClient
 from fault_tests.experiment.convergence import converge
 from fault_tests.experiment.history import LoadSpan, Recorder, written_keys
 from fault_tests.experiment.plan import LoadPlan
 from fault_tests.experiment.verdict import Verdict, judge
-from fault_tests.experiment.workers import working
+from fault_tests.workloads.clients import LoadClient
+from fault_tests.workloads.workers import working
 from harness.cluster import kill, node_status, states_at, wait_until
 from support.processes import Nodes, sees_all_alive, terminate
 

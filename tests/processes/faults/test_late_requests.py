@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from fault_tests.experiment.clients import LoadClient, clients_of
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.relay.links import ImpairedLink, Impairment
+from fault_tests.workloads.clients import LoadClient, clients_of
 from harness.cluster import wait_until
 
 from zdynamo.admin.rpc import ask

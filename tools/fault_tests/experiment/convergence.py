@@ -8,8 +8,8 @@ from typing import TypeVar
 from harness.output import Progress
 
 from fault_tests.experiment.history import Convergence, FinalValues, Recorder, UnreadableKey
-from fault_tests.experiment.workers import text_of
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.workloads.workers import text_of
 from zdynamo.client import Client
 from zdynamo.errors import RequestError
 

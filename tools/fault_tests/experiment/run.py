@@ -10,7 +10,6 @@ from harness.cluster import wait_until
 from harness.output import Progress
 
 from fault_tests.experiment.backups import back_up, verify_restore
-from fault_tests.experiment.clients import clients_of
 from fault_tests.experiment.convergence import converge
 from fault_tests.experiment.history import (
     STRICT,
@@ -24,12 +23,13 @@ from fault_tests.experiment.history import (
     UnownedData,
     written_keys,
 )
-from fault_tests.experiment.linearizable_workers import linearizable_load
 from fault_tests.experiment.plan import KINDS, Plan
-from fault_tests.experiment.workers import working
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.tmpfs import may_mount
+from fault_tests.workloads.clients import clients_of
+from fault_tests.workloads.linearizable_workers import linearizable_load
+from fault_tests.workloads.workers import working
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import ClusterFailed
 

@@ -11,12 +11,12 @@ from typing import Any
 
 import msgspec
 
-from fault_tests.experiment.clients import LoadClient, client_at
 from fault_tests.experiment.convergence import READ_ATTEMPTS, RETRY_SECONDS
 from fault_tests.experiment.history import LinearizableCall, LinearizableHeader, LockCall, Recorder
 from fault_tests.experiment.plan import LinearizablePlan
-from fault_tests.experiment.workers import PacedWorker, running
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.workloads.clients import LoadClient, client_at
+from fault_tests.workloads.workers import PacedWorker, running
 from zdynamo.client import Client
 from zdynamo.errors import ConditionFailed, LockLost, LockTimeout, RequestError
 from zdynamo.simulation.checks.register_model import Action, Operation, Value

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from fault_tests.experiment.clients import LoadClient
 from fault_tests.experiment.history import SLOPPY, STRICT, Call, Recorder
 from fault_tests.experiment.plan import LoadPlan
+from fault_tests.workloads.clients import LoadClient
 from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.errors import DeadlineExceeded, OutcomeUnknown, RequestError
 from zdynamo.simulation.checks.history import OperationKind, OperationOutcome

@@ -1,0 +1,1 @@
+"""The load threads of chaos experiments, which record each operation in the history."""
