@@ -271,7 +271,7 @@ def test_zero_sized_run_is_rejected(flag: str) -> None:
     ("text", "complaint"),
     [
         ("nodse = 3", "nodse is unknown; use one of: about, at_once, backs_up, calm_s"),
-        ("[load]\nrtae = 3", "load.rtae is unknown; use one of: clients, deadline_ms"),
+        ("[load]\nrtae = 3", "load.rtae is unknown; use one of: archive, clients"),
         ("[load.mix]\nnwe = 3", "load.mix.nwe is unknown; use one of: blind, delete"),
         ("[faults.kil]", "faults.kil is unknown; use one of: blink, bridge"),
         ("[faults.kill]\nwieght = 3", "faults.kill.wieght is unknown; use one of: weight"),

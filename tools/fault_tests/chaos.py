@@ -7,6 +7,8 @@ reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan
     tools/chaos.py                          20 kills of three nodes with RocksDB, about three minutes
     tools/chaos.py --plan all               another plan: a name from --list, or a file
     tools/chaos.py --plan resize --rounds 1 three nodes join, and three leave; also --rate
+    tools/chaos.py --plan watch-and-types      watches, counters, sets and maps, with kills, a join and a leave
+    tools/chaos.py --plan release --seconds 1800    upgrade from 0.2, then all features, a backup and a restore
     tools/chaos.py --list
     tools/chaos.py --kills 3 --seed 7 --json
     tools/chaos.py --nodes 5 --history history.jsonl
@@ -24,19 +26,28 @@ is a period without a successful call. An outage of one worker lasts from the st
 Convergence is first measured without reads, from hint counts, Merkle trees and `explain`. After the plan's
 `converge_s`, every key is read from all owners, which repairs any remaining differences.
 
+Plans with an upgrade, watches or convergent types also count operations by kind. An operation is "verified" if its key
+was finally read and passed every check, and "restored" if it ended before the last backup began and its key also
+passed in the restored cluster. Resource use is judged only after a soak of at least ten minutes.
+
 Further fault tests, each with its own --help: tools/chaos.py sets, detection and flood.
 """
 
-from contextlib import ExitStack
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from threading import Event
 from typing import IO, Annotated, Literal
 
+from harness.background import background_thread
 from harness.cluster import run_folder
+from harness.output import Progress
 from harness.runner import Seed, exit_with_list, random_seed, replay_command
 from msgspec import Struct, field
 
 from fault_tests.experiment import plan as plans
-from fault_tests.experiment.history import Line, Recorder, check_complete, read
+from fault_tests.experiment.history import FaultRecord, Line, Recorder, check_complete, read
 from fault_tests.experiment.linearizable_verdict import operations_in
 from fault_tests.experiment.plan import LinearizablePlan, Plan, PlanError
 from fault_tests.experiment.run import run_plan
@@ -48,13 +59,15 @@ from zdynamo.simulation.checks.linearizability import write_history
 
 __all__ = ["Options", "run", "show"]
 
+LOG_SECONDS = 30.0
+
 
 class Options(Struct):
     plan: Annotated[str, "name or file of the plan to run"] = "kills"
     list: Annotated[bool, "list the bundled plans"] = False
     check: Annotated[Path | None, "only check the history of an earlier run"] = None
     steps: Annotated[int | None, "number of steps to run", {"flags": ["--steps", "--kills", "--rounds"]}] = None
-    seconds: Annotated[float | None, "start no new step after N seconds"] = None
+    seconds: Annotated[float | None, "start no new step after N seconds, and soak until then"] = None
     nodes: Annotated[int | None, "number of nodes"] = None
     storage: Annotated[Literal["rocksdb", "memory"] | None, "storage engine"] = None
     workers: Annotated[int | None, "number of load threads"] = None
@@ -111,8 +124,27 @@ def record_history(options: Options) -> list[Line]:
     with run_folder("chaos", options.keep) as folder, ExitStack() as stack, progress_bar(name, plan.steps) as progress:
         file = stack.enter_context(_open_output("--history", options.history, "wb")) if options.history else None
         recorder = Recorder(file)
-        run_plan(plan, name, options.seed, folder, recorder, progress)
+        run_plan(plan, name, options.seed, folder, recorder, stack.enter_context(_logging(progress, recorder)))
     return recorder.lines
+
+
+@contextmanager
+def _logging(progress: Progress, recorder: Recorder) -> Iterator[Progress]:
+    """Yield a wrapper of `progress`. Without a terminal for the progress bar, print the progress periodically."""
+    latest: dict[str, object] = {}
+
+    def update(**fields: object) -> None:
+        latest.update(fields)
+        progress(**fields)
+
+    def log(stop: Event) -> None:
+        while not stop.wait(LOG_SECONDS) and not sys.stderr.isatty():
+            faults = sum(isinstance(line, FaultRecord) for line in recorder.lines)
+            counts = f"{len(recorder.lines):,} history lines, {faults} faults"
+            note(f"{recorder.now_ms() / 1000:.0f} s: {counts}; now: {latest.get('description')}")
+
+    with background_thread(log):
+        yield update
 
 
 def _open_output(flag: str, path: Path, mode: str) -> IO[bytes]:

@@ -1,9 +1,10 @@
 """A local cluster whose nodes can be killed, restarted and queried individually."""
 
+import string
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -25,9 +26,11 @@ class KillableCluster(LocalCluster):
     """A cluster of processes that runs from `start` until the context or this process exits."""
 
     def __init__(
-        self, *, nodes: int, folder: Path, memory: bool, flags: tuple[str, ...] = (), http: bool = False
-    ) -> None:
-        super().__init__(nodes=nodes, port=free_ports(nodes), folder=folder, memory=memory, flags=flags, http=http)
+        self, *, nodes: int, folder: Path, memory: bool, flags: tuple[str, ...] = (), http: bool = False,
+        names: Sequence[str] = string.ascii_lowercase,
+    ) -> None:  # fmt: skip
+        port = free_ports(nodes)
+        super().__init__(nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http, names=names)
 
     def topology(self) -> Topology:
         """Return the topology that the first node reports. Raises: RequestError."""
@@ -184,9 +187,10 @@ def run_folder(tool: str, keep: Path | None = None) -> Iterator[Path]:
     yield keep
 
 
-def run_zdynamo(*arguments: str | Path) -> str:
-    """Run a zdynamo command and return its output. Raises: ClusterFailed."""
-    process = subprocess.run(command("zdynamo", *map(str, arguments)), capture_output=True, text=True, check=False)
+def run_zdynamo(*arguments: str | Path, program: Sequence[str] = ()) -> str:
+    """Run a command of this or another zdynamo `program`, and return its output. Raises: ClusterFailed."""
+    line = [*(program or command("zdynamo")), *map(str, arguments)]
+    process = subprocess.run(line, capture_output=True, text=True, check=False)
     if process.returncode:
         raise ClusterFailed(process.stderr.strip().removeprefix("zdynamo: "))
     return process.stdout

@@ -52,6 +52,7 @@ class Child:
         self.tls = False  # Whether the sidecars have a certificate.
         self.data = folder / name
         self.log = folder / f"{name}.log"
+        self.program = command("zdynamo")
         self.flags: list[str] = []  # Added to the flags of every start.
         self.environment: dict[str, str] = {}  # Added to the inherited environment.
         self.process: subprocess.Popen[bytes] | None = None
@@ -75,7 +76,7 @@ class Child:
         with self.log.open("ab") as log:
             self._log_offset = log.tell()
             self.process = subprocess.Popen(
-                command("zdynamo", "start", "--stop-with-stdin", "--name", self.name, *ports, *self.flags, *flags),
+                [*self.program, "start", "--stop-with-stdin", "--name", self.name, *ports, *self.flags, *flags],
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,

@@ -1,18 +1,29 @@
 """Backup under load, and verification of a cluster restored from the last backup."""
 
-from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
-from harness.cluster import KillableCluster, run_zdynamo
+from harness.cluster import run_zdynamo, wait_until
 
-from fault_tests.experiment.convergence import THREADS, Key, read_all_replicas
-from fault_tests.experiment.history import BackupSpan, FinalValues, Recorder, RestoredValues
+from fault_tests.experiment.convergence import DEADLINE_MS, REPLICAS, THREADS, read_all_replicas
+from fault_tests.experiment.history import (
+    BackupSpan,
+    FinalValues,
+    Recorder,
+    RestoredValues,
+    RestoreStart,
+    written_keys,
+)
 from fault_tests.experiment.plan import Plan
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.workloads.linearizable_workers import read_linearizable_keys
+from fault_tests.workloads.type_workers import read_typed_keys
 from zdynamo.client import Client
+from zdynamo.devtools.local_cluster import node_names
 
 FOLDER = "backups"
+READY_SECONDS = 120.0  # Timeout for the restored nodes to start, and again to deliver their hints.
 
 
 def back_up(cluster: ChaosCluster, folder: Path, recorder: Recorder) -> None:
@@ -22,13 +33,24 @@ def back_up(cluster: ChaosCluster, folder: Path, recorder: Recorder) -> None:
     recorder.add(BackupSpan(from_ms, recorder.now_ms()))
 
 
-def verify_restore(folder: Path, plan: Plan, keys: Sequence[Key], recorder: Recorder) -> None:
+def verify_restore(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]], recorder: Recorder) -> None:
     """Restore the last backup to a new cluster and record each key's values. Raises: ClusterFailed, RequestError."""
     restored = folder / "restored"
     run_zdynamo("restore", folder / FOLDER, "--data", restored)
-    with KillableCluster(nodes=plan.nodes, folder=restored, memory=False) as cluster:
-        cluster.start_and_open()
-        with Client(*cluster.addresses) as client, ThreadPoolExecutor(THREADS) as pool:
-            for found in pool.map(lambda key: read_all_replicas(client, key, min(3, plan.nodes)), keys):
+    names = node_names(restored, None)
+    with ChaosCluster(
+        nodes=len(names), names=names, clients=1, folder=restored, seed=0, settings=settings,
+        needs={"sidecars"} if plan.has_sidecars else set(),
+    ) as cluster:  # fmt: skip
+        cluster.start()
+        cluster.wait_ready(READY_SECONDS)
+        wait_until(lambda: cluster.count_hints() == 0, READY_SECONDS)
+        recorder.add(RestoreStart())
+        keys, quorum = written_keys(recorder.lines), min(REPLICAS, len(names))
+        with Client(*cluster.addresses, deadline_ms=DEADLINE_MS) as client, ThreadPoolExecutor(THREADS) as pool:
+            for found in pool.map(lambda key: read_all_replicas(client, key, quorum), keys):
                 values = found.values if isinstance(found, FinalValues) else ()
                 recorder.add(RestoredValues(found.bucket, found.key, values))
+            read_typed_keys(client, recorder)
+        if plan.linearizable:
+            read_linearizable_keys(plan.linearizable, cluster, recorder, plan.load.deadline_ms)

@@ -8,16 +8,21 @@ import threading
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import IO
+from typing import IO, Literal
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.console import WrongUsage
 from zdynamo.simulation.checks.history import History, Operation, OperationKind, OperationOutcome
 from zdynamo.simulation.checks.register_model import Operation as RegisterOperation
 
 STRICT, SLOPPY = "strict", "sloppy"  # buckets: with pr=2 and pw=2, and with the defaults
+LWW, MERGE, LINEARIZABLE = "lww", "merge", "checked"  # More buckets.
+COUNTER, SET, MAP = "counter", "set", "map"  # Buckets that are named after their types.
+ARCHIVE = "archive"  # Prefix of keys that are written once, before the upgrade and the faults.
+REDIS = "redis:"  # Prefix of the keys of Redis clients.
 EVERYWHERE = "every replica"
 RESTORED = "the restored cluster"
 
@@ -35,6 +40,7 @@ class Header(Struct, tag="header"):
     must_converge_s: float = 0.0
     must_p999_ms: float = 0.0
     must_p99_times: float = 0.0
+    required: list[str] = []  # The kinds of operation that must make progress. See `coverage.required_kinds`.
 
 
 class Call(Struct, tag="call", omit_defaults=True, kw_only=True):
@@ -86,6 +92,56 @@ class LockCall(Struct, tag="lock", omit_defaults=True, kw_only=True):
     token: int = 0  # 0 if the lock was not acquired.
     held_until_ms: float = 0.0  # The end of the lease or the start of the release, whichever came first.
     error: str = ""  # Name of the error class, if the acquisition, renewal or release failed.
+
+
+class TypeCall(Struct, tag="type-call", omit_defaults=True, kw_only=True):
+    """One operation on a counter, set, map or merged value. Every increment adds 1."""
+
+    bucket: str
+    key: str
+    action: Literal["increment", "add", "remove", "delete", "get"]
+    names: tuple[str, ...] = ()  # The members or fields that were added, removed or read, or the ID of an increment.
+    total: int = 0  # The count that a get returned.
+    strict: bool = False  # The quorum consisted of owners.
+    begin_ms: float
+    end_ms: float = 0.0
+    outcome: OperationOutcome = "ok"
+    is_final: bool = False  # A read of all owners after the end of the load.
+
+
+class Reaping(Struct, tag="reaping"):
+    """The result of emptying every counter, set and map at the end of a run."""
+
+    keys: int
+    seconds: float
+    left: list[str] = []  # Describes each key that a replica still stores.
+
+
+class WatchCheck(Struct, tag="watch", omit_defaults=True, kw_only=True):
+    """One comparison of a watch's view with gets, after a burst of writes."""
+
+    watch: str
+    begin_ms: float  # When the last write had completed and the last TTL had passed.
+    end_ms: float
+    events: dict[str, int] = {}  # Since the previous comparison, by type. Counts "expiry" separately from "delete".
+    problems: list[str] = []
+
+
+class ResourceSample(Struct, tag="resources"):
+    """The resource use of a process or data directory during the soak. Sizes are in MiB."""
+
+    name: str  # Such as "a" or "a/redis".
+    at_ms: int
+    values: dict[str, float]  # By resource.
+    pid: int = 0  # Set if the faults spare the process.
+
+
+class UpgradeSpan(Struct, tag="upgrade"):
+    """A rolling upgrade, from the first node's stop until every node has activated the new feature level."""
+
+    release: str
+    at_ms: int
+    ended_ms: int
 
 
 class FaultRecord(Struct, tag="fault", kw_only=True):
@@ -145,6 +201,10 @@ class BackupSpan(Struct, tag="backup"):
     until_ms: float
 
 
+class RestoreStart(Struct, tag="restore"):
+    """Marks that all later lines describe the cluster that was restored from the last backup."""
+
+
 class RestoredValues(Struct, tag="restored"):
     """A key's values in the cluster restored from the last backup."""
 
@@ -193,6 +253,12 @@ Line = (
     | LinearizableHeader
     | LinearizableCall
     | LockCall
+    | TypeCall
+    | Reaping
+    | WatchCheck
+    | ResourceSample
+    | UpgradeSpan
+    | RestoreStart
     | FaultRecord
     | NodeExit
     | RebalanceSpan
@@ -270,7 +336,7 @@ def check_complete(lines: Sequence[Line]) -> None:
 def history_of(lines: Iterable[Line]) -> History:
     """Convert history lines to the input of the simulator's invariant checks."""
     operations: list[Operation] = []
-    history = History(operations=operations, ended_ms=0)
+    history = History(operations=operations, ended_ms=0, lww=frozenset({LWW}))
     for number, line in enumerate(lines):
         if isinstance(line, Call):
             operations.append(_operation(line, number))
@@ -294,6 +360,28 @@ def restored_history_of(lines: Sequence[Line]) -> History | None:
     restored = (line for line in lines if isinstance(line, RestoredValues))
     history.final = {(line.bucket, line.key.encode()): {RESTORED: _bytes(line.values)} for line in restored}
     return history
+
+
+def split_at_restore(lines: Sequence[Line]) -> tuple[Sequence[Line], list[Line]]:
+    """Return the original cluster's lines, and the linearizable and type calls that the restored cluster must explain.
+
+    A write that ended before the last backup began must be present. A write that overlaps the backup may be present.
+    """
+    start = next((at for at, line in enumerate(lines) if isinstance(line, RestoreStart)), None)
+    if start is None:
+        return lines, []
+    backup = [line for line in lines if isinstance(line, BackupSpan)][-1]
+    earlier = (_as_of_backup(line, backup) for line in lines[:start])
+    return lines[:start], [*(line for line in earlier if line is not None), *lines[start:]]
+
+
+def _as_of_backup(line: Line, backup: BackupSpan) -> Line | None:
+    if isinstance(line, TypeCall) and line.action != "get" and line.begin_ms <= backup.until_ms:
+        return line if line.end_ms < backup.from_ms or line.outcome == "nothing" else replace(line, outcome="unknown")
+    if isinstance(line, LinearizableCall) and not line.is_final and line.operation.called <= backup.until_ms:
+        is_certain = line.operation.returned < backup.from_ms or line.operation.outcome == "not_applied"
+        return line if is_certain else LinearizableCall(replace(line.operation, outcome="unknown"))
+    return line if isinstance(line, LinearizableHeader) else None
 
 
 def _operation(call: Call, number: int) -> Operation:

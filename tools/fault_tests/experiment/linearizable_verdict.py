@@ -1,12 +1,21 @@
 """The checks of the linearizable workload: linearizability, counters, locks and progress."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 from msgspec import Struct
 
-from fault_tests.experiment.history import FaultRecord, Line, LinearizableCall, LinearizableHeader, LockCall
+from fault_tests.experiment.history import (
+    LINEARIZABLE,
+    REDIS,
+    FaultRecord,
+    Line,
+    LinearizableCall,
+    LinearizableHeader,
+    LockCall,
+    split_at_restore,
+)
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.linearizability import Operation, check
 
@@ -34,13 +43,18 @@ class LinearizableSummary(Struct):
     longest_without_write_s: float
 
 
-def operations_in(lines: Iterable[Line]) -> list[Operation]:
+def operations_in(lines: Sequence[Line]) -> list[Operation]:
     """Return the operations on registers and counters, which are the input of the linearizability checker."""
-    return [line.operation for line in lines if isinstance(line, LinearizableCall)]
+    return [line.operation for line in split_at_restore(lines)[0] if isinstance(line, LinearizableCall)]
 
 
-def judge_linearizable(lines: Sequence[Line]) -> tuple[LinearizableSummary | None, list[Violation]]:
-    """Return the statistics and violations of the linearizable workload, or (None, []) if the run had none."""
+def judge_linearizable(
+    lines: Sequence[Line], *, is_restored: bool = False
+) -> tuple[LinearizableSummary | None, list[Violation]]:
+    """Return the statistics and violations of the linearizable workload, or (None, []) if the run had none.
+
+    A restored cluster receives only the final reads, so `is_restored` omits the check for progress.
+    """
     header = next((line for line in lines if isinstance(line, LinearizableHeader)), None)
     if header is None:
         return None, []
@@ -49,9 +63,13 @@ def judge_linearizable(lines: Sequence[Line]) -> tuple[LinearizableSummary | Non
     clock_faults = [line for line in lines if isinstance(line, FaultRecord) and line.kind == "clock"]
     summary = _summarize(calls, locks)
     violations = [
-        *(Violation("linearizable", str(finding)) for finding in check(operations_in(calls))),
+        *(
+            Violation("linearizable", str(each), (LINEARIZABLE, each.key.encode()))
+            for each in check(operations_in(calls))
+        ),
         *_counters(summary.counters),
-        *_progress(header, summary, calls),
+        *(() if is_restored else _progress(header, summary)),
+        *_unread(calls),
     ]
     holds = defaultdict[str, list[LockCall]](list)
     for lock in sorted((lock for lock in locks if lock.token), key=lambda lock: lock.token):
@@ -62,9 +80,9 @@ def judge_linearizable(lines: Sequence[Line]) -> tuple[LinearizableSummary | Non
 
 
 def _summarize(calls: Sequence[LinearizableCall], locks: Sequence[LockCall]) -> LinearizableSummary:
-    succeeded = Counter(_kind_of(call.operation) for call in calls if call.operation.outcome == "ok")
+    succeeded = Counter(kind_of(call.operation) for call in calls if call.operation.outcome == "ok")
     succeeded.update("lock" for lock in locks if lock.token)
-    failed = Counter(f"{_kind_of(call.operation)} {call.error}" for call in calls if call.error)
+    failed = Counter(f"{kind_of(call.operation)} {call.error}" for call in calls if call.error)
     failed.update(f"lock {lock.error}" for lock in locks if lock.error)
     counters = defaultdict[str, CounterTotals](CounterTotals)
     for call in calls:
@@ -84,8 +102,10 @@ def _summarize(calls: Sequence[LinearizableCall], locks: Sequence[LockCall]) -> 
     )
 
 
-def _kind_of(operation: Operation) -> str:
-    """Return the operation's name in `LinearizableMix`."""
+def kind_of(operation: Operation) -> str:
+    """Return the operation's name in `LinearizableMix`, or a name such as "redis put"."""
+    if operation.key.startswith(REDIS):
+        return f"redis {operation.action}"
     if operation.if_version is None:
         return operation.action
     return "compare_and_set" if operation.action == "put" else "compare_and_delete"
@@ -95,7 +115,7 @@ def _counters(counters: dict[str, CounterTotals]) -> Iterator[Violation]:
     for key, each in counters.items():
         if each.final is not None and not each.acknowledged <= each.final <= each.acknowledged + each.unknown:
             increments = f"{each.acknowledged} acknowledged and {each.unknown} unknown increments"
-            yield Violation("counters", f"{key} is {each.final} after {increments}")
+            yield Violation("counters", f"{key} is {each.final} after {increments}", (LINEARIZABLE, key.encode()))
 
 
 def _locks(holds: Sequence[LockCall], clock_faults: Sequence[FaultRecord]) -> Iterator[Violation]:
@@ -114,15 +134,18 @@ def _locks(holds: Sequence[LockCall], clock_faults: Sequence[FaultRecord]) -> It
             yield Violation("mutual-exclusion", what)
 
 
-def _progress(
-    header: LinearizableHeader, summary: LinearizableSummary, calls: Sequence[LinearizableCall]
-) -> Iterator[Violation]:
+def _progress(header: LinearizableHeader, summary: LinearizableSummary) -> Iterator[Violation]:
     for kind in header.kinds:
         if (count := summary.succeeded.get(kind, 0)) < SUCCESSES_MIN:
             yield Violation("progress", f"only {count} {kind} calls succeeded, but a verdict needs {SUCCESSES_MIN}")
     failed = sum(summary.failed.values())
     if failed > (0 if header.must_not_fail else FAILED_SHARE_MAX * summary.calls):
         yield Violation("progress", f"{failed} of {summary.calls} calls failed: {', '.join(summary.failed)}")
+
+
+def _unread(calls: Sequence[LinearizableCall]) -> Iterator[Violation]:
     read = {call.operation.key for call in calls if call.is_final and call.operation.outcome == "ok"}
     for key in sorted({call.operation.key for call in calls} - read):
-        yield Violation("progress", f"{key} could not be read after the faults were cleared")
+        yield Violation(
+            "progress", f"{key} could not be read after the faults were cleared", (LINEARIZABLE, key.encode())
+        )

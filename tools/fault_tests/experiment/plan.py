@@ -3,7 +3,7 @@
 import tomllib
 import typing
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct, field
@@ -65,11 +65,13 @@ class LoadPlan(Struct, forbid_unknown_fields=True):
     rate: Positive = 800  # Target operations per second, over all workers.
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 5_000
     strict: Share = 0.5  # Share of workers that use a separate bucket with pr=2 and pw=2.
+    lww: Share = 0.0  # Share of workers that use a last-write-wins bucket.
     keys: Annotated[int, Meta(ge=1)] = 200  # Keys shared by all workers of a bucket.
     sets: Annotated[int, Meta(ge=1)] = 20
     value_bytes: Annotated[int, Meta(ge=64, le=2**20)] = 100
     ttl_ms: Annotated[int, Meta(ge=0)] = 0  # Of every put. It must outlast the run: an expired value counts as lost.
     preload: Annotated[int, Meta(ge=0)] = 0  # keys put before the first fault
+    archive: Annotated[int, Meta(ge=0)] = 0  # Keys put before the upgrade and the first fault, and never changed.
     mix: OperationMix = field(default_factory=OperationMix)
 
 
@@ -92,6 +94,8 @@ class LinearizablePlan(Struct, forbid_unknown_fields=True):
     registers: Annotated[int, Meta(ge=0)] = 8
     counters: Annotated[int, Meta(ge=0)] = 4
     locks: Annotated[int, Meta(ge=1)] = 3
+    redis_workers: Annotated[int, Meta(ge=0, le=200)] = 0  # Redis clients, which use separate registers and counters.
+    redis_rate: Positive = 20  # Target commands per second, over all Redis clients.
     must_not_fail: bool = False  # Every call must succeed, so the counters must be exact.
     consistency: Consistency = "linearizable"  # Set by --linearizable eventual.
     mix: LinearizableMix = field(default_factory=LinearizableMix)
@@ -110,6 +114,21 @@ class LinearizablePlan(Struct, forbid_unknown_fields=True):
         self.mix = LinearizableMix(get=2, put=1, compare_and_set=0, compare_and_delete=0, increment=0, lock=0)
 
 
+class TypesPlan(Struct, forbid_unknown_fields=True):
+    """A workload on counter, set, map and merge buckets, which shares the deadline of `LoadPlan`."""
+
+    workers: Annotated[int, Meta(ge=1, le=200)] = 4
+    rate: Positive = 60  # Target steps per second, over all workers. A step is one or two operations.
+    keys: Annotated[int, Meta(ge=1)] = 6  # Shared keys in each bucket.
+
+
+class WatchPlan(Struct, forbid_unknown_fields=True):
+    """A key watch and a prefix watch in every type of bucket, and one writer of the watched keys."""
+
+    rate: Positive = 20  # Target writes per second within a burst.
+    keys: Annotated[int, Meta(ge=1)] = 3  # Watched keys in each bucket.
+
+
 class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     """The settings of a chaos experiment. Each of its steps consists of a quiet period, faults and recovery."""
 
@@ -121,6 +140,10 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     joining: Annotated[int, Meta(ge=0)] = 0  # Number of nodes that join, and that leave, in each step.
     steady_rounds: Annotated[int, Meta(ge=0)] = 0  # Additional rounds of faults after each join and each leave.
     backs_up: bool = False  # Back up in each step, and restore the last backup at the end.
+    upgrade_from: Literal["0.2"] | None = None  # Start with this release and a cluster key, and upgrade under load.
+    # After the steps, inject faults until `seconds` have passed. These faults spare one node, whose resource use must
+    # level off.
+    soaks: bool = False
     at_once: Annotated[int, Meta(ge=1)] = 1  # Concurrent faults per step, or per join or leave.
     calm_s: Span = (1.0, 2.0)  # before each step
     middle_s: Span = (0.0, 2.0)  # Delay from the start of rebalancing to the faults.
@@ -134,8 +157,15 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     must_p99_times: Annotated[float, Meta(ge=0)] = 0.0
     load: LoadPlan = field(default_factory=LoadPlan)
     linearizable: LinearizablePlan | None = None
+    types: TypesPlan | None = None
+    watches: WatchPlan | None = None
     node: dict[str, dict[str, Setting]] = {}  # settings of all nodes, as in zdynamo.toml
     faults: dict[str, dict[str, Any]] = {}  # kind to its settings
+
+    @property
+    def has_sidecars(self) -> bool:
+        """Whether the nodes run their HTTP and Redis sidecars."""
+        return bool(self.upgrade_from or (self.linearizable and self.linearizable.redis_workers))
 
     def kinds(self) -> list[Fault]:
         """Return the plan's faults with their settings. Raises: PlanError."""
@@ -184,8 +214,15 @@ def check(plan: Plan) -> None:
         _check_linearizable(plan.linearizable)
     if plan.nodes + plan.joining * plan.steps > NODES_MAX:
         raise PlanError(f"joining = {plan.joining} for {plan.steps} steps exceeds the limit of {NODES_MAX} nodes")
-    if plan.backs_up and plan.memory:
-        raise PlanError("backs_up requires RocksDB: set memory = false")
+    if plan.load.strict + plan.load.lww > 1:
+        raise PlanError("load.strict and load.lww add up to more than 1: lower one of them")
+    for name in ("backs_up", "upgrade_from", "soaks"):
+        if getattr(plan, name) and plan.memory:
+            raise PlanError(f"{name} requires RocksDB: set memory = false")
+    if plan.soaks and (plan.nodes < 3 or not kinds):
+        raise PlanError("soaks requires three nodes and a table such as [faults.kill]")
+    if plan.has_sidecars and any(kind.needs in ("relay", "mounts") for kind in kinds):
+        raise PlanError("upgrade_from and linearizable.redis_workers exclude link and full-disk faults: remove those")
     for fault, name in zip(kinds, plan.faults, strict=True):
         if plan.nodes < fault.nodes_min:
             raise PlanError(f"faults.{name} needs {fault.nodes_min} nodes, but the plan has {plan.nodes}")

@@ -1,17 +1,23 @@
 """Execution of an experiment: start a cluster, apply load, inject faults and record the history."""
 
 import random
+import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import Any
 
 from harness.cluster import wait_until
 from harness.output import Progress
+from msgspec.structs import replace
 
 from fault_tests.experiment.backups import back_up, verify_restore
 from fault_tests.experiment.convergence import converge
+from fault_tests.experiment.coverage import required_kinds
 from fault_tests.experiment.history import (
+    LWW,
+    MERGE,
     STRICT,
     FaultRecord,
     Header,
@@ -23,12 +29,16 @@ from fault_tests.experiment.history import (
     UnownedData,
     written_keys,
 )
+from fault_tests.experiment.levelling import sampling
 from fault_tests.experiment.plan import KINDS, Plan
-from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.experiment.upgrade import cluster_key, program_of, upgrade
+from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.tmpfs import may_mount
 from fault_tests.workloads.clients import clients_of
 from fault_tests.workloads.linearizable_workers import linearizable_load
+from fault_tests.workloads.type_workers import empty_typed_keys, read_typed_keys, type_load
+from fault_tests.workloads.watch_workers import watch_load
 from fault_tests.workloads.workers import working
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import ClusterFailed
@@ -40,7 +50,12 @@ POLL_SECONDS = 0.1  # Polling interval during rebalancing.
 FAULT_GAP_SECONDS = 0.3  # Longest delay between the faults of a step.
 STATUS_ATTEMPTS = 10
 FINAL_DEADLINE_MS = 5_000
-STRICT_SETTINGS = {"pr": 2, "pw": 2}
+START_SECONDS = 120.0
+BUCKETS: dict[str, dict[str, Any]] = {
+    f"buckets.{STRICT}": {"pr": 2, "pw": 2},
+    f"buckets.{LWW}": {"conflict": "lww"},
+    f"buckets.{MERGE}": {"conflict": "merge:zdynamo.merge:counts", "pr": 2, "pw": 2},
+}
 
 
 class Experiment:
@@ -58,6 +73,8 @@ class Experiment:
         self._faults = plan.kinds()
         self._active: list[tuple[ActiveFault, FaultRecord]] = []
         self._before: list[FaultRecord] = []  # Faults of the previous step.
+        self._spared: set[str] = set()
+        self.fault_gate = threading.Lock()  # No fault starts while a workload holds this lock.
 
     def steps(self) -> None:
         """Run the plan's steps. Raises: ClusterFailed."""
@@ -67,14 +84,14 @@ class Experiment:
             if self._plan.seconds and time.monotonic() - started > self._plan.seconds:
                 break
             self._restart_exited()
-            if self._plan.backs_up:
-                self._progress(description="backing up")
-                back_up(self._cluster, self._folder, self._recorder)
+            self._back_up()
             if self._plan.joining:
                 self._join_and_leave()
             else:
                 self._inject_and_recover()
             self._progress(advance=1)
+        if self._plan.soaks:
+            self._soak(started + self._plan.seconds)
         self._wait(self._plan.calm_s, "no faults")
         self._restart_exited()
 
@@ -88,6 +105,21 @@ class Experiment:
             records = 0 if self._plan.memory else self._cluster.count_unowned_records(owned)
             self._recorder.add(UnownedData(partitions=partitions, records=records))
         self._record(self._cluster.exits(), self._before)
+
+    def _back_up(self) -> None:
+        if self._plan.backs_up:
+            self._progress(description="backing up")
+            back_up(self._cluster, self._folder, self._recorder)
+
+    def _soak(self, until_s: float) -> None:
+        """Inject faults that spare one node until the monotonic time `until_s`, and sample the resource use."""
+        spared = self._rng.choice(self._cluster.names)
+        self._spared = {spared}
+        with sampling(self._cluster, spared, self._recorder):
+            self._round()
+            while time.monotonic() < until_s:
+                self._round()
+        self._back_up()
 
     def _join_and_leave(self) -> None:
         """Add nodes, wait for a quiet period, then remove the same number of nodes."""
@@ -109,9 +141,12 @@ class Experiment:
 
     def _steady_rounds(self) -> None:
         for _ in range(self._plan.steady_rounds):
-            self._wait(self._plan.calm_s, "no faults")
-            self._restart_exited()
-            self._inject_and_recover()
+            self._round()
+
+    def _round(self) -> None:
+        self._wait(self._plan.calm_s, "no faults")
+        self._restart_exited()
+        self._inject_and_recover()
 
     def _change(self, action: str, names: Sequence[str], began_ms: float) -> None:
         """Inject faults during a rebalance and wait for the rebalance to complete."""
@@ -142,7 +177,8 @@ class Experiment:
     def _inject_and_recover(self) -> None:
         """Inject and clear one step's faults, then wait until all nodes see each other alive."""
         try:
-            self._inject_all()
+            with self.fault_gate:
+                self._inject_all()
             self._detect()
             self._wait(self._plan.fault_s, "; ".join(active.what for active, _ in self._active))
         finally:
@@ -150,7 +186,7 @@ class Experiment:
         self._recover(ended)
 
     def _inject_all(self) -> None:
-        targets = Targets(self._cluster, self._rng, set())
+        targets = Targets(self._cluster, self._rng, set(self._spared))
         count = min(self._plan.at_once, len(self._faults))
         kinds: list[Fault] = []
         while len(kinds) < count:
@@ -240,43 +276,65 @@ def is_exit_expected(name: str, faults: Sequence[FaultRecord]) -> bool:
 
 def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder, progress: Progress) -> None:
     """Run a plan and record its history. Raises: ClusterFailed, RequestError if no verdict is possible."""
-    recorder.add(Header(name, seed, plan.nodes, plan.must_converge_s, plan.must_p999_ms, plan.must_p99_times))
+    limits = plan.must_converge_s, plan.must_p999_ms, plan.must_p99_times
+    recorder.add(Header(name, seed, plan.nodes, *limits, required_kinds(plan)))
+    progress(description="starting")
     with ExitStack() as stack:
-        progress(description="starting")
-        cluster = stack.enter_context(cluster_of(plan, seed, folder))
-        cluster.start_and_open()
-        clients = clients_of(cluster, plan.load.deadline_ms)
-        for each in clients:
-            stack.callback(each.close)
-        linearizable = (
-            linearizable_load(plan.linearizable, cluster, recorder, plan.load.deadline_ms, seed)
-            if plan.linearizable
-            else nullcontext()
-        )
-        with linearizable, working(plan.load, clients, recorder, seed):
-            from_ms = int(recorder.now_ms())
+        if plan.upgrade_from:
+            key = stack.enter_context(cluster_key(plan.upgrade_from, folder))
+            plan = replace(plan, node=plan.node | {"security": plan.node.get("security", {}) | {"keys": [str(key)]}})
+        with cluster_of(plan, seed, folder) as cluster:
+            cluster.start_release(program_of(plan.upgrade_from)) if plan.upgrade_from else cluster.start()
+            cluster.wait_ready(START_SECONDS)
             experiment = Experiment(plan, seed, folder, cluster, recorder, progress)
-            experiment.steps()
-            recorder.add(LoadSpan(from_ms, int(recorder.now_ms())))
-        time.sleep(plan.quiet_s)
-        with Client(*cluster.addresses, deadline_ms=FINAL_DEADLINE_MS) as client:
-            converge(client, written_keys(recorder.lines), recorder, plan.converge_s, cluster, progress)
-        experiment.finish()
-    if plan.backs_up:
-        progress(description="restoring the last backup")
-        verify_restore(folder, plan, written_keys(recorder.lines), recorder)
+            _run_under_load(experiment, plan, seed, cluster, recorder, progress)
+            time.sleep(plan.quiet_s)
+            with Client(*cluster.addresses, deadline_ms=FINAL_DEADLINE_MS) as client:
+                converge(client, written_keys(recorder.lines), recorder, plan.converge_s, cluster, progress)
+                if plan.types:
+                    read_typed_keys(client, recorder)
+                    progress(description="waiting for emptied keys to be reaped")
+                    empty_typed_keys(client, recorder)
+            experiment.finish()
+        if plan.backs_up:
+            progress(description="restoring the last backup")
+            verify_restore(folder, plan, plan.node | BUCKETS, recorder)
+
+
+def _run_under_load(
+    experiment: Experiment, plan: Plan, seed: int, cluster: ChaosCluster, recorder: Recorder, progress: Progress
+) -> None:
+    """Run the upgrade and the steps. The workloads that need the newest feature level start after the upgrade."""
+    deadline_ms = plan.load.deadline_ms
+    with ExitStack() as stack:
+        clients = [stack.enter_context(closing(each)) for each in clients_of(cluster, deadline_ms)]
+        stack.enter_context(working(plan.load, clients, recorder, seed))
+        if plan.upgrade_from:
+            upgrade(cluster, plan.upgrade_from, recorder, progress)
+        progress(description="creating buckets")
+        if plan.linearizable:
+            stack.enter_context(linearizable_load(plan.linearizable, cluster, recorder, deadline_ms, seed))
+        if plan.types:
+            stack.enter_context(type_load(plan.types, clients, recorder, deadline_ms, seed))
+        if plan.watches:
+            stack.enter_context(watch_load(plan.watches, clients, recorder, experiment.fault_gate, seed))
+        from_ms = int(recorder.now_ms())
+        experiment.steps()
+        recorder.add(LoadSpan(from_ms, int(recorder.now_ms())))
 
 
 def cluster_of(plan: Plan, seed: int, folder: Path) -> ChaosCluster:
-    """Create a cluster with the TCP relay, adjustable clocks and resizable disks that the plan's faults require."""
-    needs = {kind.needs for kind in plan.kinds() if kind.needs}
+    """Create a cluster with the TCP relay, adjustable clocks, resizable disks and sidecars that the plan requires."""
+    needs: set[Facility] = {kind.needs for kind in plan.kinds() if kind.needs}
+    if plan.has_sidecars:
+        needs.add("sidecars")
     return ChaosCluster(
         nodes=plan.nodes,
         clients=plan.load.clients,
         folder=folder,
         seed=seed,
         memory=plan.memory,
-        settings=plan.node | {f"buckets.{STRICT}": STRICT_SETTINGS},
+        settings=plan.node | BUCKETS,
         needs=needs if may_mount() else needs - {"mounts"},
         joining=plan.joining * plan.steps,
     )

@@ -1,14 +1,16 @@
 """Checking a history against the guarantees, and printing the verdict and statistics."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from harness.output import format_cell, show_rows, show_summary
 from msgspec import Struct, field
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
-from fault_tests.experiment import linearizable_verdict
+from fault_tests.experiment import levelling, linearizable_verdict, type_verdict, watch_verdict
+from fault_tests.experiment.coverage import Coverage, judge_coverage
 from fault_tests.experiment.history import (
+    RESTORED,
     Call,
     Convergence,
     FaultRecord,
@@ -20,9 +22,12 @@ from fault_tests.experiment.history import (
     RebalanceSpan,
     UnownedData,
     UnreadableKey,
+    UpgradeSpan,
     history_of,
     restored_history_of,
+    split_at_restore,
 )
+from fault_tests.experiment.levelling import Resources
 from fault_tests.experiment.linearizable_verdict import LinearizableSummary, judge_linearizable
 from fault_tests.experiment.statistics import (
     Latency,
@@ -35,6 +40,8 @@ from fault_tests.experiment.statistics import (
     longest_worker_gap_ms,
     spread,
 )
+from fault_tests.experiment.type_verdict import TypeSummary
+from fault_tests.experiment.watch_verdict import WatchSummary
 from zdynamo.console import note
 from zdynamo.simulation.checks.client_invariants import Violation, check
 
@@ -84,6 +91,11 @@ class Verdict(Struct, kw_only=True):
     convergence: Convergence
     seconds: float = 0.0
     linearizable: LinearizableSummary | None = None
+    upgrade: UpgradeSpan | None = None
+    types: TypeSummary | None = None
+    watches: dict[str, WatchSummary] = field(default_factory=dict)
+    resources: Resources | None = None
+    coverage: dict[str, Coverage] = field(default_factory=dict)  # By kind of operation.
 
     @property
     def holds(self) -> bool:
@@ -114,20 +126,31 @@ def judge(lines: Sequence[Line]) -> Verdict:
     changes = [line for line in lines if isinstance(line, RebalanceSpan)]
     changing = latency_within(calls, changes) if changes else None
     calm = latency_within(calls, [line for line in lines if isinstance(line, QuietSpan)]) if changes else None
-    restored = restored_history_of(lines)
-    linearizable, violations = judge_linearizable(lines)
+    original, restored = split_at_restore(lines)
+    linearizable, violations = judge_linearizable(original)
+    types, type_violations = type_verdict.judge_types(original)
+    watches, watch_violations = watch_verdict.judge_watches(original)
+    resources, resource_violations = levelling.judge_resources(original)
     violations += [
-        *check(history_of(lines)), *(check(restored) if restored else ()),
+        *check(history_of(lines)), *type_violations, *watch_violations, *resource_violations,
         *_convergence(convergence, header, injected), *_unreadable(unreadable),
         *_hints_drain(convergence), *_no_crash(exits), *_service(header, around),
         *_left_over(lines), *_service_in_changes(header, changing, calm),
     ]  # fmt: skip
+    after_restore = _check_restored(lines, restored)
+    coverage, stalls = judge_coverage(header.required, lines, violations, after_restore)
+    violations += after_restore + stalls
     count = Counter(each.promise for each in violations)
+    checked = [
+        *GUARANTEES, *(linearizable_verdict.GUARANTEES if linearizable else ()),
+        *(type_verdict.GUARANTEES if types else ()), *(watch_verdict.GUARANTEES if watches else ()),
+        *(["progress"] if coverage else ()), *([levelling.GUARANTEE] if resources and resources.is_judged else ()),
+    ]  # fmt: skip
     puts = sum(call.kind == "put" and call.outcome == "ok" for call in calls)
     return Verdict(
         plan=header.plan,
         seed=header.seed,
-        promises={name: count[name] for name in GUARANTEES + (linearizable_verdict.GUARANTEES if linearizable else ())},
+        promises={name: count[name] for name in [*checked, *count]},
         violations=[_describe(each) for each in violations[:VIOLATIONS_MAX]],
         faults=dict(sorted(Counter(fault.kind for fault in injected).items())),
         skipped=dict(Counter(fault.skipped for fault in faults if fault.skipped)),
@@ -151,7 +174,22 @@ def judge(lines: Sequence[Line]) -> Verdict:
         convergence=convergence,
         seconds=(load.until_ms - load.from_ms) / 1000,
         linearizable=linearizable,
+        upgrade=next((line for line in lines if isinstance(line, UpgradeSpan)), None),
+        types=types,
+        watches=watches,
+        resources=resources,
+        coverage=coverage,
     )
+
+
+def _check_restored(lines: Sequence[Line], restored: Sequence[Line]) -> list[Violation]:
+    """Check the cluster that was restored from the last backup. `restored` is a result of `split_at_restore`."""
+    history = restored_history_of(lines)
+    others = judge_linearizable(restored, is_restored=True)[1] + type_verdict.judge_types(restored)[1]
+    return [
+        *(check(history) if history else ()),
+        *(replace(each, what=f"in {RESTORED}, {each.what}") for each in others),
+    ]
 
 
 def show(verdict: Verdict) -> None:
@@ -162,6 +200,7 @@ def show(verdict: Verdict) -> None:
     if verdict.linearizable:
         show_rows(("LINEARIZABLE WORKLOAD", "RESULT"), _linearizable_summary(verdict.linearizable).items())
         print()
+    _show_workloads(verdict)
     around = {f"around {kind}": latency for kind, latency in verdict.around.items()}
     periods = {"all": verdict.latency, **around, "rebalancing": verdict.changing, "steady state": verdict.calm}
     rows = [(name, *astuple(latency)) for name, latency in periods.items() if latency]
@@ -176,9 +215,27 @@ def show(verdict: Verdict) -> None:
         note(f"SKIPPED {count} times: {reason}")
     for key in verdict.unreadable[:SHOWN]:
         note(f"unreadable: {key}")
+    if verdict.resources and not verdict.resources.is_judged:
+        note(f"{levelling.GUARANTEE} was {verdict.resources.result}")
+
+
+def _show_workloads(verdict: Verdict) -> None:
+    """Print the tables that only some plans have."""
+    series = verdict.resources.series if verdict.resources else {}
+    tables: dict[tuple[str, ...], Mapping[str, Struct]] = {
+        ("OPERATION", "ACKNOWLEDGED", "FAILED", "VERIFIED", "RESTORED", "LONGEST GAP S"): verdict.coverage,
+        ("COUNTERS", "ACKNOWLEDGED", "UNKNOWN", "FINAL"): verdict.types.counters if verdict.types else {},
+        ("WATCH", "COMPARISONS", "PUTS", "DELETES", "EXPIRIES", "STALE", "MAX LAG S"): verdict.watches,
+        ("PEAK USE", "FIRST THIRD", "SECOND THIRD", "LAST THIRD", "LEVELS OFF"): series,
+    }
+    for columns, rows in tables.items():
+        if rows:
+            show_rows(columns, [(name, *astuple(row)) for name, row in rows.items()])
+            print()
 
 
 def _summary(verdict: Verdict) -> dict[str, object]:
+    upgrade, reaping = verdict.upgrade, verdict.types and verdict.types.reaping
     return {
         "operations": verdict.operations,
         "acknowledged writes": verdict.acknowledged,
@@ -191,6 +248,8 @@ def _summary(verdict: Verdict) -> dict[str, object]:
         "undetected failures": verdict.not_detected,
         "rejoin after a fault, min / median / max": _spread(verdict.rejoined),
         **{f"{change.what}, s": (change.ended_ms - change.at_ms) / 1000 for change in verdict.changes},
+        **({f"upgrade from {upgrade.release}, s": (upgrade.ended_ms - upgrade.at_ms) / 1000} if upgrade else {}),
+        **({f"reaping of {reaping.keys} emptied keys, s": reaping.seconds} if reaping else {}),
         "hints delivered": _hints(verdict.convergence),
         "Merkle trees identical": _trees(verdict.convergence),
         "replicas converged": _equal(verdict.convergence),

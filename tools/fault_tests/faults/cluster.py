@@ -9,7 +9,7 @@ import string
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Literal
@@ -22,16 +22,17 @@ from harness.observer import Observer
 from fault_tests.faults.tmpfs import FREE_MIN_MIB, SmallDisks
 from fault_tests.relay.links import SOURCE_VARIABLE, ImpairedLink
 from fault_tests.relay.process import PORT, REDIS_PORT, LoopbackNetwork, RelayProcess
-from zdynamo.devtools.local_cluster import Child
+from zdynamo.devtools.local_cluster import PORTS_USED, Child
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.server.clock import SHIFT, TEST_CLOCK
+from zdynamo.system.processes import command
 
 TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is killed.
 HAS_LEFT = "has left the cluster"  # A node's last message after a successful leave.
 NOT_VOTING = ("linearizable.catching_up", "linearizable.owners_incomplete")  # Counters of partitions.
 
-Facility = Literal["relay", "clocks", "mounts", "gateways"]  # Facilities that a run can require.
+Facility = Literal["relay", "clocks", "mounts", "gateways", "sidecars"]  # Facilities that a run can require.
 
 
 class ChaosCluster(KillableCluster):
@@ -40,19 +41,20 @@ class ChaosCluster(KillableCluster):
     def __init__(
         self, *, nodes: int, clients: int, folder: Path, seed: int, memory: bool = False,
         settings: dict[str, dict[str, Any]] | None = None, needs: Set[Facility] = frozenset(), joining: int = 0,
+        names: Sequence[str] = (),
     ) -> None:  # fmt: skip
         """Configure the nodes without starting them.
 
         `settings` applies to all nodes, by section and key. `needs` lists the facilities that the planned faults
-        require. `joining` is the number of nodes that may join later.
+        require. `joining` is the number of nodes that may join later. `names` replaces the default node names.
         """
-        super().__init__(nodes=nodes, folder=folder, memory=memory)
+        all_names = list(names) or node_names(nodes + joining)
+        super().__init__(nodes=nodes, folder=folder, memory=memory, http="sidecars" in needs, names=all_names)
         self._folder = folder
         self._seed = seed
         self._needs = needs
         self._settings = settings or {}
         self._leaving: set[str] = set()  # Nodes that were asked to leave.
-        all_names = node_names(nodes + joining)
         self._to_join = iter(all_names[nodes:])
         self.network = LoopbackNetwork(all_names, clients, has_gateways="gateways" in needs)
         self.disks = SmallDisks()
@@ -79,6 +81,21 @@ class ChaosCluster(KillableCluster):
         if self.has_relay:
             self._relay = RelayProcess(self.network.setup(self._seed))
         super().start()
+
+    def start_release(self, program: Sequence[str]) -> None:
+        """Start a new cluster with the `program` of an earlier release, which has no Redis gateway."""
+        first = self.children[0]
+        for child in self.children:
+            child.program, child.redis_port = list(program), 0
+            joins = ["--found"] if child is first else ["--seed", first.address]
+            child.start(["--data", str(child.data), *joins, f"--min-members={self._min_members}", *self._flags])
+
+    def upgrade_node(self, name: str) -> None:
+        """Stop a node, and start it with the current release."""
+        self.terminate(name)
+        self.child(name).program = command("zdynamo")
+        self._prepare(self.child(name))
+        self.restart_node(name)
 
     def stop(self) -> None:
         for name in self.names:
@@ -286,7 +303,7 @@ class ChaosCluster(KillableCluster):
         return child
 
     def _prepare(self, child: Child) -> None:
-        """Write the node's configuration file and set up its relay addresses, clock and disk as required."""
+        """Write the node's configuration file and set up its addresses, clock and disk as required."""
         settings = {section: dict(keys) for section, keys in self._settings.items()}
         if self.has_relay:
             child.port, child.address = PORT, f"{self.network.advertised(child.name)}:{PORT}"
@@ -296,6 +313,8 @@ class ChaosCluster(KillableCluster):
             if self.network.has_gateways:
                 node["redis_port"] = REDIS_PORT
                 child.environment[SOURCE_VARIABLE] = child.name
+        if "sidecars" in self._needs:
+            child.redis_port = child.port + PORTS_USED
         if "clocks" in self._needs:
             child.environment[TEST_CLOCK] = str(self._clock_of(child.name))
             self._clock_of(child.name).write_bytes(SHIFT.pack(0))

@@ -12,16 +12,17 @@ from typing import Any
 import msgspec
 
 from fault_tests.experiment.convergence import READ_ATTEMPTS, RETRY_SECONDS
-from fault_tests.experiment.history import LinearizableCall, LinearizableHeader, LockCall, Recorder
+from fault_tests.experiment.history import LINEARIZABLE, LinearizableCall, LinearizableHeader, LockCall, Recorder
 from fault_tests.experiment.plan import LinearizablePlan
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.workloads.clients import LoadClient, client_at
+from fault_tests.workloads.redis_workers import RedisWorker, wait_for_gateways
 from fault_tests.workloads.workers import PacedWorker, running
 from zdynamo.client import Client
 from zdynamo.errors import ConditionFailed, LockLost, LockTimeout, RequestError
 from zdynamo.simulation.checks.register_model import Action, Operation, Value
 
-BUCKET = "checked"
+BUCKET = LINEARIZABLE
 CREATE_DEADLINE_MS = 30_000
 LOCK_TTL_MS = 1_000
 HOLD_SECONDS = 0.05  # The longest time for which a worker normally holds a lock.
@@ -180,6 +181,22 @@ def linearizable_load(
             LinearizableWorker(number, stack.enter_context(closing(client)), recorder, plan, deadline_ms, seed)
             for number, client in enumerate(clients)
         ]
-        with running(workers):
+        if plan.redis_workers:
+            wait_for_gateways(cluster)
+        redis_workers = [
+            stack.enter_context(closing(RedisWorker(number, cluster, recorder, plan, deadline_ms, seed)))
+            for number in range(plan.redis_workers)
+        ]
+        with running([*workers, *redis_workers]):
             yield
-        workers[0].read_final_values()
+    read_linearizable_keys(plan, cluster, recorder, deadline_ms)
+
+
+def read_linearizable_keys(plan: LinearizablePlan, cluster: ChaosCluster, recorder: Recorder, deadline_ms: int) -> None:
+    """Record the final value of every register and counter, including those of the Redis clients."""
+    with closing(client_at(cluster, cluster.network.clients[0], deadline_ms)) as client:
+        LinearizableWorker(0, client, recorder, plan, deadline_ms, 0).read_final_values()
+    if plan.redis_workers:
+        wait_for_gateways(cluster)
+        with closing(RedisWorker(0, cluster, recorder, plan, deadline_ms, 0)) as worker:
+            worker.read_final_values()

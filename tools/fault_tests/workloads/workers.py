@@ -1,7 +1,7 @@
 """Load threads that put, get and delete keys and record each operation and its outcome.
 
-Strict workers use a bucket with pr=2 and pw=2, the others one with the defaults. Keys named `register` and `set` are
-shared by all workers of a bucket, others have one writer. Every put has a unique value.
+Strict workers use a bucket with pr=2 and pw=2, the others a default or last-write-wins bucket. Keys named `register`
+and `set` are shared by all workers of a bucket, others have one writer. Every put has a unique value.
 """
 
 import math
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from fault_tests.experiment.history import SLOPPY, STRICT, Call, Recorder
+from fault_tests.experiment.history import ARCHIVE, LWW, SLOPPY, STRICT, Call, Recorder
 from fault_tests.experiment.plan import LoadPlan
 from fault_tests.workloads.clients import LoadClient
 from zdynamo.devtools.local_cluster import ClusterFailed
@@ -80,11 +80,11 @@ class Worker(PacedWorker):
     """Runs and records one operation at a time. Workers may share a client."""
 
     def __init__(
-        self, number: int, client: LoadClient, recorder: Recorder, load: LoadPlan, seed: int, strict: bool
+        self, number: int, client: LoadClient, recorder: Recorder, load: LoadPlan, seed: int, bucket: str
     ) -> None:
         rng = random.Random(f"{seed}/{number}")
         super().__init__(f"chaos-{number}", rng, load.workers / load.rate, load.deadline_ms)
-        self.bucket = STRICT if strict else SLOPPY
+        self.bucket = bucket
         self._number = number
         self._client = client
         self._recorder = recorder
@@ -96,6 +96,8 @@ class Worker(PacedWorker):
     def prepare(self) -> None:
         for _ in range(self._number, self._load.preload, self._load.workers):
             self._new()
+        for number in range(self._number, self._load.archive, self._load.workers):
+            self._put(f"{ARCHIVE}-{number}", None)
 
     def step(self) -> None:
         steps = (self._new, self._register, self._blind, self._set, self._get_any, self._delete)
@@ -230,8 +232,9 @@ def text_of(found: Any) -> tuple[str, ...]:
 def working(load: LoadPlan, clients: list[LoadClient], recorder: Recorder, seed: int) -> AbstractContextManager[None]:
     """Return a context within which the workers of `load` run."""
     strict = round(load.strict * load.workers)  # Strict workers are also spread over all clients.
+    buckets = [STRICT] * strict + [LWW] * round(load.lww * load.workers) + [SLOPPY] * load.workers
     workers = [
-        Worker(number, clients[number % len(clients)], recorder, load, seed, number < strict)
+        Worker(number, clients[number % len(clients)], recorder, load, seed, buckets[number])
         for number in range(load.workers)
     ]
     return running(workers)

@@ -1,0 +1,152 @@
+"""Counts of acknowledged and verified operations by kind, and the check that every kind made progress.
+
+Without this check, a workload whose calls all fail would violate no guarantee.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import asdict
+
+from fault_tests.experiment.history import (
+    ARCHIVE,
+    COUNTER,
+    LINEARIZABLE,
+    LWW,
+    MAP,
+    MERGE,
+    SET,
+    SLOPPY,
+    STRICT,
+    BackupSpan,
+    Call,
+    Line,
+    LinearizableCall,
+    LoadSpan,
+    LockCall,
+    TypeCall,
+    UnreadableKey,
+    UpgradeSpan,
+    WatchCheck,
+    split_at_restore,
+)
+from fault_tests.experiment.linearizable_verdict import SUCCESSES_MIN, kind_of
+from fault_tests.experiment.plan import Plan
+from fault_tests.experiment.type_verdict import certain_removals
+from zdynamo.simulation.checks.client_invariants import Violation
+
+GAP_SECONDS_MAX = 120.0  # A kind of operation that does not succeed for this long has stalled.
+ARCHIVED, UPGRADING = "archive put", "write during the upgrade"  # These kinds end before the faults begin.
+WATCHED = "watch comparison"
+TYPE_KINDS = (
+    f"{COUNTER} increment", f"{COUNTER} increment with ID", f"{COUNTER} get", f"{MERGE} increment", f"{MERGE} get",
+    *(f"{bucket} {action}" for bucket in (SET, MAP) for action in ("add", "remove", "get")),
+)  # fmt: skip
+
+
+class Coverage(Struct):
+    """The operations of one kind."""
+
+    acknowledged: int = 0
+    failed: int = 0
+    verified: int = 0  # Acknowledged, and the key passed every check.
+    restored: int | None = None  # Writes that ended before the last backup, on keys that passed after the restore.
+    longest_gap_s: float | None = None  # Between two acknowledgements, while faults were injected.
+
+
+class _Outcome(NamedTuple):
+    kind: str
+    key: tuple[str, bytes]
+    end_ms: float
+    is_acknowledged: bool
+    is_stored: bool  # Whether a backup must reflect the operation.
+    is_checked: bool = True
+
+
+def required_kinds(plan: Plan) -> list[str]:
+    """Return the kinds of operation that must make progress. Plans without an upgrade, types or watches have none."""
+    if not (plan.upgrade_from or plan.types or plan.watches):
+        return []
+    load, kinds = plan.load, list[str]()
+    workers = {STRICT: round(load.strict * load.workers), LWW: round(load.lww * load.workers)}
+    workers[SLOPPY] = max(0, load.workers - sum(workers.values()))
+    weights = {"put": load.mix.new + load.mix.register + load.mix.blind, "get": load.mix.get, "delete": load.mix.delete}
+    kinds += [ARCHIVED] if load.archive else []
+    kinds += [UPGRADING] if plan.upgrade_from else []
+    kinds += [f"{bucket} {kind}" for bucket in workers for kind in weights if workers[bucket] and weights[kind]]
+    if plan.linearizable:
+        kinds += [f"linearizable {kind}" for kind, weight in asdict(plan.linearizable.mix).items() if weight]
+        if plan.linearizable.redis_workers:
+            kinds += [f"redis {action}" for action in ("get", "put", "delete", "increment")]
+    return [*kinds, *(TYPE_KINDS if plan.types else ()), *([WATCHED] if plan.watches else ())]
+
+
+def judge_coverage(
+    required: Sequence[str], lines: Sequence[Line], violations: Iterable[Violation], after_restore: Iterable[Violation]
+) -> tuple[dict[str, Coverage], list[Violation]]:
+    """Count the operations of the required kinds, and return the counts and the violations of progress.
+
+    `violations` and `after_restore` are the other checks' results for the original and the restored cluster.
+    """
+    if not required:
+        return {}, []
+    failed = {each.key for each in violations}
+    failed |= {(line.bucket, line.key.encode()) for line in lines if isinstance(line, UnreadableKey)}
+    not_restored = {each.key for each in after_restore}
+    original, restored = split_at_restore(lines)
+    backup_ms = max((line.from_ms for line in original if isinstance(line, BackupSpan)), default=0)
+    coverage, ends = {kind: Coverage() for kind in required}, defaultdict[str, list[float]](list)
+    for outcome in _outcomes(original):
+        each = coverage.get(outcome.kind, Coverage())
+        each.failed += not outcome.is_acknowledged
+        if outcome.is_acknowledged:
+            each.acknowledged += 1
+            each.verified += outcome.is_checked and outcome.key not in failed
+            ends[outcome.kind].append(outcome.end_ms)
+            if restored and outcome.is_stored:
+                is_restored = outcome.is_checked and outcome.end_ms < backup_ms and outcome.key not in not_restored
+                each.restored = (each.restored or 0) + is_restored
+    for load in (line for line in original if isinstance(line, LoadSpan)):
+        for kind in coverage.keys() - {ARCHIVED, UPGRADING}:
+            times = [load.from_ms, *sorted(ms for ms in ends[kind] if load.from_ms < ms < load.until_ms), load.until_ms]
+            coverage[kind].longest_gap_s = round(max(later - earlier for earlier, later in pairwise(times)) / 1000, 1)
+    return coverage, [Violation("progress", what) for kind, each in coverage.items() for what in _problems(kind, each)]
+
+
+def _problems(kind: str, each: Coverage) -> Iterator[str]:
+    if each.verified < SUCCESSES_MIN:
+        yield f"{kind}: only {each.verified} were verified, but a verdict needs {SUCCESSES_MIN}"
+    elif each.restored == 0:
+        yield f"{kind}: none was verified in the restored cluster"
+    if each.failed > each.acknowledged:
+        yield f"{kind}: {each.failed} failed, and only {each.acknowledged} were acknowledged"
+    if (each.longest_gap_s or 0) > GAP_SECONDS_MAX:
+        yield f"{kind}: none succeeded for {each.longest_gap_s:.0f} s"
+
+
+def _outcomes(lines: Sequence[Line]) -> Iterator[_Outcome]:
+    upgrade = next((line for line in lines if isinstance(line, UpgradeSpan)), UpgradeSpan("", 0, 0))
+    removals = {id(call) for call, _ in certain_removals([line for line in lines if isinstance(line, TypeCall)])}
+    for line in lines:
+        if isinstance(line, Call):
+            kind = ARCHIVED if line.key.startswith(ARCHIVE) else f"{line.bucket} {line.kind}"
+            key, is_write = (line.bucket, line.key.encode()), line.kind != "get"
+            yield _Outcome(kind, key, line.end_ms, line.outcome == "ok", is_write)
+            if is_write and upgrade.at_ms < line.begin_ms < upgrade.ended_ms:
+                yield _Outcome(UPGRADING, key, line.end_ms, line.outcome == "ok", is_write)
+        elif isinstance(line, LinearizableCall) and line.operation.outcome != "condition_failed" and not line.is_final:
+            call, kind = line.operation, kind_of(line.operation)
+            kind = kind if kind.startswith("redis") else f"linearizable {kind}"
+            yield _Outcome(kind, (LINEARIZABLE, call.key.encode()), call.returned, not line.error, call.action != "get")
+        elif isinstance(line, LockCall) and (line.token or line.error):
+            key = LINEARIZABLE, line.key.encode()
+            yield _Outcome("linearizable lock", key, line.returned_ms, bool(line.token), False)
+        elif isinstance(line, TypeCall) and not line.is_final:
+            kind = f"{line.bucket} {line.action}" + (" with ID" if line.action == "increment" and line.names else "")
+            key, is_checked = (line.bucket, line.key.encode()), line.action != "remove" or id(line) in removals
+            yield _Outcome(kind, key, line.end_ms, line.outcome == "ok", line.action != "get", is_checked)
+        elif isinstance(line, WatchCheck):
+            yield _Outcome(WATCHED, ("", b""), line.end_ms, not line.problems, False)

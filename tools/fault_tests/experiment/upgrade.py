@@ -1,0 +1,77 @@
+"""The rolling upgrade of an earlier release's cluster, with the commands of docs/operations/upgrade.md."""
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from harness.cluster import description_of, node_status, run_zdynamo, wait_until
+from harness.output import Progress
+from harness.releases import build_release
+
+from fault_tests.experiment.history import Recorder, UpgradeSpan
+from fault_tests.faults.cluster import ChaosCluster
+from zdynamo.devtools.local_cluster import Child, ClusterFailed
+from zdynamo.protocol.levels import NEWEST
+from zdynamo.security.tokens import VARIABLE
+
+STEP_SECONDS = 120.0  # Timeout for each step of the upgrade.
+MIXED_SECONDS = 3.0  # The load runs this long on each combination of releases.
+RETRY_SECONDS = 1.0
+
+
+def program_of(release: str) -> list[str]:
+    """Return the command line of an earlier release's `zdynamo`. Raises: ClusterFailed."""
+    try:
+        return [str(build_release(release).python), "-m", "zdynamo"]
+    except RuntimeError as error:
+        raise ClusterFailed(str(error)) from None
+
+
+@contextmanager
+def cluster_key(release: str, folder: Path) -> Iterator[Path]:
+    """Yield a key file from an earlier release. Within the context, this process has a token with all permissions."""
+    key, program, previous = folder.absolute() / "cluster.key", program_of(release), os.environ.get(VARIABLE, "")
+    run_zdynamo("keygen", key, program=program)
+    os.environ[VARIABLE] = run_zdynamo("token", "chaos", f"--key={key}", "--write=*", program=program).strip()
+    try:
+        yield key
+    finally:
+        os.environ[VARIABLE] = previous
+
+
+def upgrade(cluster: ChaosCluster, release: str, recorder: Recorder, progress: Progress) -> None:
+    """Restart each node with the current release, and finalize the upgrade. Raises: ClusterFailed, RequestError."""
+    at_ms = int(recorder.now_ms())
+    for child in cluster.children:
+        if (version := node_status(child).version) != release:
+            raise ClusterFailed(f"{child.name} runs {version} before the upgrade, but the plan requires {release}")
+        progress(description=f"upgrading {child.name}")
+        time.sleep(MIXED_SECONDS)
+        _run_until_accepted(cluster, "safe", "stop", child.name)
+        cluster.upgrade_node(child.name)
+        cluster.wait_ready(STEP_SECONDS)
+    progress(description="finalizing the upgrade")
+    time.sleep(MIXED_SECONDS)
+    _run_until_accepted(cluster, "upgrade", "finalize")
+    wait_until(lambda: all(map(_is_finalized, cluster.children)), STEP_SECONDS)
+    recorder.add(UpgradeSpan(release, at_ms, int(recorder.now_ms())))
+
+
+def _is_finalized(child: Child) -> bool:
+    status = description_of(child)
+    return status is not None and status.level == NEWEST
+
+
+def _run_until_accepted(cluster: ChaosCluster, *arguments: str) -> None:
+    """Repeat a command that refuses until the cluster is healthy. Raises: ClusterFailed with the last refusal."""
+    deadline = time.monotonic() + STEP_SECONDS
+    while True:
+        try:
+            run_zdynamo(*arguments, "--node", ",".join(cluster.addresses))
+            return
+        except ClusterFailed as error:
+            if time.monotonic() > deadline:
+                raise ClusterFailed(f"`zdynamo {' '.join(arguments)}` failed: {error}") from None
+            time.sleep(RETRY_SECONDS)
