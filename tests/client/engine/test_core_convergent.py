@@ -4,7 +4,8 @@ import pytest
 from client.engine.test_core_linearizable import Driven
 
 from zdynamo import errors
-from zdynamo.client.api.convergent import make_counter_add
+from zdynamo.client.api.convergent import make_counter_add, make_set_update
+from zdynamo.client.api.validation import make_put
 from zdynamo.client.engine.events import Disconnected
 from zdynamo.protocol.client import Modified, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
 
@@ -51,10 +52,24 @@ def test_an_increment_without_an_id_is_resent_after_a_definite_failure(refusal: 
     assert [outcome.total for outcome in client.outcomes] == [7]
 
 
-def test_all_updates_of_a_key_go_to_one_owner() -> None:
+def test_updates_of_a_set_and_sequential_increments_go_to_the_first_owner() -> None:
     client = Driven()
 
+    for total in range(200):
+        client.submit(make_counter_add("k", "b"))
+        client.respond(Modified, total)
     for _ in range(200):
-        client.submit(make_counter_add("k", "views"))
+        client.submit(make_set_update("k", "b", add=["a"]))
 
     assert len(set(client.targets)) == 1
+
+
+def test_concurrent_increments_are_routed_like_puts() -> None:
+    increments, puts = Driven(), Driven()
+
+    for _ in range(200):
+        increments.submit(make_counter_add("k", "b"))
+        puts.submit(make_put("k", ("", b""), "b"))
+
+    assert increments.targets == puts.targets
+    assert len(set(puts.targets)) > 1

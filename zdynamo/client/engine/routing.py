@@ -95,16 +95,18 @@ class Routes:
         """Return a healthy owner not yet tried, else the best other node, or None if none is connected.
 
         Every client sends conditional puts to the first healthy owner, so that one node serializes them. The same
-        goes for `Modify`, because each coordinator adds an actor to the key. A caller that has already looked up the
-        `owners` can pass them.
+        goes for `Modify`, to avoid merging large records. Increments without an ID have small records and gain more
+        from batching, so they are routed like puts. A caller that has looked up the `owners` can pass them.
         """
         owners = owners or self.owners(request)
         if self.is_linearizable(request):
             best = _first_healthy(owners, list(tried))
-        elif (type(request) is Put and request.condition) or type(request) is Modify:
+        elif (type(request) is Put and request.condition) or (type(request) is Modify and request.is_repeatable):
             best = next((link for link in owners if link.is_healthy and link not in tried), None)
         elif tried or type(request) is ListKeys:
             best = _least_busy(owners, tried)
+        elif type(request) is Modify:
+            best = _extend_run(owners, 0)
         else:
             best = _extend_run(owners, len(request.value) if type(request) is Put else self.last_read_bytes)
         return best or self._pick_any(owners, list(tried))
