@@ -169,6 +169,8 @@ def test_invalid_settings_are_refused(arguments: dict[str, Any], error: type[Exc
         (lambda sim: sim.delay("a", "b", -1), "ms is -1"),
         (lambda sim: sim.disturb(loss=50), "loss is 50: pass a probability"),
         (lambda sim: sim.disturb(delay_ms=5), "pass a minimum and a maximum"),
+        (lambda sim: sim.disturb(delay_ms=(1, "5")), "pass a minimum and a maximum"),
+        (lambda sim: sim.run(0.5), "for_ms is 0.5: pass a duration of 0 or more whole milliseconds"),
         (lambda sim: sim.client(via="z"), "there is no node z"),
         (lambda sim: sim.client(via="a", beside="b"), "pass only one"),
         (lambda sim: sim.join("d", via="z"), "there is no node z"),

@@ -93,9 +93,9 @@ class SimulatedCluster:
         return client
 
     def run(self, for_ms: int) -> None:
-        """Advance virtual time. Raises: ValueError if `for_ms` is negative."""
-        if for_ms < 0:
-            raise ValueError(f"for_ms is {for_ms}: pass a duration of 0 or more")
+        """Advance virtual time. Raises: ValueError if `for_ms` is not an integer of 0 or more."""
+        if not isinstance(for_ms, int) or for_ms < 0:
+            raise ValueError(f"for_ms is {for_ms!r}: pass a duration of 0 or more whole milliseconds")
         self.simulation.run(for_ms)
 
     def run_until(self, condition: Callable[[], bool], at_most_ms: int = 60_000) -> None:
@@ -154,7 +154,8 @@ class SimulatedCluster:
         for name, probability in {"loss": loss, "duplication": duplication}.items():
             if not isinstance(probability, int | float) or not 0 <= probability <= 1:
                 raise ValueError(f"{name} is {probability!r}: pass a probability from 0 to 1")
-        if not isinstance(delay_ms, tuple | list) or len(delay_ms) != 2 or not 0 <= delay_ms[0] <= delay_ms[1]:
+        is_pair = isinstance(delay_ms, tuple | list) and [type(each) for each in delay_ms] == [int, int]
+        if not is_pair or not 0 <= delay_ms[0] <= delay_ms[1]:
             raise ValueError(f"delay_ms is {delay_ms!r}: pass a minimum and a maximum, such as (1, 5)")
         self._record_fault(f"disturb loss={loss} duplication={duplication} delay_ms={delay_ms}")
         network = self.simulation.network
@@ -386,9 +387,9 @@ def simulate(*, seed: int = 0, without: Mechanism | Iterable[Mechanism] = (), **
 
 def _simulation(seed: int, shape: Shape) -> Simulation:
     """Create a simulator with the same settings as an in-process cluster built from `shape`."""
-    if shape.partitions * shape.copies < shape.nodes:
-        raise ConfigError(f"partitions is {shape.partitions}, so some nodes would own none: use more, or fewer nodes")
     config = shape.config("a", "inproc://a")
+    if config.cluster.partitions * shape.copies < shape.nodes:
+        raise ConfigError(f"partitions is {shape.partitions}, so some nodes would own none: use more, or fewer nodes")
     simulation = Simulation(
         seed,
         n=shape.copies,
