@@ -21,7 +21,7 @@ for title, settings in runs.items():
     # Now a can reach b, and b can reach c. Each pair is a majority.
     sim.heal()
     sim.cut("a", "c")
-    print(f"  a and b return {first.get('tea', bucket='prices').value!r}")
-    print(
-        f"  then b and c return {second.get('tea', bucket='prices').value!r}"
-    )
+    found = first.get("tea", bucket="prices")
+    print(f"  a and b return {found.value!r}")
+    found = second.get("tea", bucket="prices")
+    print(f"  then b and c return {found.value!r}")
