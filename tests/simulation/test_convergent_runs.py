@@ -18,7 +18,7 @@ VERIFIED = {
 
 
 def plan(seed: int, *faults: str) -> RunPlan:
-    return RunPlan(seed=seed, nodes=3, faults=faults, seconds=10, kind="convergent")
+    return RunPlan(seed=seed, nodes=3, faults=faults, seconds=12, kind="convergent")
 
 
 def test_runs_pass_and_every_check_has_something_to_verify() -> None:
@@ -60,12 +60,12 @@ def test_the_loss_of_every_replica_is_a_violation() -> None:
 
 def test_a_watch_that_misses_a_change_is_a_violation() -> None:
     broken = ConvergentRun(plan(1))
-    assert broken.form() and broken.work() and broken.converge()
+    assert broken.form() and broken.work()
 
     for node in broken.simulation.nodes.values():
         node.node.replica.observer = None  # The subscriptions receive no more changes.
 
-    assert not broken.empty()
+    assert not broken.work_again()
     assert {violation.promise for violation in broken.violations} == {"watch-converges"}
 
 

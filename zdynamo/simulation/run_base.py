@@ -146,10 +146,13 @@ class Run:
         simulation = self.simulation
         ahead_ms = kept_until_ms - START_WALL_MS - simulation.time_ms
         if max(ahead_ms, *(-each.offset_ms for each in self.faults.clock_errors), 0) > FUTURE_MS:
-            for name in list(simulation.nodes):
-                simulation.stop(name)
-            simulation.shared_clock_offset_ms += max(0, ahead_ms)
-            self.faults.revive()
+            self._restart_all(clock_step_ms=max(0, ahead_ms))
+
+    def _restart_all(self, clock_step_ms: int = 0) -> None:
+        for name in list(self.simulation.nodes):
+            self.simulation.stop(name)
+        self.simulation.shared_clock_offset_ms += clock_step_ms
+        self.faults.revive()
 
     def _save_early_snapshot(self, name: str) -> None:
         disk = self.simulation.disks[name]

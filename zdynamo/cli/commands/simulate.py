@@ -49,7 +49,7 @@ def simulate(
             "--seconds",
             metavar="T",
             parser=duration_parser("s", 1, 86_400),
-            help="Virtual seconds of load and faults in each run. Linearizable runs use 25%, convergent runs 15%.",
+            help="Virtual seconds of load and faults in each run. Linearizable runs use 1/4, convergent runs 1/8.",
         ),
     ] = 20.0,
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,

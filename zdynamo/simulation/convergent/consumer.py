@@ -20,6 +20,7 @@ from zdynamo.simulation.clients import UnreliableDriver, connect
 from zdynamo.simulation.simulator import Simulation
 
 POLL_MS = 100  # Interval between connection checks. A watch always has calls in flight, so a shorter one is costly.
+DEADLINES_MS = (150, 400, 1_000)  # Of reads. They are shorter than most faults, so that reads fail.
 SPANS_MS = (100, 500, 2_000)  # Durations of stalls, partitions and absences.
 LONG_SPANS_MS = (12_000, 40_000)  # Long enough for a watch to become stale, and for its subscriptions to expire.
 LONG_RATIO = 0.015
@@ -78,6 +79,7 @@ class Consumer:
             id=random.randbytes(16),
             jitter=random.random,
             known=_known(history),
+            deadline_ms=random.choice(DEADLINES_MS),
             resync_ms=None,
         )
         self._outcomes.clear()

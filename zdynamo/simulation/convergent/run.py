@@ -12,6 +12,7 @@ from zdynamo.client.values import Value
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import storage_key
+from zdynamo.protocol.peer import PeerMessage, StoreReplica, StoreReplicas
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.acknowledgements import CommitLog
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -40,7 +41,7 @@ from zdynamo.simulation.run_base import ALL_KINDS, CONVERGENCE_MS, FORMING_MS, R
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.simulator import Simulation
 
-WORKLOAD_PACE, FAULT_PACE = 0.15, 0.25  # Durations, relative to those in an eventually consistent run.
+WORKLOAD_PACE, FAULT_PACE = 0.125, 0.25  # Durations, relative to those in an eventually consistent run.
 CLUSTERS = (  # N, R, W and the number of nodes. R + W > N.
     *[(3, 2, 2, 3)] * 6, *[(3, 2, 2, 4)] * 7, *[(3, 2, 2, 5)] * 3, (3, 1, 3, 4), (3, 3, 1, 4), (5, 3, 3, 5),
 )  # fmt: skip
@@ -49,9 +50,14 @@ KINDS_RATIO = 0.35  # Each run uses a random subset of the faults, so that some 
 SLOW_GOSSIP_RATIO = 0.7  # These runs are cheaper, and their faults usually end before a node is marked down.
 STRICT_RATIO = 0.25  # The share of runs whose typed buckets require strict quorums.
 CLIENTS, SESSIONS = 3, 2  # The sessions are those of each client.
-CALM_MS = (0, 0, 500)  # How long the writers continue after the faults.
-CAUGHT_UP_MS = 20_000  # The time that a watch has to catch up with a converged cluster.
-IDLE_MS = 600  # A watch that has caught up starts no read for this long.
+AGAIN_MS = 400  # The duration of the second workload.
+LOSS_RATIOS = (0, 0.3)  # Of messages during the second workload.
+LATE_REAPING_MS = 3_600_000  # Reaping sends hints, which could hide a missed deletion or expiry. These runs reap last.
+LAGGING_RATIOS = (0, 0.2, 0.4)  # The share of replicated writes that arrive late, which makes updates concurrent.
+LAG_MS = (20, 500)
+REPLICATION = (StoreReplica, StoreReplicas)
+CAUGHT_UP_MS = 15_000  # The time that a watch has to catch up with a converged cluster.
+IDLE_MS = 300  # A watch that has caught up starts no read for this long.
 
 
 class ConvergentRun(Run):
@@ -67,7 +73,7 @@ class ConvergentRun(Run):
         limits = NodeLimits(
             r=r,
             w=w,
-            reap_interval_ms=random.choice((100, 300, 1_000)),
+            reap_interval_ms=random.choice((100, 1_000, LATE_REAPING_MS)),
             repair_interval_ms=random.choice((300, 1_000)),
             receipt_ms=400,
         )
@@ -97,7 +103,7 @@ class ConvergentRun(Run):
     def result(self) -> RunResult:
         """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
         with self._reporting_errors():
-            if self.form() and self.work() and self.converge():
+            if self.form() and self.work() and self.work_again():
                 self.empty()
             self.violations += [
                 *self._check_types(),
@@ -117,41 +123,42 @@ class ConvergentRun(Run):
         )
 
     def work(self) -> bool:
-        """Run writers and consumers under faults. Return True if all writers finish."""
+        """Run writers and consumers under faults. Return True if the replicas and the watches then converge."""
         simulation, random = self.simulation, self._random
         self._cluster = next(node.view.cluster for node in simulation.nodes.values() if node.view)
         self._driver = connect(simulation, self._fork(), self._cluster)
+        self._writers = [connect(simulation, self._fork(), self._cluster, is_faulty=True) for _ in range(CLIENTS)]
         if not self._until([_buckets_created], FORMING_MS):
             return False
-        for_ms, think_ms = int(self.plan.seconds * 1_000 * WORKLOAD_PACE), random.choice((200, 400, 400))
+        for_ms = int(self.plan.seconds * 1_000 * WORKLOAD_PACE)
         end_ms = simulation.time_ms + for_ms
-        writes_end_ms = end_ms + random.choice(CALM_MS)
         for number, bucket in enumerate((*PLAIN_BUCKETS, random.choice(list(KINDS)))):
             simulation.at(simulation.time_ms + random.choice((0, 0, for_ms // 2)), self._watch, number, bucket, end_ms)
-        for number in range(CLIENTS):
-            driver = connect(simulation, self._fork(), self._cluster, is_faulty=True)
-            for session in range(SESSIONS):
-                self._scripts.start(self._session(f"c{number}.{session}").work(writes_end_ms, think_ms), driver)
         self.faults.begin(for_ms)
-        while simulation.time_ms < end_ms and not self.violations:
-            simulation.run(self.poll_ms)
-            self.violations += cluster_invariants.bounded(simulation)
+        self._write("c", for_ms, think_ms=random.choice((300, 500)))
         self.faults.end_all()
-        return self._complete([]) and not self.violations
+        return not self.violations and self._converge()
 
-    def converge(self) -> bool:
-        """Wait for the replicas, and then for the watches. Return True if all converge in time."""
+    def work_again(self) -> bool:
+        """Write briefly, and disturb only messages between nodes. Return True if everything converges again.
+
+        Recovery from other faults makes most watches resync, which hides lost hints, failed reads and missed expiries.
+        """
+        self.simulation.network.loss = self._random.choice(LOSS_RATIOS) if "loss" in self.plan.faults else 0
+        self._write("d", AGAIN_MS, think_ms=200)
+        self.simulation.network.heal()
         self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)
-        return self._until([self._consumers_recovered, *CONVERGED], CONVERGENCE_MS) and self._watches_catch_up()
+        return not self.violations and self._converge()
 
     def empty(self) -> bool:
         """Empty every key. Return True if the keys are reaped, and if both running and resumed watches report this."""
         saved = [consumer.saved(f"{consumer.history.name}'") for consumer in self.consumers]
         session, live = self._session("final"), {place: found for place, found in self._values.items() if found}
-        if not self._complete(session.empty(place, found) for place, found in live.items()):
+        if not self._complete(session.empty(place, found) for place, found in live.items()) or not self._converge():
             return False
-        if not self._until(CONVERGED, CONVERGENCE_MS) or not self._watches_catch_up():
-            return False
+        if self.simulation.limits.reap_interval_ms == LATE_REAPING_MS:
+            self.simulation.limits = replace(self.simulation.limits, reap_interval_ms=100)
+            self._restart_all()
         self._skip_future(self._kept_until_ms())
         if not self._until([_no_records], REAPED_MS):
             return False
@@ -172,6 +179,26 @@ class ConvergentRun(Run):
         self.consumers.append(Consumer(self.simulation, self._fork(), self._cluster, history))
         if self.plan.faults:
             self.consumers[-1].disturb(until_ms)
+
+    def _write(self, name: str, for_ms: int, *, think_ms: int) -> None:
+        simulation, end_ms = self.simulation, self.simulation.time_ms + for_ms
+        for number, driver in enumerate(self._writers):
+            for session in range(SESSIONS):
+                self._scripts.start(self._session(f"{name}{number}.{session}").work(end_ms, think_ms), driver)
+        lag_ms = partial(self._lag_ms, self._random.choice(LAGGING_RATIOS) if "delay" in self.plan.faults else 0)
+        simulation.frame_filters.append(lag_ms)
+        while simulation.time_ms < end_ms and not self.violations:
+            simulation.run(self.poll_ms)
+            self.violations += cluster_invariants.bounded(simulation)
+        simulation.frame_filters.remove(lag_ms)
+
+    def _converge(self) -> bool:
+        audits = [self._scripts.finished, self._consumers_recovered, *CONVERGED]
+        return self._until(audits, CONVERGENCE_MS) and self._watches_catch_up()
+
+    def _lag_ms(self, ratio: float, sender: str, messages: list[PeerMessage]) -> int:
+        is_eligible = any(type(each) in REPLICATION for each in messages)
+        return self._random.randint(*LAG_MS) if is_eligible and self._random.random() < ratio else 0
 
     def _watches_catch_up(self) -> bool:
         """Read every key, and wait for the watches to agree. Read again meanwhile, because a value may expire."""

@@ -60,12 +60,12 @@ class Session:
         self._pr = limits.r if self._is_strict else None
         self._pw = limits.w if self._is_strict else None
         self._actions: dict[Callable[[], Steps], int] = {
-            self._increment: 16,
+            self._increment: 12,
             self._increment_with_id: 6,
-            self._change_elements: 30,
+            self._change_elements: 25,
             self._delete_typed: 5,
             self._read_typed: 13,
-            self._put_plain: 22,
+            self._put_plain: 26,
             self._delete_plain: 8,
         }
 
@@ -120,10 +120,18 @@ class Session:
         removed = {random.choice((*SHARED_NAMES, *earlier))} - written if not written or random.random() < 0.3 else ()
         values = {name: self._unique() if history.kind == "map" else None for name in sorted(written)}
         yield from self._update(history, values, tuple(removed))
+        if written and random.random() < 0.25:  # The next coordinator may not have received the write yet.
+            yield from self._update(history, removed=(min(written),))
 
     def _delete_typed(self) -> Steps:
+        """Delete a key. Increment a counter before and afterwards, because its slots outlive a concurrent delete."""
         bucket, key = self._random.choice(("counters", *KINDS)), self._random.choice((HOT, HOT, BRIEF))
-        yield from self._update(self._recorder.histories[bucket, key], is_delete=True)
+        history = self._recorder.histories[bucket, key]
+        for is_delete in (False, True, False):
+            if is_delete:
+                yield from self._update(history, is_delete=True)
+            elif bucket == "counters" and (written := self._next_increment(history)):
+                yield from self._update(history, written)
 
     def _read_typed(self) -> Steps:
         history, begin_ms = self._typed_key(*KINDS), self._simulation.time_ms
