@@ -135,6 +135,17 @@ def test_a_layout_change_causes_a_gap():
     assert [(each.gap, each.layout) for each in changes_after(node, RESPONSE_INTERVAL_MS)] == [(True, 2)]
 
 
+@pytest.mark.parametrize(("step_ms", "has_gap"), [(-3_600_000, True), (-100, False), (3_600_000, False)])
+def test_a_clock_that_steps_back_causes_one_gap_because_it_revives_expired_values(node, step_ms, has_gap):
+    subscribe(node)
+
+    node.wall_ms += step_ms
+    first = changes_after(node, 5000)
+    node.submit(poll(sequence=2))
+
+    assert [each.gap for each in first + changes_after(node, 5000)] == [has_gap, False]
+
+
 def test_a_recovered_partition_causes_a_gap_only_for_its_keys(node):
     subscribe(node)
     partition = int.from_bytes(node.key(b"k")[:2], "big")

@@ -35,7 +35,7 @@ SubscriptionId = tuple[bytes, bytes, bytes, bool]  # Watch ID, bucket, key or pr
 class Subscription:
     """The changes that one watch has yet to fetch from this node. Invariant: `dirty` is empty during a gap."""
 
-    __slots__ = ("answered_at_ms", "dirty", "due_ms", "has_gap", "id", "partition", "poll", "sequence")
+    __slots__ = ("answered_at_ms", "dirty", "due_ms", "has_gap", "id", "partition", "poll", "sequence", "steps_back")
 
     def __init__(self, id: SubscriptionId, partition: int | None) -> None:
         self.id = id
@@ -44,6 +44,7 @@ class Subscription:
         self.has_gap = True
         self.sequence = 0  # Of the last response.
         self.answered_at_ms = 0
+        self.steps_back = 0  # Of the node's clock, as of the last response.
         self.poll: tuple[bytes, bytes] | None = None  # The connection and request ID of the waiting poll.
         self.due_ms = NEVER  # When to answer the waiting poll, or else to end the subscription.
 
@@ -175,6 +176,9 @@ class Subscriptions(Service):
     def _answer(
         self, subscription: Subscription, client: bytes, request: bytes, placement: Placement, now: Now
     ) -> Reply:
+        if subscription.steps_back != self._clock.steps_back:  # Expired values may have become visible again.
+            self._clear(subscription)
+            subscription.has_gap, subscription.steps_back = True, self._clock.steps_back
         keys, has_gap = tuple(subscription.dirty), subscription.has_gap
         self._counters["watch.notifications"] += len(keys)
         self._counters["watch.gaps"] += has_gap and subscription.sequence > 0

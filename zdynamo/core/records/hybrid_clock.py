@@ -25,6 +25,7 @@ class HybridClock:
         self.wall_ms = 0  # The earliest plausible time. Reads decide expiry by it.
         self.latest_wall_ms = 0  # The latest plausible time. A TTL starts from it.
         self.safe_wall_ms = 0  # A value that expired by this time has expired on every node.
+        self.steps_back = 0  # How often `wall_ms` has fallen by more than the skew, which revives expired values.
         self._lead_ms = skew_ms // 2
         self._last = 0
         self._earliest = 0  # The range of hybrid times that `next` may return.
@@ -73,7 +74,10 @@ class HybridClock:
             steady_ms, self._ahead_since_ms = earliest_ms, None
         self._steady_epoch_ms = steady_ms
         # Without peers to confirm a step forward, reads also wait to see whether the clock steps back.
-        self.wall_ms = wall_ms = monotonic_ms + (earliest_ms if self._epochs_ms else steady_ms)
+        wall_ms = monotonic_ms + (earliest_ms if self._epochs_ms else steady_ms)
+        if wall_ms < self.wall_ms - self.skew_ms:
+            self.steps_back += 1
+        self.wall_ms = wall_ms
         self.latest_wall_ms = monotonic_ms + latest_ms
         self.safe_wall_ms = monotonic_ms + steady_ms - self.skew_ms
         self._earliest = wall_ms << 16
