@@ -39,8 +39,8 @@ from harness.runner import dispatch
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",
     "bookkeeping", "memory", "reclaim", "balance", "scale", "consensus.linearizable", "consensus.locks",
-    "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup", "redis_gateway.failover",
-    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "watches.watch",
+    "watches.watch", "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
+    "redis_gateway.failover", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
 ]  # fmt: skip
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from zdynamo.devtools.local_cluster import HOST
 
 KEY = NAMES[0].encode()
 BUCKETS = {"zdynamo": "default", "zdynamo, linearizable": "exact"}
-CYCLE_PAUSE_SECONDS = 0.03  # The pauses between two puts to one system exceed the 20 ms in which hints coalesce.
+CYCLE_PAUSE_SECONDS = 0.03  # Between two puts to one system. A node notifies a watch at most every 20 ms.
 WARM_UP_CYCLES = 5
 TIMEOUT_MS = int(TIMEOUT_SECONDS * 1000)
 
