@@ -1,5 +1,6 @@
 """The chaos tool's verdicts on convergent types, watches, restored clusters, progress and resource use."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,7 +21,7 @@ from fault_tests.experiment.history import (
     TypeCall,
     WatchCheck,
 )
-from fault_tests.experiment.levelling import DESCRIPTORS, DISK, LOG, MEMORY
+from fault_tests.experiment.levelling import DESCRIPTORS, DISK, INFO_LOG, MEMORY, WAL, disk_use
 from fault_tests.experiment.plan import Plan, PlanError
 from fault_tests.experiment.verdict import judge, show
 from fault_tests.workloads.watch_workers import View
@@ -242,10 +243,18 @@ def soak(resource: str, per_minute: float, *, minutes: int = 30, pid: int = 1) -
     return [ResourceSample("b", 0, {}, 2), *samples]
 
 
-@pytest.mark.parametrize(("resource", "per_minute"), [(MEMORY, 0.6), (DESCRIPTORS, 1), (DISK, 0.3), (LOG, 1)])
+@pytest.mark.parametrize(("resource", "per_minute"), [(MEMORY, 0.6), (DESCRIPTORS, 1), (DISK, 0.2), (WAL, 1)])
 def test_cyclic_resource_use_passes_and_steady_growth_fails(resource: str, per_minute: float) -> None:
     assert judge(soak(resource, 0)).promises["levels-off"] == 0
     assert broken(*soak(resource, per_minute)) == {"levels-off"}
+
+
+def test_disk_use_separates_the_logs_from_the_data(tmp_path: Path) -> None:
+    (tmp_path / "store").mkdir()
+    for quarters, name in enumerate(["LOG", "LOG.old.1", "000001.log", "000002.sst", "MANIFEST-000003"], 1):
+        (tmp_path / "store" / name).write_bytes(bytes(quarters * 2**18))
+
+    assert disk_use(tmp_path) == pytest.approx({INFO_LOG: 0.75, WAL: 0.75, DISK: 2.25}, abs=0.02)
 
 
 def test_restarted_node_is_judged_only_by_its_disk_use() -> None:

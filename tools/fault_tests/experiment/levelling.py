@@ -20,17 +20,19 @@ from fault_tests.experiment.history import Line, Recorder, ResourceSample
 from fault_tests.faults.cluster import ChaosCluster
 from zdynamo.devtools.local_cluster import Child
 from zdynamo.simulation.checks.client_invariants import Violation
-from zdynamo.storage.rocksdb_directory import WRITE_BUFFER_BYTES
+from zdynamo.storage.rocksdb_directory import LOG_FILE_BYTES_MAX, WRITE_BUFFER_BYTES
 
 GUARANTEE = "levels-off"
 SAMPLE_SECONDS = 3.0
-SOAK_SECONDS_MIN = 600  # In a shorter soak, the write buffers may still be filling for the first time.
-MEMORY, DESCRIPTORS, DISK, LOG = "memory MiB", "descriptors", "disk MiB", "write-ahead log MiB"
+SOAK_SECONDS_MIN = 600  # In a shorter soak, caches and write buffers may still be filling for the first time.
+MEMORY, DESCRIPTORS = "memory MiB", "descriptors"
+DISK, WAL, INFO_LOG = "disk MiB", "write-ahead log MiB", "RocksDB info log MiB"  # The parts of a data directory.
 TOLERANCES = {
     MEMORY: 4.0,
     DESCRIPTORS: 8.0,  # Connections of restarting peers, and tables that await compaction.
-    DISK: 2.0,
-    LOG: WRITE_BUFFER_BYTES / MIB,  # A restart empties the log, so its peak depends on the time between faults.
+    DISK: 1.0,  # A compaction briefly keeps two copies of the data.
+    INFO_LOG: LOG_FILE_BYTES_MAX / MIB,  # Grows until RocksDB has rotated it twice, which takes over half an hour.
+    WAL: WRITE_BUFFER_BYTES / MIB,  # A restart empties the log, so its peak depends on the time between faults.
 }
 
 
@@ -68,7 +70,7 @@ def sampling(cluster: ChaosCluster, spared: str, recorder: Recorder) -> Abstract
 
 
 def _samples_of(child: Child, at_ms: int, *, is_spared: bool) -> Iterator[ResourceSample]:
-    yield ResourceSample(child.name, at_ms, _disk_use(child.data))
+    yield ResourceSample(child.name, at_ms, disk_use(child.data))
     assert child.process
     with suppress(psutil.Error):  # The node may have been killed.
         node = psutil.Process(child.process.pid)
@@ -80,11 +82,13 @@ def _samples_of(child: Child, at_ms: int, *, is_spared: bool) -> Iterator[Resour
                 yield ResourceSample(name, at_ms, values, process.pid if is_spared else 0)
 
 
-def _disk_use(data: Path) -> dict[str, float]:
-    sizes = {DISK: 0, LOG: 0}
+def disk_use(data: Path) -> dict[str, float]:
+    """Return the size in MiB of each part of a data directory."""
+    sizes = {DISK: 0, WAL: 0, INFO_LOG: 0}
     for path in data.rglob("*"):
+        part = WAL if path.suffix == ".log" else INFO_LOG if path.name.startswith("LOG") else DISK
         with suppress(FileNotFoundError):  # RocksDB deletes files concurrently.
-            sizes[LOG if path.suffix == ".log" else DISK] += path.stat().st_size
+            sizes[part] += path.stat().st_size
     return {resource: round(size / MIB, 2) for resource, size in sizes.items()}
 
 
@@ -113,7 +117,7 @@ def judge_resources(lines: Sequence[Line]) -> tuple[Resources | None, list[Viola
     for (name, resource), values in sorted(thirds.items()):
         first, second, last = (max(third, default=None) for third in values)
         each = series[f"{name} {resource}"] = Series(first, second, last)
-        if is_judged and (name in pids or resource in (DISK, LOG)):
+        if is_judged and (name in pids or resource in (DISK, WAL, INFO_LOG)):
             each.levels_off = last is not None and last <= max(first or 0, second or 0) + TOLERANCES[resource]
             if not each.levels_off:
                 violations.append(Violation(GUARANTEE, f"{name} {resource} peaked at {first}, {second} and {last}"))
