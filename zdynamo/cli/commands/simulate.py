@@ -148,7 +148,7 @@ def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
                 f"unknown fault {name!r}: use none, or any of {', '.join(ALL_KINDS)}", param_hint="--faults"
             )
         if (name in VOTE_KINDS and consistency == "eventual") or (name, consistency) == (LOST_MAJORITY, "convergent"):
-            problem = f"the fault {name} applies only to linearizable buckets: use --consistency linearizable"
+            problem = f"the fault {name} does not apply to {consistency} runs: use --consistency linearizable"
             raise typer.BadParameter(problem, param_hint="--faults")
     return tuple(dict.fromkeys(names))
 
