@@ -1,12 +1,15 @@
 """The watch state machine, with scripted outcomes."""
 
+from functools import cache
+
 import pytest
 from msgspec.structs import replace
 from support.nodes import LoneNode, request_id, responses, view
 
 from zdynamo import errors
 from zdynamo.client.api.watching import Watcher, scope_of
-from zdynamo.client.api.watching.watcher import READ_AHEAD_BYTES, READ_AHEAD_MAX, RESYNC_MS
+from zdynamo.client.api.watching.scan import PAGES_MAX
+from zdynamo.client.api.watching.watcher import LIST_AHEAD_MAX, READ_AHEAD_BYTES, READ_AHEAD_MAX, RESYNC_MS
 from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached
@@ -52,8 +55,9 @@ class Script:
         self.watcher = Watcher(scope_of(**scope), id=ID, jitter=lambda: 0, known=known, bootstrap=["mapped:1"])
         self.results, self.topology, self.unsubscribable = dict(results), topology, dict(unsubscribable)
         self.now_ms, self.reads, self.listings, self.polls = 0, [], 0, {}
+        self.has_digests = topology is None or topology.level.active > 1
         self.held = None  # If a list, it collects reads instead of letting them complete.
-        self.failing_partitions = set()
+        self.failing_partitions, self.pages = set(), 0
 
     def run(self, for_ms=0, *, consumes=True):
         """Advance the time, and return the events as (type, key) pairs."""
@@ -110,14 +114,16 @@ class Script:
         if not isinstance(request, ListKeys):
             return self.topology or NoNodeReached(("tcp://a:1",))
         self.listings += request.partition == 0 and not request.after
+        self.pages += 1
         if request.partition in self.failing_partitions:
             return QuorumNotMet(ID, 2, 1)
         keys = sorted(key for key in self.results if key > request.after and partition(key) == request.partition)
         page = tuple(keys[:5])
         digests = [digest_of_result(each) if isinstance(each, Found) else 0 for each in map(self.results.get, page)]
-        return KeysListed(ID, page, page[-1] if page else b"", len(keys) > 5, tuple(digests))
+        return KeysListed(ID, page, page[-1] if page else b"", len(keys) > 5, tuple(digests) * self.has_digests)
 
 
+@cache
 def partition(key):
     return partition_of(b"default", key, TOPOLOGY.constants.partitions)
 
@@ -240,6 +246,19 @@ def test_a_watch_that_may_miss_notifications_resyncs_every_five_seconds(argument
     assert bool(script.polls) == (script.topology.level.active > 1)
 
 
+@pytest.mark.parametrize(("scope", "read_ms"), [({"prefix": "k"}, 2000), ({"key": "k0"}, 5000)])
+def test_a_watch_syncs_even_if_its_reads_outlast_the_resync_interval(scope, read_ms):
+    script = Script(many(300), topology=replace(TOPOLOGY, level=FeatureLevel()), **scope)
+    events = []
+
+    for _ in range(15):
+        script.held = []
+        events += script.run(read_ms)
+        script.release()
+
+    assert events.count(("synced", None)) == 1
+
+
 def test_behind_a_port_mapping_the_bootstrap_address_is_polled_until_an_owner_responds():
     script = synced(key="k", unsubscribable=dict.fromkeys((A, B, C), TIMEOUT))
     script.results[b"k"] = found(b"1")
@@ -322,6 +341,16 @@ def test_a_stopped_consumer_bounds_the_reads_and_known_has_only_delivered_keys(v
 
     assert (len(script.reads), script.watcher.known) == (reads, {})
     assert len(script.run()) == reads + 5 + 1
+
+
+def test_a_stopped_consumer_pauses_the_listing():
+    script = Script(many(LIST_AHEAD_MAX + 8 * PAGES_MAX + READ_AHEAD_MAX), prefix="k")
+
+    script.run(consumes=False)
+    paused_at = script.pages
+
+    assert len(script.run()) == len(script.results) + 1
+    assert script.pages > paused_at
 
 
 def test_a_resync_replaces_the_notifications_that_a_slow_consumer_cannot_queue():

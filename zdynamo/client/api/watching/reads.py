@@ -33,6 +33,11 @@ class ReadQueue:
     def has_required(self) -> bool:
         return bool(self._required or self._required_in_flight)
 
+    @property
+    def backlog(self) -> int:
+        """The number of reads that resyncs still require, excluding keys whose last read failed."""
+        return len(self._required) + len(self._required_in_flight) - len(self.failing_since_ms)
+
     def add(self, key: bytes, *, is_required: bool = False) -> None:
         if is_required:
             self._required.add(key)

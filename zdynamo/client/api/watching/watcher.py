@@ -29,6 +29,7 @@ from zdynamo.protocol.client import Absent, Changes, DescribeCluster, Found, Get
 
 READ_AHEAD_MAX = 64  # Reads in flight plus undelivered events. Further keys wait for the consumer.
 READ_AHEAD_BYTES = 4 * 2**20  # Fewer keys are read ahead if values of the latest size would exceed this.
+LIST_AHEAD_MAX = 1_000  # A listing pauses while this many of its keys wait to be read.
 DEADLINE_MS = 5_000
 STALE_MS = 10_000  # A watch whose reads or listings have failed for this long reports that it is stale.
 RESYNC_MS = 300_000  # The interval of the periodic resync, which is only a safeguard.
@@ -107,13 +108,13 @@ class Watcher:
         if topology is not None and topology is not self._topology:
             self._follow(topology, now_ms)
         actions: list[Action] = [*self._describe(now_ms), *self._feeds.advance(now_ms)]
+        self._report_status(now_ms)  # An overdue resync must not postpone `synced`.
         if self._topology and now_ms >= self._next_resync_ms():
             self._resync(self._topology, now_ms)
         if self._feeds.clock_offset_ms is not None:
             for key in self._expiries.pop_due(now_ms + self._feeds.clock_offset_ms):
                 self._reads.add(key)
         actions += [*self._list(now_ms), *self._read(now_ms)]
-        self._report_status(now_ms)
         self.due_ms = self._next_due_ms(now_ms)
         return actions
 
@@ -185,12 +186,13 @@ class Watcher:
             self._resync_at_ms = min(self._resync_at_ms, at_ms)
 
     def _next_resync_ms(self) -> int:
-        """Return the time of the next resync. A scan is replaced only when nothing but failed pages remains of it."""
+        """Return the time of the next resync. It waits until only failed pages and reads remain of the previous one."""
         if self._resynced_at_ms is None:
             return self._feeds.ready_at_ms
         if self._feeds.is_degraded:
             self._resync_at_ms = min(self._resync_at_ms, self._resynced_at_ms + DEGRADED_RESYNC_MS)
-        return NEVER if self._is_listing or (self._scan and self._scan.queue) else self._resync_at_ms
+        is_busy = self._is_listing or (self._scan and self._scan.queue) or self._reads.backlog
+        return NEVER if is_busy else self._resync_at_ms
 
     def _resync(self, topology: Topology, now_ms: int) -> None:
         self._resynced_at_ms = now_ms
@@ -209,6 +211,7 @@ class Watcher:
             not scan
             or self._is_listing
             or not self._has_capacity()
+            or self._reads.backlog >= LIST_AHEAD_MAX
             or not (scan.queue or now_ms >= self._list_again_at_ms)
         ):
             return []
