@@ -13,10 +13,12 @@ from pathlib import Path
 import psutil
 import pytest
 from harness.cluster import wait_until
+from support.cli import zdynamo
 from support.local import WITHIN_SECONDS, Local, local
 from support.terminals import LEAVE_SCREEN, terminal
 
 from zdynamo.devtools.local_cluster import ClusterFailed, check_ports, free_ports
+from zdynamo.security.keys import write_key
 
 COMMAND_LINE = Path(__file__).parents[3] / "docs" / "guide" / "cli.md"
 
@@ -358,3 +360,15 @@ def test_the_command_that_local_prints_restarts_a_dead_node(tmp_path: Path) -> N
         ) as again:  # fmt: skip
             wait_until(lambda: cluster.json("members")[1]["state"] == "alive")
             again.terminate()
+
+
+def test_local_with_a_cluster_key_needs_no_token_to_become_ready(tmp_path: Path) -> None:
+    key, config = tmp_path / "cluster.key", tmp_path / "node.toml"
+    write_key(key)
+    config.write_text(f'[security]\nkeys = ["{key}"]\n')
+    token = zdynamo("token", "shop", f"--key={key}", "--write=default").stdout.decode().strip()
+
+    with local("--memory", f"--config={config}", f"--port={free_ports(1)}", nodes=1) as started:
+        done = zdynamo("put", "k", "v", "-w1", ZDYNAMO_NODES=started.addresses[0], ZDYNAMO_TOKEN=token)
+
+    assert done.returncode == 0, done.stderr

@@ -116,13 +116,13 @@ def local(
 
 def _load_settings(config: Path | None) -> "Config":
     from zdynamo.config.loading import load
-    from zdynamo.security.keys import PLAIN
-    from zdynamo.security.tokens import VARIABLE
+    from zdynamo.security.keys import read_keys
+    from zdynamo.security.tokens import VARIABLE, visitor_token
 
     with as_usage(ConfigError):
         settings = load(config, os.environ, {})
-    if not settings.security.keys:
-        os.environ[VARIABLE] = PLAIN  # Ignore any token for another cluster.
+        keys = read_keys(settings.security.keys, "security.keys")
+    os.environ[VARIABLE] = visitor_token(keys)  # For the readiness checks. The user's token may be for another cluster.
     return settings
 
 
