@@ -266,6 +266,15 @@ def test_a_call_fails_after_a_second_if_every_seed_refuses_the_connection():
     assert core.step(Tick(), 1_000) == [Complete(put, NoNodeReached((A,)))]
 
 
+def test_a_problem_that_several_seeds_share_is_reported_once():
+    core = ClientCore(["a:7400", "b:7400"], client=CLIENT)
+    put = submitted(core, PUT, 5_000)
+    for address in (A, B):
+        core.step(Disconnected(address, problem="check the token"), 1)
+
+    assert core.step(Tick(), 1_000) == [Complete(put, NoNodeReached((A, B), "check the token"))]
+
+
 def test_a_call_waits_until_its_deadline_while_a_connection_is_pending():
     core = ClientCore(["a:7400"], client=CLIENT)
     put = submitted(core, PUT, 1_500)

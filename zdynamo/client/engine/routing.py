@@ -80,7 +80,7 @@ class Routes:
         links = self.links.values()
         if not all(link.failed for link in links if link.bootstrap or (link.member and link.opened)):
             return None
-        problems = (link.problem for link in links if link.bootstrap and link.problem)
+        problems = dict.fromkeys(link.problem for link in links if link.bootstrap and link.problem)
         return NoNodeReached(tuple(self.links), "; ".join(problems))
 
     def unopened(self) -> list[Link]:
