@@ -109,6 +109,8 @@ def test_a_request_for_another_type_names_the_right_call(zdynamo_simulation: Sim
             call()
     with pytest.raises(errors.Refused, match="is not linearizable"):
         db.increment("k", bucket="set")
+    with pytest.raises(errors.Refused, match=r"is not linearizable.*use counter_add"):
+        db.increment("k", bucket="counter")
 
     after = db.get("k", bucket="set")
     assert (after.value, after.context) == (["a"], before.context)

@@ -120,6 +120,8 @@ class LinearizableRequests(Service):
                 f"bucket {bucket!r} is not linearizable, which this operation requires: "
                 f"run zdynamo bucket create {name} --consistency linearizable, and use that bucket"
             )
+            if self._buckets.data_types.get(bucket) == "counter":
+                reason += "; to add to a counter, use counter_add, zdynamo counter or HTTP PATCH"
         elif reason := self._buckets.unavailable(bucket):
             return Refused(message.request, reason, retry=True)
         elif isinstance(message, Get):
