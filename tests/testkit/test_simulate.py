@@ -11,7 +11,7 @@ import pytest
 from zdynamo import testkit
 from zdynamo.config.loading import load
 from zdynamo.config.options import Config, kinds
-from zdynamo.errors import ConfigError
+from zdynamo.errors import ConfigError, Unreachable
 from zdynamo.server.settings import limits_of
 from zdynamo.testkit import SimulatedCluster, StoredCopy, simulate
 from zdynamo.testkit.mechanisms import Mechanism
@@ -187,3 +187,17 @@ def test_invalid_arguments_change_nothing(call: Callable[..., object], message: 
         call(idle)
 
     assert (idle.story(), idle.names) == ([], ("a", "b", "c"))
+
+
+def test_a_client_names_its_stopped_via_node_and_recovers_after_a_restart():
+    sim = simulate(nodes=3)
+    db = sim.client(via="a")
+    db.put("key", "value")
+    sim.kill("a")
+
+    with pytest.raises(Unreachable, match=r"start node a, or create a client without via"):
+        db.get("key")
+    sim.start("a")
+    sim.wait_until_ready()
+
+    assert db.get("key").value == "value"

@@ -16,7 +16,7 @@ from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import DEADLINE_MS_MAX, UNSENT
 from zdynamo.client.engine.calls import Call, Submission
 from zdynamo.client.engine.driver import Driver
-from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.engine.outcomes import NoNodeReached, answer_of
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.io.completions import complete
 from zdynamo.client.io.futures import CallFuture
@@ -56,7 +56,13 @@ class PinnedRoutes(Routes):
 
     def __init__(self, bootstrap: Iterable[str], *, name: str) -> None:
         super().__init__(bootstrap)
-        self._address = address_of(name)
+        self._name, self._address = name, address_of(name)
+
+    @property
+    def unreached(self) -> NoNodeReached | None:
+        link = self.links.get(self._address)
+        remedy = f"start node {self._name}, or create a client without via"
+        return NoNodeReached((self._address,), remedy) if link and link.failed else None
 
     def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
         link = self.at(self._address)
