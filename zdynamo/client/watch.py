@@ -44,7 +44,11 @@ class BaseWatch(ABC):
 
     @property
     def known(self) -> dict[bytes, str]:
-        """A copy of the versions delivered so far. Pass it to a new watch to receive only the differences."""
+        """A copy of the versions delivered so far. Pass it to a new watch to receive only the differences.
+
+        It contains no values, so save it together with your view, after handling events. To save it as JSON, decode
+        its keys first; `known` also accepts str keys.
+        """
         return self._watcher.known.copy()
 
     @property

@@ -64,9 +64,12 @@ def counter(
     The bucket must have been created with --conflict counter. Increments on all sides of a network partition count. The
     total is not unique: for unique numbers, use `increment`. After exit code 5, the increment may have been applied.
 
+    A counter keeps every --id until it is deleted or expires, and refuses new IDs beyond limits.entries_max (1,000 by
+    default). Use one key per day or customer, for example.
+
     Example: zdynamo counter home --bucket views
 
-    Example: zdynamo counter revenue --by 25 --id order-17 --bucket totals
+    Example: zdynamo counter spent:anna --by 25 --id order-17 --bucket totals
     """
     if increment_id == "":
         raise typer.BadParameter("must not be empty: omit --id for an increment without an ID", param_hint="--id")
