@@ -216,7 +216,7 @@ def _modify(
 
 def _check_list(argument: str, names: Iterable[Member]) -> list[Member]:
     if isinstance(names, str | bytes | bytearray | memoryview) or not isinstance(names, Iterable):
-        raise TypeError(f"{argument} must be a list or another iterable of names, not a single {type(names).__name__}")
+        raise TypeError(f"{argument} must be a list or another iterable, not a single {type(names).__name__}")
     return list(names)
 
 
@@ -230,7 +230,7 @@ def _check_members(argument: str, members: Iterable[Member]) -> list[Member]:
 
 def _encode_changes(written: list[Member] | dict[str, object], removed: list[Member]) -> bytes:
     if not written and not removed:
-        raise ValueError("the update is empty: pass at least one name to write or remove")
+        raise ValueError("the update is empty: pass at least one member or field to write or remove")
     names = set(removed)
     for name in written:
         if name in names:
