@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from zdynamo.core.buckets.types import BY_CONFLICT
 from zdynamo.core.records import convergent
-from zdynamo.core.records.convergent import FLOOR, Edit
+from zdynamo.core.records.convergent import FLOOR, RETRIED_ENTRIES_MAX, Edit
 from zdynamo.core.records.record import EMPTY, GONE_MAX, Record, decode_record, encode_record, merge, strip_expired
 from zdynamo.errors import Malformed
 from zdynamo.protocol.cluster import DATA_TYPES, Dot
@@ -206,6 +206,31 @@ def test_removing_entries_that_were_not_retried_does_not_evict_the_retried_ones(
 
     assert other.value() == {"y": 3 * GONE_MAX - 1}
     assert max(len(sibling.gone) for sibling in other.record.siblings) == GONE_MAX + 1
+
+
+def test_a_retried_update_of_many_entries_counts_as_one_remembered_request() -> None:
+    first, second, request = Copy(), Copy(), new_request()
+    members = dict.fromkeys(range(300))
+    first.update(members, request=request)
+    second.update(members, request=request, is_retry=True)
+    second.apply(convergent.clear)
+    for _ in range(GONE_MAX - 1):
+        second.update(removed=["absent"], is_retry=True)
+
+    second.receive(first)
+
+    assert second.value("set") == []
+
+
+@pytest.mark.parametrize(("members", "remembered"), [(2, 2 * GONE_MAX), (100, RETRIED_ENTRIES_MAX)])
+def test_a_marker_remembers_a_bounded_number_of_retried_entries(members: int, remembered: int) -> None:
+    copy = Copy()
+    for _ in range(GONE_MAX + 1):
+        copy.update(dict.fromkeys(range(members)), is_retry=True)
+        copy.apply(convergent.clear)
+
+    (marker,) = copy.record.siblings
+    assert len(marker.gone) == remembered + GONE_MAX
 
 
 def test_a_repeated_remove_does_not_cancel_a_later_add() -> None:

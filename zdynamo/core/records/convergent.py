@@ -31,6 +31,7 @@ from zdynamo.protocol.linearizable import INTEGER_MAX
 ENTRY, SLOT, FLOOR, MARKER = "entry", "slot", "floor", "marker"  # The content types of the siblings.
 REQUEST_BYTES = 16
 SLOT_SUFFIX = b"s"  # Keeps a slot visible when a later marker remembers the marker of the same request.
+RETRIED_ENTRIES_MAX = 1_024  # The entries of retried requests that a marker remembers.
 NIL = Raw(encode(None))  # The value of a set's member.
 NAME_TYPES = (int, str, bytes)  # In the order in which a set is sorted.
 
@@ -202,8 +203,8 @@ def _new_entry(edit: Edit, name: Name, value: Raw) -> Sibling:
 def _new_marker(record: Record, edit: Edit, removed: set[Dot], kept: set[Dot]) -> Sibling:
     """Return a marker that replaces the record's markers, and keeps other attempts of dropped siblings from returning.
 
-    The marker remembers `GONE_MAX` requests that are known to have been retried, and as many others, whose retry may
-    still be in flight. Its value is the number of the former, which come first and are thus evicted far more slowly.
+    The marker remembers the siblings of `GONE_MAX` requests that are known to have been retried, and `GONE_MAX` other
+    siblings, whose retry may still be in flight. Its value is the number of the former, which come first in `gone`.
     """
     retried: list[bytes] = []
     recent: list[bytes] = []
@@ -216,13 +217,15 @@ def _new_marker(record: Record, edit: Edit, removed: set[Dot], kept: set[Dot]) -
             retried += sibling.gone
         elif sibling.content_type == ENTRY and sibling.dot in removed:
             recent.append(sibling.request)
-    retried = _newest([*retried, edit.request] if edit.is_retry else retried)
-    gone = (*retried, *_newest(request for request in recent if request not in retried))
-    return Sibling(edit.mint(), edit.time, 0, True, MARKER, bytes((len(retried),)), edit.request, gone)
+    retried += [edit.request] * edit.is_retry
+    requests = set(_newest((id[:REQUEST_BYTES] for id in retried), GONE_MAX))
+    first = dict.fromkeys(_newest((id for id in retried if id[:REQUEST_BYTES] in requests), RETRIED_ENTRIES_MAX))
+    gone = (*first, *_newest((id for id in recent if id not in first), GONE_MAX))
+    return Sibling(edit.mint(), edit.time, 0, True, MARKER, len(first).to_bytes(2, "big"), edit.request, gone)
 
 
-def _newest(requests: Iterable[bytes]) -> list[bytes]:
-    return list(dict.fromkeys(requests))[-GONE_MAX:]
+def _newest(ids: Iterable[bytes], count: int) -> list[bytes]:
+    return list(dict.fromkeys(ids))[-count:]
 
 
 def _is_later(entry: Sibling, edit: Edit) -> bool:
