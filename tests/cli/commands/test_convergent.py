@@ -177,6 +177,17 @@ def test_loading_replaces_the_current_value(cluster, db, data_type, value, chang
         assert db.get("replaced", bucket=f"{data_type}s").value == value
 
 
+def test_a_set_beyond_the_limit_fails_only_its_own_line(cluster, db):
+    sizes = {"oversized/1": 1001, "oversized/2": 1}
+    lines = [json.dumps({"key": key, "value": list(range(size))}) + "\n" for key, size in sizes.items()]
+
+    done = load(cluster, "".join(lines), "--bucket=sets")
+
+    assert (done.returncode, done.stdout) == (1, "1 key written, 1 failed\n")
+    assert "1001 members, and limits.entries_max is 1000: raise it" in done.stderr
+    assert list(db.keys("oversized/", bucket="sets")) == [b"oversized/2"]
+
+
 @pytest.mark.parametrize(("bucket", "name"), [("missing", "missing"), ("maps", "NAME"), ("default", "NAME")])
 def test_loading_into_a_missing_or_wrong_bucket_stops_with_one_line(cluster, db, bucket, name):
     for key in ("misplaced/1", "misplaced/2"):

@@ -211,7 +211,9 @@ class ConvergentWrites(Service):
     def _too_many(self, message: Modify, count: int) -> Refused:
         reason = f"the {message.kind} would have {count} {ENTRY_NAMES[message.kind]}"
         limit = f"limits.entries_max is {self._limits.entries_max}"
-        return Refused(message.request, f"{reason}, and {limit}: split it over several keys")
+        return Refused(
+            message.request, f"{reason}, and {limit}: raise it, or split the {message.kind} over several keys"
+        )
 
 
 def _change_of(message: Modify, entry: WriteEntry) -> tuple[Change, bool]:
