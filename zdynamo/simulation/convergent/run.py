@@ -52,7 +52,7 @@ STRICT_RATIO = 0.25  # The share of runs whose typed buckets require strict quor
 CLIENTS, SESSIONS = 3, 2  # The sessions are those of each client.
 AGAIN_MS = 400  # The duration of the second workload.
 LOSS_RATIOS = (0, 0.3)  # Of messages during the second workload.
-LATE_REAPING_MS = 3_600_000  # Reaping sends hints, which could hide a missed deletion or expiry. These runs reap last.
+LATE_REAPING_MS = 3_600_000  # Reaping notifies watches, which could hide missed changes. These runs reap last.
 LAGGING_RATIOS = (0, 0.2, 0.4)  # The share of replicated writes that arrive late, which makes updates concurrent.
 LAG_MS = (20, 500)
 REPLICATION = (StoreReplica, StoreReplicas)
@@ -142,7 +142,7 @@ class ConvergentRun(Run):
     def work_again(self) -> bool:
         """Write briefly, and disturb only messages between nodes. Return True if everything converges again.
 
-        Recovery from other faults makes most watches resync, which hides lost hints, failed reads and missed expiries.
+        Recovery from other faults makes most watches resync, which hides lost notifications and missed expiries.
         """
         self.simulation.network.loss = self._random.choice(LOSS_RATIOS) if "loss" in self.plan.faults else 0
         self._write("d", AGAIN_MS, think_ms=200)
