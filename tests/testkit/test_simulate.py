@@ -171,6 +171,11 @@ def test_invalid_settings_are_refused(arguments: dict[str, Any], error: type[Exc
         (lambda sim: sim.disturb(delay_ms=5), "pass a minimum and a maximum"),
         (lambda sim: sim.disturb(delay_ms=(1, "5")), "pass a minimum and a maximum"),
         (lambda sim: sim.run(0.5), "for_ms is 0.5: pass a duration of 0 or more whole milliseconds"),
+        (lambda sim: sim.run_until(False), "condition is False: pass a function"),
+        (lambda sim: sim.wait_until_ready("1s"), "at_most_ms is '1s': pass a number of milliseconds"),
+        (lambda sim: sim.isolate("z"), "there is no node z"),
+        (lambda sim: sim.cut("a", "z"), "there is no node z"),
+        (lambda sim: sim.skew_clock("a", "1s"), "ms is '1s': pass a whole number of milliseconds"),
         (lambda sim: sim.client(via="z"), "there is no node z"),
         (lambda sim: sim.client(via="a", beside="b"), "pass only one"),
         (lambda sim: sim.join("d", via="z"), "there is no node z"),
@@ -187,6 +192,22 @@ def test_invalid_arguments_change_nothing(call: Callable[..., object], message: 
         call(idle)
 
     assert (idle.story(), idle.names) == ([], ("a", "b", "c"))
+
+
+def test_a_wait_that_times_out_lists_its_unmet_conditions() -> None:
+    sim = simulate(nodes=2, seed=7)
+
+    with pytest.raises(AssertionError, match=r"^timed out after 50 ms \(seed 7\): a sees b as alive$"):
+        sim.wait_until_down("b", at_most_ms=50)
+    sim.isolate("b")
+    sim.wait_until_down("b")
+    with pytest.raises(AssertionError, match=r"a sees b as down, but b is running"):
+        sim.wait_until_ready(50)
+    sim.heal()
+    sim.wait_until_ready()
+    sim.cut_power("b")
+    with pytest.raises(AssertionError, match=r"a sees b as alive, but b is not running"):
+        sim.wait_until_ready(0)
 
 
 def test_a_client_names_its_stopped_via_node_and_recovers_after_a_restart():

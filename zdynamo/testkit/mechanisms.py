@@ -1,6 +1,7 @@
 """Switches that disable one mechanism of a simulated cluster, to show the failure that the mechanism prevents.
 
-The switches act on a `Simulation`, so no configuration file, flag or environment variable can reach them.
+The switches act only on a `Simulation`. Gossip, indirect pings and read repair have no production setting. The other
+two switches apply the ordinary settings `limits.hint_count_max = 0` and `repair.interval_ms = 0`.
 """
 
 from collections.abc import Iterable

@@ -100,39 +100,36 @@ class SimulatedCluster:
 
     def run_until(self, condition: Callable[[], bool], at_most_ms: int = 60_000) -> None:
         """Advance virtual time until `condition` returns True. Raises: AssertionError on timeout."""
-        self.simulation.run_until(condition, at_most_ms)
+        if not callable(condition):
+            raise TypeError(f"condition is {condition!r}: pass a function, such as a lambda")
+        self._wait(lambda: () if condition() else ("the condition was not met",), at_most_ms)
 
     def wait_until_ready(self, at_most_ms: int = 60_000) -> None:
         """Run until the nodes agree on members and buckets and finish transferring data. Raises: AssertionError."""
-        nodes = self.simulation.nodes
-
-        def ready() -> bool:
-            recovering = any(node.node.counters.get("partitions.recovering") for node in nodes.values())
-            members = (member for node in nodes.values() if node.view for member in node.view.members)
-            leaving = any(member.record.status == "leaving" for member in members)
-            owning = not any(True for _ in all_own(self.simulation))
-            voting = all(_is_voting(node.node) for node in nodes.values())
-            return self.simulation.all_see(nodes) and owning and voting and not recovering and not leaving
-
-        self.run_until(ready, at_most_ms)
+        self._wait(self._readiness_problems, at_most_ms)
 
     def wait_until_down(self, name: str, seen_by: Iterable[str] = (), at_most_ms: int = 60_000) -> None:
         """Run until the nodes in `seen_by`, or all other running nodes, mark `name` down. Raises: AssertionError."""
         self._known(name)
         observers = [self._running(other) for other in seen_by]
         observers = observers or [other for other in self.simulation.nodes if other != name]
-        self.run_until(lambda: all(self.state(other, name) == "down" for other in observers), at_most_ms)
+
+        def unmet_conditions() -> list[str]:
+            seen = {other: self.state(other, name) for other in observers}
+            return [f"{other} sees {name} as {state}" for other, state in seen.items() if state != "down"]
+
+        self._wait(unmet_conditions, at_most_ms)
 
     def cut(self, one: str, other: str, *, one_way: bool = False) -> None:
         """Drop all messages between two nodes, or with `one_way` only those from `one` to `other`."""
-        self._record_fault(f"cut {one} {'to' if one_way else 'and'} {other}")
+        self._record_fault(f"cut {self._known(one)} {'to' if one_way else 'and'} {self._known(other)}")
         self._cut(one, other)
         if not one_way:
             self._cut(other, one)
 
     def isolate(self, name: str) -> None:
         """Cut off one node from all others."""
-        self._record_fault(f"isolate {name}")
+        self._record_fault(f"isolate {self._known(name)}")
         for other in self.names:
             if other != name:
                 self._cut(name, other)
@@ -241,6 +238,8 @@ class SimulatedCluster:
 
         A node whose clock is more than 500 ms off most other nodes stops coordinating requests.
         """
+        if not isinstance(ms, int | float):
+            raise ValueError(f"ms is {ms!r}: pass a whole number of milliseconds")
         self._record_fault(f"skew clock of {self._known(name)} by {ms} ms")
         self.simulation.clock_skew_ms[name] = ms
 
@@ -306,6 +305,32 @@ class SimulatedCluster:
         for client in self._clients:
             client.close()
 
+    def _wait(self, unmet_conditions: Callable[[], Iterable[str]], at_most_ms: int) -> None:
+        """Run until no unmet condition remains. Raises: AssertionError, which lists the conditions."""
+        if not isinstance(at_most_ms, int | float):
+            raise ValueError(f"at_most_ms is {at_most_ms!r}: pass a number of milliseconds")
+        end_ms = self.time_ms + at_most_ms
+        while problems := list(unmet_conditions()):
+            if self.time_ms >= end_ms:
+                raise AssertionError(f"timed out after {at_most_ms} ms (seed {self.seed}): {'; '.join(problems)}")
+            self.simulation.run(self.simulation.tick_ms)
+
+    def _readiness_problems(self) -> Iterator[str]:
+        nodes = self.simulation.nodes
+        for name, node in nodes.items():
+            members = node.view.members if node.view else ()
+            alive = {member.record.name for member in members if member.state == "alive"}
+            for other in sorted(alive ^ nodes.keys()):
+                actual = "running" if other in nodes else "not running"
+                yield f"{name} sees {other} as {self.members(name).get(other, 'unknown')}, but {other} is {actual}"
+            records = (member.record for member in members)
+            yield from (f"{name} sees {each.name} leaving" for each in records if each.status == "leaving")
+            if node.node.counters.get("partitions.recovering"):
+                yield f"{name} is recovering partitions"
+            if not _is_voting(node.node):
+                yield f"{name} is waiting for a layout, a bucket or the right to vote"
+        yield from (violation.what for violation in all_own(self.simulation))
+
     def _add(self, name: str, *seeds: str) -> None:
         """Start a node for the first time."""
         if self._has_fixed_ids and not self._inspector.has_ever_started(name):  # The ID of a removed node is barred.
@@ -313,7 +338,7 @@ class SimulatedCluster:
         self.simulation.start(name, *seeds)
 
     def _cut(self, one: str, other: str) -> None:
-        self.simulation.network.cut.add((self._known(one), self._known(other)))
+        self.simulation.network.cut.add((one, other))
 
     def _record_fault(self, what: str) -> None:
         self._faults.append((self.time_ms, what))
