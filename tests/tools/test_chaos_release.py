@@ -1,8 +1,10 @@
 """The chaos tool's verdicts on convergent types, watches, restored clusters, progress and resource use."""
 
 from pathlib import Path
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
+import psutil
 import pytest
 from fault_tests.experiment import plan as plans
 from fault_tests.experiment.coverage import Coverage, required_kinds
@@ -21,7 +23,7 @@ from fault_tests.experiment.history import (
     TypeCall,
     WatchCheck,
 )
-from fault_tests.experiment.levelling import DESCRIPTORS, DISK, INFO_LOG, MEMORY, WAL, disk_use
+from fault_tests.experiment.levelling import DESCRIPTORS, DISK, INFO_LOG, MEMORY, WAL, disk_use, memory_use
 from fault_tests.experiment.plan import Plan, PlanError
 from fault_tests.experiment.verdict import judge, show
 from fault_tests.workloads.watch_workers import View
@@ -255,6 +257,12 @@ def test_disk_use_separates_the_logs_from_the_data(tmp_path: Path) -> None:
         (tmp_path / "store" / name).write_bytes(bytes(quarters * 2**18))
 
     assert disk_use(tmp_path) == pytest.approx({INFO_LOG: 0.75, WAL: 0.75, DISK: 2.25}, abs=0.02)
+
+
+def test_memory_use_excludes_mapped_files() -> None:
+    process = SimpleNamespace(memory_info=lambda: SimpleNamespace(rss=70 * 2**20, shared=20 * 2**20))
+
+    assert memory_use(cast(psutil.Process, process)) == 50
 
 
 def test_restarted_node_is_judged_only_by_its_disk_use() -> None:

@@ -78,8 +78,15 @@ def _samples_of(child: Child, at_ms: int, *, is_spared: bool) -> Iterator[Resour
             line, parent = process.cmdline(), process.parent()
             if "-m" in line and parent and line != parent.cmdline():  # Skip a process that is exiting or starting.
                 name = child.name + line[line.index("-m") + 1].removeprefix("zdynamo").replace(".", "/")
-                values = {MEMORY: round(process.memory_info().rss / MIB, 2), DESCRIPTORS: process.num_fds()}
+                values = {MEMORY: memory_use(process), DESCRIPTORS: process.num_fds()}
                 yield ResourceSample(name, at_ms, values, process.pid if is_spared else 0)
+
+
+def memory_use(process: psutil.Process) -> float:
+    """Return the resident MiB without mapped files, whose eviction by the kernel could conceal a leak."""
+    memory = process.memory_info()
+    private: int = memory.rss - getattr(memory, "shared", 0)  # Only Linux reports `shared`.
+    return round(private / MIB, 2)
 
 
 def disk_use(data: Path) -> dict[str, float]:
