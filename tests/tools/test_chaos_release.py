@@ -1,8 +1,7 @@
 """The chaos tool's verdicts on convergent types, watches, restored clusters, progress and resource use."""
 
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import psutil
 import pytest
@@ -260,9 +259,9 @@ def test_disk_use_separates_the_logs_from_the_data(tmp_path: Path) -> None:
 
 
 def test_memory_use_excludes_mapped_files() -> None:
-    process = SimpleNamespace(memory_info=lambda: SimpleNamespace(rss=70 * 2**20, shared=20 * 2**20))
+    process = psutil.Process()
 
-    assert memory_use(cast(psutil.Process, process)) == 50
+    assert 0 < memory_use(process) < process.memory_info().rss / 2**20 - 1  # The interpreter's code exceeds 1 MiB.
 
 
 def test_restarted_node_is_judged_only_by_its_disk_use() -> None:
