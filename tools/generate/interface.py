@@ -50,6 +50,7 @@ MODULES = {
     "zdynamo.pytest_plugin": "",
     "zdynamo.simulation.runs": "RunPlan|RandomRun|RunResult|run|story",
     "zdynamo.testing.runs": "Plan|Run|Result|run|story",
+    "zdynamo.testkit": "",
 }
 MESSAGE_MODULES = ("zdynamo.messages", "zdynamo.protocol.client", "zdynamo.protocol.cluster")
 # Each command runs with --json, in this order, if the release has it.
@@ -88,6 +89,8 @@ def public_names(value: object) -> list[str]:
 
 def python_facts() -> Facts:
     for module in available(*MODULES):
+        if module.__name__ == "zdynamo.testkit" and not hasattr(module, "__all__"):  # Private before 0.3.
+            continue
         yield f"python {module.__name__}"
         matching = filter(re.compile(MODULES[module.__name__]).fullmatch, dir(module))
         for name in {*matching, *getattr(module, "__all__", ())}:
