@@ -33,7 +33,7 @@ divide zdynamo's figure by etcd's."""
 WATCH = """`tools/bench.py watch` times {samples} puts and gets in milliseconds, each after a short pause. The clock
 starts before the put is sent, and stops when a watch on another connection delivers the value. zdynamo uses `Client`,
 and etcd a minimal client. Only the first row acknowledges puts before fsync."""
-WATCH_COSTS = """In one run, {watches:,} idle key watches changed a node's CPU use from {without:.1f}% to {watched:.1f}%
+WATCH_COSTS = """{watches:,} idle key watches changed a node's CPU use from {without:.1f}% to {watched:.1f}%
 of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s and {puts:,} puts, resident memory was:"""
 FAILOVER = """`tools/bench.py failover` runs zdynamo and Redis {version} with Sentinel (`down-after-milliseconds
 {down_after_ms}`, `appendfsync always`) on three servers. The server with the primary, or the key's first owner, is
@@ -89,6 +89,8 @@ class Section(Struct, omit_defaults=True):
     def method(self, stated_environment: str = "") -> str:
         """Describe the measurement, omitting the environment if the page has already stated the same one."""
         environment = "" if self.environment == stated_environment else f" ({self.environment})"
+        if self.watch:
+            return f"Figures are from one run{environment}."
         return f"Figures are medians of {counted(self.rounds, 'round')} of {self.seconds:g} s{environment}."
 
 
