@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Run mutation tests: break one rule at a time and report which test catches the change.
 
-Each mutation in mutations.toml is applied to a copy of the source tree, and its tests run until one fails. "SURVIVED"
-means that all tests passed, so a test is missing. "does not apply" means that the mutation's text does not occur
-exactly once in its file, so mutations.toml is out of date.
+tools/mutations/ has one file of mutations for each package. Each mutation is applied to a copy of the source tree, and
+its tests run until one fails. "SURVIVED" means that all tests passed, so a test is missing. "does not apply" means that
+the mutation's text does not occur exactly once in its file, so the mutation is out of date.
 
     tools/mutate.py                      all mutations, two at a time
     tools/mutate.py hint pw              mutations whose name contains one of these words
@@ -34,7 +34,7 @@ from harness.runner import exit_with_list, run_tool
 from zdynamo.console import WrongUsage, note, progress_bar, show_table
 
 ROOT = Path(__file__).parent.parent
-MUTATIONS_FILE = Path(__file__).parent / "mutations.toml"
+MUTATIONS = Path(__file__).parent / "mutations"
 COPIED = ("zdynamo", "tests", "tools", "docs", "configs", "pyproject.toml", "README.md", "ARCHITECTURE.md")
 TEST_S = 60  # Timeout per test, because a mutation may cause a hang.
 RUN_S = 600  # Timeout for all tests of a mutation. Exceeding it is inconclusive.
@@ -57,9 +57,9 @@ class Mutation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     name: str
     rule: str  # one sentence
-    promise: str  # The guarantee that depends on the rule.
+    promise: str  # The guarantee in docs/design/verification.md that depends on the rule.
     file: str
-    old: str
+    old: str  # Must occur exactly once in `file`.
     new: str
     tests: tuple[str, ...]  # arguments for pytest
 
@@ -81,8 +81,8 @@ class Result(msgspec.Struct):
 
 
 def load() -> list[Mutation]:
-    """Read all mutations from mutations.toml."""
-    listed = tomllib.loads(MUTATIONS_FILE.read_text())["mutation"]
+    """Read the mutations of all packages."""
+    listed = [each for path in sorted(MUTATIONS.glob("*.toml")) for each in tomllib.loads(path.read_text())["mutation"]]
     return msgspec.convert(listed, list[Mutation])
 
 
