@@ -64,6 +64,7 @@ TABLES = {
         "only replicates a dictionary. Its gets return no values.",
     ),
 }
+GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
 PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
 
 
@@ -198,8 +199,8 @@ def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
     yield from (f"## {title}", description)
     yield _table([parameter, *columns], ([row, *map(format_cell, values)] for row, values in lines.items()))
     if name in PLOTS:
-        draw_lines(folder / PLOTS[name], columns, lines, "o", xlabel=parameter, ylim=(0, None))
-        yield f"![{title}]({PLOTS[name]})"
+        draw_lines(folder / GENERATED / PLOTS[name], columns, lines, "o", xlabel=parameter, ylim=(0, None))
+        yield f"![{title}]({GENERATED}/{PLOTS[name]})"
 
 
 def _table(header: list[str], rows: Iterable[list[str]]) -> str:

@@ -1,7 +1,7 @@
 """Benchmark this machine and generate docs/reference/benchmarks.md (`make bench`). Use an otherwise idle machine.
 
-Each section is saved in benchmarks.json as soon as it is measured, and the page is rendered from that file. Sections
-that are not measured keep their saved figures.
+Each section is saved in generated/benchmarks.json as soon as it is measured, and the page is rendered from that file.
+Sections that are not measured keep their saved figures.
 
     tools/bench.py report
     tools/bench.py report --only peers --rounds 5 --etcd etcd ~/etcd/bin/etcd
@@ -32,7 +32,7 @@ from msgspec import Struct
 
 from benchmarks import ceiling, throughput
 from benchmarks.consensus import linearizable
-from benchmarks.page import Figures, Section, write_page
+from benchmarks.page import GENERATED, Figures, Section, write_page
 from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
 from benchmarks.watches import watch
 from zdynamo import Client, Value, __version__
@@ -98,7 +98,7 @@ class Ycsb(LoadGenerator):
 
 
 def run(options: Options) -> Report:
-    path = options.folder / "benchmarks.json"
+    path = options.folder / GENERATED / "benchmarks.json"
     names = [
         name
         for name in SECTIONS
@@ -109,7 +109,7 @@ def run(options: Options) -> Report:
             note(f"{program} was not found, so the section {name} is not measured: install it, or pass --{flag} PATH")
             names.remove(name)
     report = _read_json(path, Report) if path.exists() or not names else Report()
-    options.folder.mkdir(parents=True, exist_ok=True)
+    path.parent.mkdir(parents=True, exist_ok=True)
     for name in names:
         note(f"section: {name}")
         report.sections[name] = measure_section(name, options)
