@@ -7,9 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from zdynamo.cli.commands.simulate import FAULTS, _command, _document, _report_failures
+from zdynamo.cli.commands.simulate import FAULTS, _command, _document, _report_failures, first_seed
 from zdynamo.cli.main import main
-from zdynamo.cli.seeds import first_seed
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.linearizability import check, read_history
 from zdynamo.simulation.run_base import ALL_KINDS

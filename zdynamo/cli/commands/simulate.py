@@ -1,7 +1,9 @@
 """The command `simulate`, which runs deterministic fault simulations."""
 
 import sys
+import time
 from collections import Counter
+from collections.abc import Iterator
 from datetime import date
 from functools import partial
 from pathlib import Path
@@ -19,6 +21,9 @@ if TYPE_CHECKING:
     from zdynamo.simulation.run_base import RunKind, RunPlan, RunResult
 
 NODES_MIN, NODES_MAX = 3, 9
+FROM_DATE = "from-date"
+SEEDS_PER_WEEK = 1_000_000  # Seeds reserved for each week.
+CHUNK = 4  # Maximum seeds sent to a worker at a time.
 VIOLATIONS_MAX = 5  # Maximum violations printed per run.
 FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simulator for the help text.
     "kill, kill-in-turn, pause, pause-in-turn, pause-all, outage, restart,"
@@ -79,7 +84,6 @@ def simulate(
 
     Example: zdynamo simulate --consistency linearizable --seeds 100 --histories histories
     """
-    from zdynamo.cli.seeds import first_seed, run_plans
     from zdynamo.simulation.runs import RunPlan
 
     consistency = parse_option(partial(parse_choice, choices=CONSISTENCIES), consistency, "--consistency")
@@ -100,7 +104,7 @@ def simulate(
     cpu_s = 0.0
     failed: list[RunResult] = []
     with progress_bar("simulating", seeds) as update:
-        for result, took_s in run_plans(plans, jobs):
+        for result, took_s in _run_plans(plans, jobs):
             _export(result, histories)
             done.append(result)
             failed += [result] if result.violations else []
@@ -113,6 +117,43 @@ def simulate(
         _report_failures(failed, fault_names=faults)
     if failed:
         raise typer.Exit(FAILED)
+
+
+def first_seed(text: str, today: date) -> int:
+    """Parse `--seed`, or raise ValueError. `from-date` selects the first seed of the current ISO week."""
+    if text == FROM_DATE:
+        year, week, _ = today.isocalendar()
+        return (year * 100 + week) * SEEDS_PER_WEEK
+    return int(text)
+
+
+def _run_plans(plans: "list[RunPlan]", jobs: int) -> "Iterator[tuple[RunResult, float]]":
+    """Run one simulation per plan in up to `jobs` processes, and yield (result, CPU seconds) pairs in order."""
+    from concurrent.futures import ProcessPoolExecutor
+    from multiprocessing import active_children
+
+    from zdynamo.system.processes import end_with_parent
+
+    jobs = min(jobs, len(plans))
+    if jobs == 1:
+        yield from map(_timed, plans)
+        return
+    size = min(CHUNK, len(plans) // jobs)
+    with ProcessPoolExecutor(jobs, initializer=end_with_parent) as pool:
+        try:
+            yield from pool.map(_timed, plans, chunksize=size)
+        except BaseException:  # Otherwise the pool would finish its work before exiting.
+            for worker in active_children():
+                worker.kill()
+            raise
+
+
+def _timed(plan: "RunPlan") -> "tuple[RunResult, float]":
+    from zdynamo.simulation.runs import run
+
+    started = time.process_time()
+    result = run(plan)
+    return result, time.process_time() - started
 
 
 def _kind_of(seed: int, consistency: str) -> "RunKind":

@@ -25,7 +25,6 @@ from zdynamo.core.membership.events import (
     SeedResponded,
     StopNode,
 )
-from zdynamo.core.membership.fencing import duplicate_reason, removed_reason, replaced_reason
 from zdynamo.core.membership.gossip import Gossiper
 from zdynamo.core.membership.id_conflict import IdConflict
 from zdynamo.core.membership.layout_paxos import LayoutPaxos
@@ -132,7 +131,7 @@ class Membership:
     def _on_seed_response(self, address: str, answer: Topology | Refused, now_ms: int) -> list[MembershipEffect]:
         cluster = self.cluster
         if self._id_conflict.is_confirmed(answer, cluster.me.id):
-            return [StopNode(duplicate_reason(address))]
+            return [StopNode(_duplicate_reason(address))]
         self._discovery.on_response(address, answer)
         if isinstance(answer, Refused):
             fields: dict[str, object] = {"seed": address, "reason": answer.reason}
@@ -167,7 +166,7 @@ class Membership:
     def _stop_as_removed(self) -> list[MembershipEffect]:
         if self.cluster.me.status == "leaving":
             return [StopNode("this node has left the cluster", has_left=True)]
-        return self._stop_permanently(removed_reason(self.cluster.me))
+        return self._stop_permanently(_removed_reason(self.cluster.me))
 
     def _stop_permanently(self, reason: str) -> list[MembershipEffect]:
         self.cluster.fenced = reason
@@ -319,7 +318,7 @@ class Membership:
         if not cluster.contradicts(claim):
             return []
         if cluster.is_replaced_by(claim):
-            return self._stop_permanently(replaced_reason(claim))
+            return self._stop_permanently(_replaced_reason(claim))
         if claim.process_id != cluster.me.process_id:
             queries = self._id_conflict.on_record(claim, cluster.me, now_ms)
             if queries is not None:
@@ -437,3 +436,26 @@ class Membership:
 
     def _among_members(self, nodes: set[NodeId]) -> tuple[NodeId, ...]:
         return tuple(record.id for record in self.cluster.table.members if record.id in nodes)
+
+
+def _removed_reason(me: MemberRecord) -> str:
+    """Return the message of a node that an operator has removed."""
+    return (
+        f"this node was removed from the cluster (zdynamo remove {me.name}): to rejoin as a new member, start it "
+        "with an empty data directory"
+    )
+
+
+def _duplicate_reason(address: str) -> str:
+    """Return the message of a node whose ID is in use at `address`."""
+    return (
+        f"another node with this ID is running at {address}: this data directory is a copy, or this node was replaced"
+    )
+
+
+def _replaced_reason(replacement: MemberRecord) -> str:
+    """Return the message of a node whose member ID now belongs to `replacement`."""
+    return (
+        f"this node was replaced by {replacement.name} at {replacement.addresses.client}: to use this machine again, "
+        "start it with an empty data directory"
+    )

@@ -10,12 +10,12 @@ The consumer drives all work. If it stops, polling stops, the subscriptions laps
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from heapq import heapify, heappop, heappush
 from typing import Any
 
 from zdynamo import errors
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.api.watching.events import WatchEvent
-from zdynamo.client.api.watching.expiries import Expiries
 from zdynamo.client.api.watching.feeds import NEVER, Feeds
 from zdynamo.client.api.watching.reads import ReadQueue
 from zdynamo.client.api.watching.scan import Scan
@@ -38,6 +38,7 @@ RESYNC_INTERVAL_MS_MIN = 1_000
 RESYNC_JITTER_MS = 250  # Coalesces the gaps that several nodes report, and spreads the resyncs of many watches.
 RETRY_MS = 1_000  # The delay before a failed page or topology request is retried.
 EXPIRED_READ_MS = 500  # The interval between reads of a value that should have expired, because clocks differ.
+OUTDATED_MAX = 1024  # The heap of expiries is rebuilt when it exceeds twice the number of keys by this many entries.
 
 Action = Submission[Any] | Cancelled
 
@@ -325,3 +326,35 @@ def _store(versions: dict[bytes, str], key: bytes, version: str | None) -> None:
         versions.pop(key, None)
     else:
         versions[key] = version
+
+
+class Expiries:
+    """The Unix time at which to read each key again, because expiry writes nothing and causes no notification."""
+
+    def __init__(self) -> None:
+        self._by_key: dict[bytes, int] = {}
+        self._heap: list[tuple[int, bytes]] = []
+
+    def update(self, key: bytes, at_ms: int) -> None:
+        """Replace a key's time. If `at_ms` is zero, forget the key."""
+        if not at_ms:
+            self._by_key.pop(key, None)
+        elif self._by_key.get(key) != at_ms:
+            self._by_key[key] = at_ms
+            heappush(self._heap, (at_ms, key))
+        if len(self._heap) > 2 * len(self._by_key) + OUTDATED_MAX:
+            self._heap = [(at_ms, key) for key, at_ms in self._by_key.items()]
+            heapify(self._heap)
+
+    def earliest_ms(self) -> int | None:
+        heap = self._heap
+        while heap and self._by_key.get(heap[0][1]) != heap[0][0]:
+            heappop(heap)
+        return heap[0][0] if heap else None
+
+    def pop_due(self, wall_ms: int) -> list[bytes]:
+        due = []
+        while (at_ms := self.earliest_ms()) is not None and at_ms <= wall_ms:
+            due.append(heappop(self._heap)[1])
+            del self._by_key[due[-1]]
+        return due
