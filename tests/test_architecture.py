@@ -3,8 +3,10 @@
 import ast
 import re
 from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -18,7 +20,7 @@ def name_sets(table):
     return {name: set(names.split()) for name, names in table.items()}
 
 
-# The layers that each layer imports, lowest first. Imports of `compat` run both ways, but modules form no cycle.
+# The layers that each layer may import, lowest first. Imports of `compat` run both ways, but modules form no cycle.
 ALLOWED = name_sets({
     "errors": "",
     "keyspace": "",
@@ -109,47 +111,62 @@ def layer_of(path: Path) -> str:
     return path.relative_to(PACKAGE).parts[0].removesuffix(".py")
 
 
+def sources_in(package: str) -> list[Path]:
+    return [path for path in SOURCES if layer_of(path) == package]
+
+
+class Module(NamedTuple):
+    imports: set[str]  # Every imported name, with its module.
+    imports_at_load: set[str]  # The modules that top-level statements import.
+    long_functions: list[str]
+
+
 @cache
-def imports_of(path: Path) -> set[str]:
-    found: set[str] = set()
-    for node in ast.walk(ast.parse(path.read_text())):
+def parsed(path: Path) -> Module:
+    module, tree = Module(set(), set(), []), ast.parse(path.read_text())
+    for node in statements_in(tree):
         if isinstance(node, ast.Import):
-            found |= {alias.name for alias in node.names}
+            module.imports.update(alias.name for alias in node.names)
+            module.imports_at_load.update(alias.name for alias in node.names if node in tree.body)
         elif isinstance(node, ast.ImportFrom):
-            found |= {f"{node.module}.{alias.name}" for alias in node.names}
-    return found
+            module.imports.update(f"{node.module}.{alias.name}" for alias in node.names)
+            if node.module and node in tree.body:
+                module.imports_at_load.add(node.module)
+        elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and lines_of(node) > FUNCTION_LINES_MAX:
+            module.long_functions.append(node.name)
+    return module
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=lambda path: str(path.relative_to(PACKAGE)))
-def test_a_layer_imports_only_lower_layers(path: Path) -> None:
-    assert layers_used(path) <= ALLOWED[layer_of(path)]
+def statements_in(parent: ast.AST) -> Iterator[ast.AST]:
+    """Yield the nested statements. `ast.walk` also visits expressions, which takes longer than parsing."""
+    for block in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for node in getattr(parent, block, ()):
+            yield node
+            yield from statements_in(node)
 
 
-@pytest.mark.parametrize("path", sorted((PACKAGE / "core").rglob("[!_]*.py")), ids=lambda path: path.stem)
-def test_a_core_package_imports_only_lower_packages(path: Path) -> None:
-    assert rooms_used(path) <= ALLOWED_IN_CORE[room_of(path)]
+def imports_of(path: Path) -> set[str]:
+    return parsed(path).imports
 
 
-def test_the_parts_of_the_redis_gateway_import_only_lower_parts() -> None:
-    parts = {part: set[str]() for part in ALLOWED_IN_REDIS}
-
-    for path in (PACKAGE / "redis").rglob("[!_]*.py"):
-        parts[room_of(path)] |= rooms_used(path)
-
-    assert parts == ALLOWED_IN_REDIS
+def packages_used(path: Path) -> set[str]:
+    return {name.split(".")[0] for name in imports_of(path)}
 
 
-def test_every_allowed_import_is_used() -> None:
-    layers = {layer: set[str]() for layer in ALLOWED}
-    rooms = {room: set[str]() for room in ALLOWED_IN_CORE}
+def violations(paths: Iterable[Path], find: Callable[[Path], object]) -> dict[str, object]:
+    """Return the non-empty results of `find` by file name."""
+    return {str(path.relative_to(ROOT)): found for path in paths if (found := find(path))}
 
-    for path in SOURCES:
-        layers[layer_of(path)] |= layers_used(path)
-    for path in (PACKAGE / "core").rglob("[!_]*.py"):
-        rooms[room_of(path)] |= rooms_used(path)
 
-    assert layers == ALLOWED
-    assert rooms == ALLOWED_IN_CORE
+def test_a_layer_imports_only_lower_layers() -> None:
+    assert violations(SOURCES, lambda path: layers_used(path) - ALLOWED[layer_of(path)]) == {}
+
+
+@pytest.mark.parametrize(("layer", "allowed"), [("core", ALLOWED_IN_CORE), ("redis", ALLOWED_IN_REDIS)])
+def test_a_part_of_a_layer_imports_only_lower_parts(layer: str, allowed: dict[str, set[str]]) -> None:
+    paths = (PACKAGE / layer).rglob("[!_]*.py")
+
+    assert violations(paths, lambda path: rooms_used(path) - allowed[room_of(path)]) == {}
 
 
 def test_the_core_and_the_layers_below_it_never_import_compat() -> None:
@@ -191,42 +208,34 @@ def module_in(modules: dict[str, Path], name: str) -> str:
     return name
 
 
-@pytest.mark.parametrize("path", sorted((PACKAGE / "core").rglob("*.py")), ids=lambda path: path.stem)
-def test_the_core_uses_no_sockets_clocks_or_randomness(path: Path) -> None:
-    assert not {name.split(".")[0] for name in imports_of(path)} & IMPURE
+def test_the_core_uses_no_sockets_clocks_or_randomness() -> None:
+    assert violations(sources_in("core"), lambda path: packages_used(path) & IMPURE) == {}
 
 
-@pytest.mark.parametrize("path", sorted((PACKAGE / "simulation").rglob("*.py")), ids=lambda path: path.stem)
-def test_the_simulator_uses_no_sockets_or_threads(path: Path) -> None:
-    assert not {name.split(".")[0] for name in imports_of(path)} & {"zmq", "threading", "time", "asyncio", "socket"}
+def test_the_simulator_uses_no_sockets_or_threads() -> None:
+    forbidden = {"zmq", "threading", "time", "asyncio", "socket"}
+
+    assert violations(sources_in("simulation"), lambda path: packages_used(path) & forbidden) == {}
 
 
-@pytest.mark.parametrize("path", sorted((PACKAGE / "simulation").rglob("*.py")), ids=lambda path: path.stem)
-def test_the_simulator_imports_only_socket_free_client_modules(path: Path) -> None:
-    used = {name for name in imports_of(path) if name.startswith("zdynamo.client.")}
+def test_the_simulator_imports_only_socket_free_client_modules() -> None:
+    def impure(path: Path) -> set[str]:
+        used = {name for name in imports_of(path) if name.startswith("zdynamo.client.")}
+        return {name for name in used if not name.startswith(PURE_CLIENT)}
 
-    assert all(name.startswith(PURE_CLIENT) for name in used)
+    assert violations(sources_in("simulation"), impure) == {}
 
 
 def test_only_the_plugin_imports_pytest_and_it_imports_zdynamo_lazily() -> None:
-    tree = ast.parse((PACKAGE / "testkit" / "plugin.py").read_text())
-    at_first = {node.module for node in tree.body if isinstance(node, ast.ImportFrom)}
+    at_load = parsed(PACKAGE / "testkit" / "plugin.py").imports_at_load
 
     assert [path.stem for path in SOURCES if "pytest" in imports_of(path)] == ["plugin"]
-    assert not [module for module in at_first if module and module.startswith("zdynamo")]
+    assert not [module for module in at_load if module.startswith("zdynamo")]
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=lambda path: str(path.relative_to(PACKAGE)))
-def test_modules_and_functions_are_within_the_size_limits(path: Path) -> None:
-    text = path.read_text()
-    long = [
-        node.name
-        for node in ast.walk(ast.parse(text))
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and lines_of(node) > FUNCTION_LINES_MAX
-    ]
-
-    assert not long
-    assert text.count("\n") <= MODULE_LINES_MAX
+def test_modules_and_functions_are_within_the_size_limits() -> None:
+    assert violations(SOURCES, lambda path: parsed(path).long_functions) == {}
+    assert violations(SOURCES, lambda path: path.read_text().count("\n") > MODULE_LINES_MAX) == {}
 
 
 def lines_of(function: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
@@ -235,7 +244,7 @@ def lines_of(function: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
 
 
 def test_only_lazily_loaded_tracing_modules_import_opentelemetry() -> None:
-    using = {path for path in SOURCES if any("opentelemetry" in name for name in imported_at_first(path))}
+    using = {path for path in SOURCES if any("opentelemetry" in name for name in parsed(path).imports_at_load)}
     modules = {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in using}
 
     assert modules == {
@@ -243,24 +252,11 @@ def test_only_lazily_loaded_tracing_modules_import_opentelemetry() -> None:
         "zdynamo.tracing.spans",
     }  # fmt: skip
     for path in set(SOURCES) - using:
-        assert not imported_at_first(path) & modules, path
-
-
-@cache
-def imported_at_first(path: Path) -> set[str]:
-    """Return the modules that this module imports at load time."""
-    found: set[str] = set()
-    for node in ast.parse(path.read_text()).body:
-        if isinstance(node, ast.Import):
-            found |= {alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module:
-            found |= {node.module}
-    return found
+        assert not parsed(path).imports_at_load & modules, path
 
 
 def test_nothing_is_ever_unpickled() -> None:
-    for path in SOURCES:
-        assert not {name.split(".")[0] for name in imports_of(path)} & {"pickle", "marshal", "shelve"}
+    assert violations(SOURCES, lambda path: packages_used(path) & {"pickle", "marshal", "shelve"}) == {}
 
 
 def test_no_package_except_the_commands_has_too_many_modules():

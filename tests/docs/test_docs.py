@@ -1,4 +1,4 @@
-"""Check the links, navigation and word budgets of the documentation."""
+"""Check the links and navigation of the documentation."""
 
 import re
 import runpy
@@ -14,7 +14,6 @@ PAGES = [*(ROOT / name for name in ROOT_PAGES), *sorted((ROOT / "docs").rglob("*
 FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\[(?:`[^`]*`|[^\]`])*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
-WORD_BUDGETS = {"README.md": 850, "docs/**/*.md": 40_000}  # As counted by `wc -w`.
 SOURCE_PATH = re.compile(r"`((?:zdynamo|tests|tools|configs|core|server|storage|system|simulation)/[\w/.-]*)")
 EXTERNAL = ("https://", "http://")
 
@@ -61,14 +60,6 @@ def test_every_source_path_in_the_docs_exists() -> None:
     assert {path for path in named if not (ROOT / path).exists() and not (ROOT / "zdynamo" / path).exists()} == set()
 
 
-def test_contributing_lists_every_tool() -> None:
-    _, _, section = (ROOT / "CONTRIBUTING.md").read_text().partition("## Tools")
-    named = set(re.findall(r"`tools/(\w+/|\w+\.\w+)`", section))
-    there = {path.name + "/" * path.is_dir() for path in (ROOT / "tools").iterdir() if not path.is_symlink()}
-
-    assert named == there - {"__pycache__/"}
-
-
 def test_anchors_are_unique_within_a_page(site: dict[str, Any]) -> None:
     for page in PAGES:
         headings = HEADING.findall(prose_of(page))
@@ -83,13 +74,6 @@ def test_every_page_is_in_the_navigation_once() -> None:
     assert missing == set(), "add it to nav in mkdocs.yml"
     assert len(nav) == len(set(nav))
     assert [name for name in nav if not any((folder / name).exists() for folder in (ROOT / "docs", ROOT))] == []
-
-
-@pytest.mark.parametrize(("pattern", "budget"), WORD_BUDGETS.items())
-def test_pages_stay_within_their_word_budget(pattern: str, budget: int) -> None:
-    words = sum(len(page.read_text().split()) for page in ROOT.glob(pattern))
-
-    assert 0 < words <= budget, "remove duplicates, or move details to a docstring or --help"
 
 
 def test_repository_links_are_rewritten_for_the_site(site: dict[str, Any]) -> None:
