@@ -27,6 +27,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
 WITHIN_S = 10.0  # Default timeout of every wait.
+POLL_S = 0.01  # Polling without a pause would starve the threads that the test waits for.
 DEADLINE_MS = 5_000
 
 _numbers = itertools.count(1)
@@ -49,13 +50,14 @@ def delete(key: bytes, **fields: Any) -> Delete:
 
 
 def eventually(condition: Callable[[], Any], within_s: float = WITHIN_S) -> Any:
-    """Return the first truthy result of `condition`, or fail at the timeout. There is no pause between calls."""
+    """Return the first truthy result of `condition`, or fail at the timeout."""
     end = time.monotonic() + within_s
     while True:
         outcome = condition()
         if outcome:
             return outcome
         assert time.monotonic() < end, f"did not come about within {within_s} s"
+        time.sleep(POLL_S)
 
 
 class RawClient:
@@ -106,12 +108,10 @@ class RawClient:
     def topology(self) -> Topology | None:
         """Return the topology, or None if the node has not joined a cluster."""
         answer = self.ask(DescribeCluster(new_request(), ""))
-        self._dealer.poll(10)  # Paces callers that poll.
         return answer if isinstance(answer, Topology) else None
 
     def description(self) -> NodeDescription:
         answer = self.ask(DescribeNode(new_request(), ""))
-        self._dealer.poll(10)
         assert isinstance(answer, NodeDescription)
         return answer
 
