@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from harness.hosts import LOCAL, OWN_NAMESPACE, Hosts, Link
-
 from support.hosts import needs_hosts
 
 pytestmark = needs_hosts
