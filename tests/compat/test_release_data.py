@@ -111,12 +111,12 @@ def test_0_2_opens_directories_and_backups_until_finalizing_and_refuses_them_aft
 
     with running():
         finalize()
-        backup = json.loads(run_current("backup", "level-2", "--full-speed", "--json").stdout)["backup"]
-    assert "has format 2" in run_0_2("restore", backup, "--check").stderr
+        backup = json.loads(run_current("backup", "finalized", "--full-speed", "--json").stdout)["backup"]
+    assert "has format 3" in run_0_2("restore", backup, "--check").stderr
     assert run_current("restore", backup, "--data=restored").returncode == 0
     assert membership_in(Path("restored/a")).level == NEWEST
     before = files_in(Path("a"))
-    assert "this folder needs zdynamo 0.3 or later" in run_0_2("start", "--config=a.toml").stderr
+    assert "this folder needs zdynamo 0.4 or later" in run_0_2("start", "--config=a.toml").stderr
     assert files_in(Path("a")) == before
     Path("a/membership.json").unlink()
     assert "membership.json is missing" in run_0_2("start", "--config=a.toml").stderr

@@ -112,7 +112,7 @@ def test_a_rolling_upgrade_with_a_rollback_a_kill_and_a_join_loses_and_fails_not
     cluster.restart("db1", CURRENT)
     refused = cluster.command("upgrade", "finalize")
     assert (refused.returncode, "db2 runs zdynamo 0.2" in refused.stderr) == (1, True)
-    assert "Rollback is possible." in cluster.command("upgrade", "status").stdout
+    assert "possible, to zdynamo 0.2" in cluster.command("upgrade", "status").stdout
 
     cluster.restart("db1", cluster.old_python)
     assert cluster.members("version") == ["0.2"] * 3
@@ -129,7 +129,7 @@ def test_a_rolling_upgrade_with_a_rollback_a_kill_and_a_join_loses_and_fails_not
     assert cluster.members("prepared_level") == [1] * 4
 
     wait_until(lambda: cluster.command("upgrade", "finalize").returncode == 0, WAIT_S)
-    assert cluster.members("level") == [2] * 4
+    assert cluster.members("level") == [3] * 4
     assert cluster.command("upgrade", "finalize").returncode == 0
 
     check_that_release_0_2_is_refused(cluster)
@@ -141,7 +141,7 @@ def check_that_release_0_2_is_refused(cluster):
     cluster.stop("db3")
     cluster.start("db3", cluster.old_python)
     assert cluster.nodes["db3"].wait(WAIT_S) == 1
-    assert "needs zdynamo 0.3 or later" in cluster.log("db3")
+    assert "needs zdynamo 0.4 or later" in cluster.log("db3")
     cluster.start("db3", CURRENT)
 
     cluster.start("db5", cluster.old_python)

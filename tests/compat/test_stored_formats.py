@@ -16,7 +16,7 @@ from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.core.records import dots
 from zdynamo.core.records.record import Clock, Record, Sibling
 from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones
-from zdynamo.errors import ConfigError
+from zdynamo.errors import ConfigError, StoreFailed
 from zdynamo.protocol.cluster import (
     Addresses,
     Bucket,
@@ -112,16 +112,20 @@ def test_tables_are_written_in_the_rocksdb_format_of_earlier_releases(directory)
     assert set(table_formats()) == set(before) == {6}
 
 
-@pytest.mark.parametrize("level", [FeatureLevel(1, 2), FeatureLevel(2, 2)])
-def test_a_node_writes_format_3_once_it_has_prepared_level_2(directory, level):
-    saved = membership_in(directory)
+@pytest.mark.parametrize(
+    ("active", "prepared", "number", "release"),
+    [(1, 2, 3, "0.3"), (2, 2, 3, "0.3"), (1, 3, 4, "0.4"), (2, 3, 4, "0.4"), (3, 3, 4, "0.4")],
+)
+def test_a_node_writes_the_format_of_its_prepared_level(directory, active, prepared, number, release):
+    saved, level = membership_in(directory), FeatureLevel(active, prepared)
 
     save_level(directory, level)
 
     document = json.loads((directory / "membership.json").read_text())
-    assert document.pop("state")["level"] == [level.active, 2]
-    assert document.pop("layout")[2] == "not damaged: this folder needs zdynamo 0.3 or later"
-    assert document == json.loads((directory / "store/FORMAT").read_text()) == {"format": 3, "version": __version__}
+    assert document.pop("state")["level"] == [active, prepared]
+    assert document.pop("layout")[2] == f"not damaged: this folder needs zdynamo {release} or later"
+    assert document == {"format": number, "version": __version__}
+    assert document == json.loads((directory / "store/FORMAT").read_text())
     assert loaded(directory) == replace(saved, level=level)
 
 
@@ -135,13 +139,25 @@ def test_a_node_that_abandons_its_empty_cluster_for_one_at_level_1_returns_to_fo
     assert loaded(directory) == saved
 
 
-def test_an_older_copy_of_the_membership_does_not_undo_finalizing(directory):
+def test_a_node_that_fails_while_it_moves_to_a_cluster_at_level_2_does_not_bring_level_3_along(directory):
+    save_level(directory, NEWEST)
+    (directory / "store/FORMAT.new").mkdir()  # The marker cannot be replaced.
+
+    with pytest.raises(StoreFailed):
+        save_level(directory, FeatureLevel(2, 2))
+
+    assert loaded(directory).level == FeatureLevel(2, 2)
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_an_older_copy_of_the_membership_does_not_undo_finalizing(directory, level):
+    save_level(directory, FeatureLevel(level, level))
     older = (directory / "membership.json").read_bytes()
     save_level(directory, NEWEST)
 
     (directory / "membership.json").write_bytes(older)
 
-    assert loaded(directory).level.prepared == 2
+    assert loaded(directory).level == FeatureLevel(level, 3)
 
 
 @pytest.mark.parametrize("file", ["membership.json", "store/FORMAT"])
@@ -151,7 +167,7 @@ def test_a_newer_format_is_refused_and_left_unchanged(directory, file, version, 
     (directory / file).write_text(json.dumps({"format": 9, "version": version, "node": ["an unknown shape"]}))
     before = files_in(directory)
 
-    with pytest.raises(ConfigError, match=f"a has format 9, .* up to 3: use {needed}"):
+    with pytest.raises(ConfigError, match=f"a has format 9, .* up to 4: use {needed}"):
         open_node("a")
 
     assert files_in(directory) == before

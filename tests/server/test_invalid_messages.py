@@ -30,7 +30,7 @@ def mutated(random: Random, frame: bytes) -> bytes:
 def peer_frames(cluster: str, member: MemberRecord, known: Topology) -> list[bytes]:
     """Return frames from a member to itself, the most plausible that a non-member could forge."""
     messages = (
-        Hello(1, 2, member, known.constants, 1, member.addresses.client),
+        Hello(1, known.level.prepared, member, known.constants, 1, member.addresses.client),
         Ping(1),
         Table((member,), known.layout, answer=True),
     )

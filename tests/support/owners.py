@@ -16,6 +16,7 @@ from zdynamo.protocol import codec
 from zdynamo.protocol.client import Absent, Found, Get, Mutate
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, LayoutMember, MemberView
 from zdynamo.protocol.internal import View
+from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.linearizable import Accept, FetchRegisters, Prepare, RegisterPage, RegisterVote
 from zdynamo.protocol.peer import Forward, Forwarded, Frame, Hello
 from zdynamo.simulation.disk import SimulatedStore
@@ -207,5 +208,5 @@ class Owners:
         self.step(name, ViewChanged(view))
         for other in self.names if is_first else ():
             if other != name:
-                hello = Hello(2, 2, member(other), view.constants, 1, "")
+                hello = Hello(NEWEST_LEVEL, NEWEST_LEVEL, member(other), view.constants, 1, "")
                 self.step(name, FromPeer(Frame(CLUSTER, other, 1, name, 1, (hello,))))

@@ -13,12 +13,13 @@ FREE_BYTES_MIN = 2**20  # A node that cannot save its new level stops.
 def upgrade_document(snapshot: ClusterSnapshot) -> dict[str, Any]:
     """Return the JSON output of `zdynamo upgrade`."""
     levels = [snapshot.topology.level, *(node.level for node in snapshot.descriptions.values())]
-    active = max(level.active for level in levels)
+    active, prepared = max(level.active for level in levels), max(level.prepared for level in levels)
     return {
         "level": active,
         "newest_level": NEWEST_LEVEL,
         "finalized": active >= NEWEST_LEVEL,
-        "can_roll_back": all(level.prepared < NEWEST_LEVEL for level in levels),
+        "can_roll_back": prepared < NEWEST_LEVEL,
+        "oldest_release": RELEASES.get(prepared),  # None if the nodes use a level that this release does not know.
         "obstacles": find_obstacles(snapshot) if active < NEWEST_LEVEL else [],
         "members": [_member(member, snapshot) for member in snapshot.members],
     }

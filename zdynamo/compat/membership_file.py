@@ -1,6 +1,6 @@
 """Encode and decode `membership.json`, whose shape identifies the format of a data directory.
 
-Format 1 has an `epoch` field. Format 2 is a `SavedMembership` without a level. Format 3 wraps a `SavedMembership`.
+Format 1 has an `epoch` field. Format 2 is a `SavedMembership` without a level. Later formats wrap one.
 """
 
 from pathlib import Path
@@ -13,9 +13,7 @@ from zdynamo.compat.directory_v1 import MembershipV1
 from zdynamo.compat.formats import DIRECTORY_FORMATS, FormatHeader
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.errors import ConfigError
-
-# Release 0.2 ignores `format`. This layout fails its decoder, so it prints the text and never opens the store.
-REJECTED_LAYOUT = (0, 0, "not damaged: this folder needs zdynamo 0.3 or later", (), ())
+from zdynamo.protocol.levels import RELEASES
 
 
 class _Envelope(Struct):
@@ -45,14 +43,19 @@ def encode_membership(saved: SavedMembership) -> bytes:
     if header.format == 2:
         del document["level"]
     else:
-        document = {**msgspec.structs.asdict(header), "layout": REJECTED_LAYOUT, "state": document}
+        document = {**msgspec.structs.asdict(header), "layout": _rejected_layout(saved), "state": document}
     return msgspec.json.format(msgspec.json.encode(document), indent=1)
+
+
+def _rejected_layout(saved: SavedMembership) -> tuple[object, ...]:
+    """Return a layout that fails the decoder of release 0.2, which ignores `format`. That release prints the text."""
+    return 0, 0, f"not damaged: this folder needs zdynamo {RELEASES[saved.level.prepared]} or later", (), ()
 
 
 def decode_membership(content: bytes, directory: Path) -> tuple[int, SavedMembership]:
     """Return the format of the file and its content. Raises the same errors as `read_format`."""
-    if read_format(content, directory) == 3:
-        number, saved = 3, msgspec.json.decode(content, type=_Envelope).state
+    if (number := read_format(content, directory)) >= 3:
+        saved = msgspec.json.decode(content, type=_Envelope).state
     elif "epoch" in msgspec.json.decode(content):
         return 1, msgspec.json.decode(content, type=MembershipV1).converted()
     else:

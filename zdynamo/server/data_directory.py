@@ -119,14 +119,14 @@ class DataDirectory:
         Raises:
             StoreFailed: A file cannot be written. Either the previous or the new membership is intact.
         """
-        level, marker = membership.level.prepared, self.path / STORE_FORMAT
+        level, header, marker = membership.level.prepared, header_of(membership), self.path / STORE_FORMAT
         try:
-            if level == OLDEST_LEVEL and marker.exists():
+            if level != self._saved_level and (self._read(STORE_FORMAT, read_format) or 0) > header.format:
                 marker.unlink()
                 sync_path(marker.parent)
             write_atomically(self.path / MEMBERSHIP, encode_membership(membership))
             if level not in (OLDEST_LEVEL, self._saved_level):
-                write_atomically(marker, msgspec.json.encode(header_of(membership)))
+                write_atomically(marker, msgspec.json.encode(header))
                 self._delete_rollback()
         except OSError as error:
             raise StoreFailed(f"{self.path / MEMBERSHIP} cannot be written ({error.strerror}): {DISK_REMEDY}") from None

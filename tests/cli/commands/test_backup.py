@@ -133,7 +133,7 @@ def test_a_backup_of_a_later_release_names_that_release(backup):
 
     refused = run("restore", "backups")
 
-    assert refused.stderr.endswith("reads formats up to 2: use zdynamo 7.1.0 or later\n")
+    assert refused.stderr.endswith("reads formats up to 3: use zdynamo 7.1.0 or later\n")
 
 
 def test_a_backup_is_synced_before_it_is_published_and_published_before_pruning(client, syncs):
@@ -179,7 +179,7 @@ def test_a_restored_node_has_the_level_of_its_backup(client):
 
     run("restore", "backups", "--data=restored")
 
-    assert json.loads((backup / "manifest.json").read_text())["format"] == 2
+    assert json.loads((backup / "manifest.json").read_text())["format"] == 3
     assert membership_in(Path("restored/a")).level == NEWEST
 
 

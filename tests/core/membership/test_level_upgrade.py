@@ -12,8 +12,8 @@ from zdynamo.protocol.internal import PrepareLevel
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.peer import Frame, Hello, Ping, Pong
 
-LEVEL_1, PREPARED = FeatureLevel(1, 1), FeatureLevel(1, 2)
-FINALIZE = FinalizeUpgrade(request_id(1), "", 2)
+LEVEL_1, PREPARED = FeatureLevel(1, 1), FeatureLevel(1, 3)
+FINALIZE = FinalizeUpgrade(request_id(1), "", 3)
 
 
 def level_1_node(seen=None):
@@ -33,7 +33,7 @@ def test_a_new_cluster_starts_at_the_newest_level():
 def test_finalizing_is_passed_to_the_router_when_every_member_supports_the_level():
     effects = level_1_node().submit(FINALIZE)
 
-    assert effects[0] == ToRouter(CLUSTER, "a", PrepareLevel(2))
+    assert effects[0] == ToRouter(CLUSTER, "a", PrepareLevel(3))
     assert responses(effects) == [FinalizeStarted(FINALIZE.request)]
 
 
@@ -57,18 +57,26 @@ def test_finalizing_is_refused_with_the_reason(seen, request_, reason):
     assert reason in refusal.reason
 
 
-def test_finalizing_is_refused_while_a_member_runs_an_older_release():
-    node = level_1_node()
-    node.receive("b", replace(node.hello("b"), highest=1))
+@pytest.mark.parametrize(("level", "highest"), [(1, 1), (1, 2), (2, 2)])
+def test_finalizing_is_refused_while_a_member_runs_an_older_release(level, highest):
+    node = LoneNode(replace(view(), level=FeatureLevel(level, level)))
+    node.receive("b", replace(node.hello("b"), highest=highest))
 
     (reply,) = node.submit(FINALIZE)
 
-    assert reply.answer.reason.startswith("b does not support feature level 2")
+    assert reply.answer.reason.startswith("b does not support feature level 3: upgrade it to zdynamo 0.4")
+
+
+def test_the_command_of_an_older_release_finalizes_only_its_own_level():
+    node = level_1_node()
+    node.receive("b", replace(node.hello("b"), highest=2))
+
+    assert node.submit(replace(FINALIZE, level=2))[0] == ToRouter(CLUSTER, "a", PrepareLevel(2))
 
 
 def test_a_prepared_node_rejects_a_peer_that_was_rolled_back_after_the_check():
     node = level_1_node()
-    old_hello = replace(node.hello("b"), highest=1)
+    old_hello = replace(node.hello("b"), highest=2)
     assert sent(node.receive("b", old_hello, Ping(1)), Pong)
 
     node.step(ViewChanged(replace(node.view, number=2, level=PREPARED)))
@@ -78,7 +86,7 @@ def test_a_prepared_node_rejects_a_peer_that_was_rolled_back_after_the_check():
     assert sent(node.receive("c", Ping(3)), Pong)
 
 
-@pytest.mark.parametrize(("highest", "names"), [(1, {"a"}), (2, {"a", "b"})])
+@pytest.mark.parametrize(("highest", "names"), [(1, {"a"}), (2, {"a"}), (3, {"a", "b"})])
 def test_a_starting_node_does_not_add_an_older_release_to_its_members(highest, names):
     """Until its first view, the process thread passes every handshake to the membership."""
     a = LoneMembership()
@@ -90,7 +98,7 @@ def test_a_starting_node_does_not_add_an_older_release_to_its_members(highest, n
 
 def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_peer():
     node = level_1_node()
-    hello = replace(node.hello("b", generation=2), lowest=2, level=NEWEST)
+    hello = replace(node.hello("b", generation=2), lowest=3, level=NEWEST)
     frame = FromPeer(Frame(CLUSTER, "b", 2, "a", 1, (hello, Ping(1))))
 
     before = node.step(frame)
@@ -103,7 +111,7 @@ def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_pe
 def test_a_level_is_persisted_before_any_other_effect():
     a = level_1_membership()
 
-    first, *_ = a.receive(a.id, PrepareLevel(2))
+    first, *_ = a.receive(a.id, PrepareLevel(3))
 
     assert isinstance(first, Persist)
     assert first.saved.level == PREPARED
@@ -121,9 +129,19 @@ def test_a_level_becomes_active_only_when_every_member_has_prepared_with_the_sam
     assert levels == [PREPARED, PREPARED, PREPARED, NEWEST]
 
 
+def test_a_member_that_has_prepared_only_a_lower_level_delays_activation():
+    a = level_1_membership()
+    a.heartbeat("c", level=FeatureLevel(1, 2))
+
+    a.heartbeat("b", level=PREPARED)
+    a.step(Tick())
+
+    assert a.view.level == PREPARED
+
+
 def test_removing_the_last_unprepared_member_completes_finalizing():
     a = level_1_membership()
-    a.receive(a.id, PrepareLevel(2))
+    a.receive(a.id, PrepareLevel(3))
 
     a.rumor(member("c", status="removed"))
     a.heartbeat("b", level=PREPARED)

@@ -234,7 +234,7 @@ def test_a_record_with_out_of_range_values_is_rejected(hostile: dict[str, object
 
     a.rumor(told)
     a.receive("b", Table((told,), a.view.layout, answer=True))
-    a.receive("b", Hello(1, 2, told, Constants(16, 3, HASH_VERSION, 1), 0, ""))
+    a.receive("b", Hello(1, a.view.level.prepared, told, Constants(16, 3, HASH_VERSION, 1), 0, ""))
     a.rumor(member("c"))  # enough to own the data
     a.ms += 100
     a.step(Tick())

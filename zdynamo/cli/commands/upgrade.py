@@ -48,7 +48,10 @@ def status(
     if document["finalized"]:
         print(FINALIZED)
         return
-    print("Rollback is possible." if document["can_roll_back"] else "Finalizing has begun. Rollback is not possible.")
+    if document["can_roll_back"]:
+        print(f"Rollback is possible, to zdynamo {document['oldest_release']} or later.")
+    else:
+        print("Finalizing has begun. Rollback is not possible.")
     for line in document["obstacles"] or ["Every node is upgraded. To finish, run zdynamo upgrade finalize."]:
         show_line(line)
 
