@@ -2,9 +2,10 @@
 
 import math
 import traceback
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from functools import partial
 from typing import Literal
 
 from msgspec import Struct, field
@@ -16,6 +17,7 @@ from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import Audit
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_model import Operation
+from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.votes import VOTE_KINDS
@@ -54,10 +56,11 @@ class RunResult(Struct, kw_only=True):
     history: list[Operation] = []  # The operations of a linearizable run.
 
 
-class Run:
-    """A simulated cluster, its faults and the violations found so far."""
+class Run(ABC):
+    """A simulated cluster, its faults and the violations found so far. A subclass adds a workload and its checks."""
 
     poll_ms = POLL_MS  # Interval between checks of the whole cluster.
+    durability = "always"  # The `storage.durability` of every node.
 
     def __init__(self, plan: RunPlan, simulation: Simulation, faults: FaultSchedule, nodes: int) -> None:
         self.plan = plan
@@ -65,13 +68,29 @@ class Run:
         self.faults = faults
         self.names = [chr(ord("a") + number) for number in range(nodes)]
         self.violations: list[Violation] = []
+        self.coverage: Counter[str] = Counter()
+        simulation.make_disk = self._make_disk
 
-    @contextmanager
-    def _reporting_errors(self) -> Iterator[None]:
+    def result(self) -> RunResult:
+        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
+        simulation = self.simulation
         try:
-            yield
+            if self.form():
+                self.exercise()
+            self.violations += self.check()
+            self.violations += [*cluster_invariants.answered_once(simulation), *cluster_invariants.no_crash(simulation)]
+            if not self.violations:
+                self._check_backup()
         except Exception as error:
             self.violations.append(Violation("no-crash", _describe_error(error)))
+        return RunResult(
+            plan=self.plan,
+            violations=self.violations,
+            operations=Counter(self.outcomes()),
+            faults=self.faults.log,
+            virtual_ms=simulation.time_ms,
+            coverage=self.coverage,
+        )
 
     def form(self) -> bool:
         """Start all nodes. Return True if they form one cluster in time."""
@@ -81,6 +100,46 @@ class Run:
         for name in others:
             self.simulation.start(name, first)
         return self._until([cluster_invariants.one_view, cluster_invariants.all_own], FORMING_MS)
+
+    @abstractmethod
+    def exercise(self) -> None:
+        """Apply the workload under faults, heal the faults, and wait for the cluster to converge."""
+
+    @abstractmethod
+    def check(self) -> Iterator[Violation]:
+        """Yield the violations that the recorded history shows."""
+
+    @abstractmethod
+    def outcomes(self) -> Iterator[tuple[str, str]]:
+        """Yield the kind and the outcome of each operation."""
+
+    @abstractmethod
+    def trace(self, key: Key | None) -> list[str]:
+        """Return the faults, and the operations and stored records of a key, in chronological order."""
+
+    @abstractmethod
+    def _check_backup(self) -> None:
+        """Restore the run's backup, if any, and check the restored data."""
+
+    @abstractmethod
+    def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
+        """Observe the changes that a node commits."""
+
+    def _make_disk(self, name: str) -> Disk:
+        store = SimulatedStore(f"made at {self.simulation.time_ms}")
+        store.durability, store.watch = self.durability, partial(self._on_commit, name)
+        return Disk(store)
+
+    def _run_for(self, for_ms: int) -> None:
+        """Advance virtual time, and stop early at a violation."""
+        end_ms = self.simulation.time_ms + for_ms
+        while self.simulation.time_ms < end_ms and not self.violations:
+            self.simulation.run(self.poll_ms)
+            self._check_always()
+
+    def _check_always(self) -> None:
+        """Check the invariants that must also hold during faults."""
+        self.violations += cluster_invariants.bounded(self.simulation)
 
     def _reversions(self) -> list[tuple[str, int, float]]:
         """Return each snapshot reversion as the node's name, its time, and the time at which the node learned of it.

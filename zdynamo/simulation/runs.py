@@ -1,8 +1,7 @@
 """A seeded run: form a cluster, apply a workload under faults, heal the faults, and check every invariant."""
 
 from collections import Counter
-from collections.abc import Iterator
-from functools import partial
+from collections.abc import Callable, Iterator
 from random import Random
 
 from msgspec.structs import replace
@@ -19,12 +18,12 @@ from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry
 from zdynamo.simulation.checks.history import History, Key
 from zdynamo.simulation.checks.trace import Versions, format_trace
 from zdynamo.simulation.convergent.run import ConvergentRun
-from zdynamo.simulation.disk import Disk, SimulatedStore
+from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.faults.clocks import undetectable_errors
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.linearizable.run import LinearizableRun
-from zdynamo.simulation.run_base import CONVERGENCE_MS, POLL_MS, REAPED_MS, Run, RunPlan, RunResult
+from zdynamo.simulation.run_base import CONVERGENCE_MS, POLL_MS, REAPED_MS, Run, RunKind, RunPlan, RunResult
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.upgrades import SimulatedUpgrade, one_level
 from zdynamo.simulation.workload import LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
@@ -53,8 +52,7 @@ class RandomRun(Run):
         limits = replace(NodeLimits(r=r, w=w, reap_interval_ms=random.choice((1_000, 3_000))), **tight)
         simulation = Simulation(random.getrandbits(64), n=n, min_members=random.choice((1, count)), limits=limits)
         simulation.buckets = bucket_table(limits)
-        simulation.make_disk = self._make_disk
-        self._durability = random.choice(("interval", "interval", "always"))
+        self.durability = random.choice(("interval", "interval", "always"))
         self.dots = DotRegistry()
         self._commits = CommitLog()
         simulation.on_answer = self._commits.on_answer
@@ -69,27 +67,25 @@ class RandomRun(Run):
             simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
         self.versions = Versions(versions_of, simulation.partitions) if versions_of else None
 
-    def result(self) -> RunResult:
-        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
-        with self._reporting_errors():
-            if self.form() and self.work() and self.come_to_rest():
-                self.stay_quiet()
-            self.violations += [
-                *self._late_detections(),
-                *self.dots.violations,
-                *cluster_invariants.answered_once(self.simulation),
-            ]
-            self.violations += cluster_invariants.no_crash(self.simulation)
-            self.violations += self._check_history()
-            if self.backup.made and not self.violations:
-                self.begin_from_backup()
-        return RunResult(
-            plan=self.plan,
-            violations=self.violations,
-            operations=Counter((each.kind, each.outcome) for each in self.workload.operations),
-            faults=self.faults.log,
-            virtual_ms=self.simulation.time_ms,
-        )
+    def exercise(self) -> None:
+        if self.work() and self.come_to_rest():
+            self.stay_quiet()
+
+    def check(self) -> Iterator[Violation]:
+        history, w = self.history(), self.simulation.limits.w
+        yield from self._late_detections()
+        yield from self.dots.violations
+        yield from check(history)
+        yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions)
+        if 2 * w > self.simulation.n:
+            yield from puts_overwrite(history, self.faults.log)
+
+    def outcomes(self) -> Iterator[tuple[str, str]]:
+        return ((each.kind, each.outcome) for each in self.workload.operations)
+
+    def trace(self, key: Key | None) -> list[str]:
+        operations = [operation for operation in self.workload.operations if operation.place == key]
+        return list(format_trace(operations, self.faults.log, self.versions.lines if self.versions else []))
 
     def work(self) -> bool:
         """Run the workload under faults, then heal them. Return True if all sessions finish without a violation."""
@@ -98,10 +94,7 @@ class RandomRun(Run):
         self.faults.begin(for_ms)
         self.upgrade.begin(for_ms)
         self.backup.begin_after(for_ms // 3)
-        end_ms = self.simulation.time_ms + for_ms
-        while self.simulation.time_ms < end_ms and not self.violations:
-            self.simulation.run(POLL_MS)
-            self.violations += cluster_invariants.bounded(self.simulation)
+        self._run_for(for_ms)
         self.faults.end_all()
         deadline_ms = max(self.workload.plan.deadlines_ms)
         self.simulation.run(3 * deadline_ms + POLL_MS)
@@ -158,19 +151,14 @@ class RandomRun(Run):
             answers_late_ms=0,  # Simulated client timers are exact.
         )
 
-    def _check_history(self) -> Iterator[Violation]:
-        history, w = self.history(), self.simulation.limits.w
-        yield from check(history)
-        yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions)
-        if 2 * w > self.simulation.n:
-            yield from puts_overwrite(history, self.faults.log)
+    def _check_backup(self) -> None:
+        if self.backup.made:
+            self.begin_from_backup()
 
     def _make_disk(self, name: str) -> Disk:
-        store = SimulatedStore(f"made at {self.simulation.time_ms}")
-        store.durability = self._durability
-        store.on_replaced = self._commits.on_replaced
-        store.watch = partial(self._on_commit, name)
-        return Disk(store)
+        disk = super()._make_disk(name)
+        disk.store.on_replaced = self._commits.on_replaced
+        return disk
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         self.dots.watch(staged)
@@ -190,19 +178,20 @@ CONVERGED: list[Audit] = [
 ]
 
 
+RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run]] = {
+    "eventual": RandomRun,
+    "linearizable": LinearizableRun,
+    "convergent": ConvergentRun,
+}
+
+
 def run(plan: RunPlan) -> RunResult:
-    if plan.kind == "convergent":
-        return ConvergentRun(plan).result()
-    return (LinearizableRun(plan) if plan.kind == "linearizable" else RandomRun(plan)).result()
+    """Perform the run that a plan describes, and return its result."""
+    return RUNS[plan.kind](plan, None).result()
 
 
 def story(plan: RunPlan, key: Key | None) -> list[str]:
     """Repeat a run and return the event trace of `key`. If `key` is None, the trace contains only faults."""
-    if plan.kind != "eventual":
-        repeated = LinearizableRun(plan) if plan.kind == "linearizable" else ConvergentRun(plan, versions_of=key)
-        repeated.result()
-        return repeated.trace(key)
-    replay = RandomRun(plan, versions_of=key)
-    replay.result()
-    operations = [operation for operation in replay.workload.operations if operation.place == key]
-    return list(format_trace(operations, replay.faults.log, replay.versions.lines if replay.versions else []))
+    repeated = RUNS[plan.kind](plan, key)
+    repeated.result()
+    return repeated.trace(key)

@@ -1,6 +1,5 @@
 """A seeded run of watches, counters, sets and maps. It is short and has few partitions, so that seeds are cheap."""
 
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import partial
 from random import Random
@@ -33,11 +32,11 @@ from zdynamo.simulation.convergent.workload import (
     Session,
     bucket_sections,
 )
-from zdynamo.simulation.disk import Disk, SimulatedStore
+from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
-from zdynamo.simulation.run_base import ALL_KINDS, CONVERGENCE_MS, FORMING_MS, REAPED_MS, Run, RunPlan, RunResult
+from zdynamo.simulation.run_base import ALL_KINDS, CONVERGENCE_MS, FORMING_MS, REAPED_MS, Run, RunPlan
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.simulator import Simulation
 
@@ -82,9 +81,9 @@ class ConvergentRun(Run):
         )
         if random.random() < SLOW_GOSSIP_RATIO:
             simulation.timing = replace(simulation.timing, heartbeat_ms=600, ping_ms=1_500)
-        self._durability = random.choice(("always", "interval"))
+        self.durability = random.choice(("always", "interval"))
         # These faults would destroy more replicas than the durability guarantee tolerates.
-        excessive = {LOST_MAJORITY} if self._durability == "always" else {LOST_MAJORITY, "blackout"}
+        excessive = {LOST_MAJORITY} if self.durability == "always" else {LOST_MAJORITY, "blackout"}
         allowed = [name for name in plan.faults if name not in excessive]
         kinds = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
         chosen = {name: ALL_KINDS[name] for name in kinds}
@@ -92,35 +91,26 @@ class ConvergentRun(Run):
         super().__init__(plan, simulation, faults, count)
         self.recorder = TypeRecorder(simulation)
         self.consumers: list[Consumer] = []
-        self.coverage: Counter[str] = Counter(runs=1)
+        self.coverage["runs"] = 1
         self._scripts, self._dots, self._commits = Scripts(simulation), DotRegistry(), CommitLog()
         self._versions = Versions(versions_of, simulation.partitions) if versions_of else None
         self._values: dict[Key, Value] = {}  # The results of the last final reads.
         self._cluster = ""
         simulation.buckets = bucket_sections(limits, is_strict=random.random() < STRICT_RATIO)
-        simulation.make_disk, simulation.on_answer = self._make_disk, self._commits.on_answer
+        simulation.on_answer = self._commits.on_answer
 
-    def result(self) -> RunResult:
-        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
-        with self._reporting_errors():
-            if self.form() and self.work() and self.work_again():
-                self.empty()
-            self.violations += [
-                *self._check_types(),
-                *self._check_consumers(),
-                *self._dots.violations,
-                *cluster_invariants.answered_once(self.simulation),
-                *cluster_invariants.no_crash(self.simulation),
-            ]
+    def exercise(self) -> None:
+        if self.work() and self.work_again():
+            self.empty()
+
+    def check(self) -> Iterator[Violation]:
+        yield from self._check_types()
+        yield from self._check_consumers()
+        yield from self._dots.violations
+
+    def outcomes(self) -> Iterator[tuple[str, str]]:
         histories = self.recorder.histories.values()
-        return RunResult(
-            plan=self.plan,
-            violations=self.violations,
-            operations=Counter((f"{each.kind} update", one.outcome) for each in histories for one in each.updates),
-            faults=self.faults.log,
-            virtual_ms=self.simulation.time_ms,
-            coverage=self.coverage,
-        )
+        return ((f"{each.kind} update", one.outcome) for each in histories for one in each.updates)
 
     def work(self) -> bool:
         """Run writers and consumers under faults. Return True if the replicas and the watches then converge."""
@@ -169,7 +159,6 @@ class ConvergentRun(Run):
         return self._until([self._watches_converged], CAUGHT_UP_MS)
 
     def trace(self, key: Key | None) -> list[str]:
-        """Return the faults, and the updates, events and stored records of a key, in chronological order."""
         lines = [*self.recorder.trace(key), *(line for each in self.consumers for line in each.trace(key))]
         return list(format_trace([], self.faults.log, lines + (self._versions.lines if self._versions else [])))
 
@@ -187,9 +176,7 @@ class ConvergentRun(Run):
                 self._scripts.start(self._session(f"{name}{number}.{session}").work(end_ms, think_ms), driver)
         lag_ms = partial(self._lag_ms, self._random.choice(LAGGING_RATIOS) if "delay" in self.plan.faults else 0)
         simulation.frame_filters.append(lag_ms)
-        while simulation.time_ms < end_ms and not self.violations:
-            simulation.run(self.poll_ms)
-            self.violations += cluster_invariants.bounded(simulation)
+        self._run_for(for_ms)
         simulation.frame_filters.remove(lag_ms)
 
     def _converge(self) -> bool:
@@ -277,11 +264,13 @@ class ConvergentRun(Run):
     def _fork(self) -> Random:
         return Random(self._random.getrandbits(64))
 
+    def _check_backup(self) -> None:
+        """Do nothing: a convergent run makes no backup."""
+
     def _make_disk(self, name: str) -> Disk:
-        store = SimulatedStore(f"made at {self.simulation.time_ms}")
-        store.durability, store.watch = self._durability, partial(self._on_commit, name)
-        store.on_staged = self.recorder.on_staged
-        return Disk(store)
+        disk = super()._make_disk(name)
+        disk.store.on_staged = self.recorder.on_staged
+        return disk
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         typed = {key: stored for key, stored in staged.items() if self.recorder.is_typed(key)}

@@ -1,6 +1,5 @@
 """A seeded run of a linearizable bucket. It is short and has few partitions, so that thousands of seeds are cheap."""
 
-from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from random import Random
@@ -21,7 +20,6 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import RegisterObserver, all_vote, no_registers
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.checks.trace import Line, format_trace
-from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
@@ -53,7 +51,8 @@ class LinearizableRun(Run):
 
     poll_ms = 100
 
-    def __init__(self, plan: RunPlan) -> None:
+    def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
+        """Derive the run from the plan's seed. It records the stored versions of every key, not only `versions_of`."""
         random = self._random = Random(plan.seed)
         n, count = random.choice(CLUSTERS)
         count = plan.nodes or count
@@ -75,44 +74,32 @@ class LinearizableRun(Run):
         chosen = {name: ALL_KINDS[name] for name in kinds}
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=n // 2, lanes=LANES, pace=PACE)
         super().__init__(plan, simulation, faults, count)
-        simulation.make_disk = self._make_disk
-        self._durability = random.choice(("always", "interval", "never"))
+        self.durability = random.choice(("always", "interval", "never"))
         load = LinearizablePlan(think_ms=random.choice((250, 500, 1_000)))
         self.workload = LinearizableWorkload(simulation, self._fork(), load)
         self.administrator = Administrator(simulation, self._fork())
         self.backup = SimulatedBackup(simulation, self._fork(), pace=PACE / 2)
         self.history: list[Operation] = []
-        self.coverage: Counter[str] = Counter()
         self.observer = RegisterObserver(simulation, "")
         self._commits: list[tuple[int, str, bytes, bytes | None]] = []  # Time, node, storage key and stored record.
-        self._has_lost_majority = False
 
     def result(self) -> RunResult:
-        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
-        with self._reporting_errors():
-            if self.form() and self.work():
-                self.come_to_rest()
-            self.history = self._recorded()
-            self.violations += [
-                *self.observer.violations,
-                *_findings(self.history),
-                *self._overlapping_leases(),
-                *self._late_detections(),
-                *cluster_invariants.answered_once(self.simulation),
-                *cluster_invariants.no_crash(self.simulation),
-            ]
-            self._count()
-            if self.backup.made and not self.violations:
-                self.begin_from_backup()
-        return RunResult(
-            plan=self.plan,
-            violations=self.violations,
-            operations=Counter((f"linearizable {each.action}", each.outcome) for each in self.history),
-            faults=self.faults.log,
-            virtual_ms=self.simulation.time_ms,
-            coverage=self.coverage,
-            history=self.history,
-        )
+        return replace(super().result(), history=self.history)
+
+    def exercise(self) -> None:
+        if self.work():
+            self.come_to_rest()
+
+    def check(self) -> Iterator[Violation]:
+        self.history = self._recorded()
+        self._count()
+        yield from self.observer.violations
+        yield from _findings(self.history)
+        yield from self._overlapping_leases()
+        yield from self._late_detections()
+
+    def outcomes(self) -> Iterator[tuple[str, str]]:
+        return ((f"linearizable {each.action}", each.outcome) for each in self.history)
 
     def work(self) -> bool:
         """Create the bucket and run the workload under faults. Return True if all sessions finish."""
@@ -173,7 +160,6 @@ class LinearizableRun(Run):
             self.coverage["restores"] += 1
 
     def trace(self, key: Key | None) -> list[str]:
-        """Return the faults, and the operations and stored registers of a key, in chronological order."""
         lines: list[Line] = [
             (int(each.called), f"> {linearizability.describe(each)}")
             for each in self.history
@@ -199,13 +185,17 @@ class LinearizableRun(Run):
         self.simulation.on_answer, self.simulation.on_message = self.observer.on_answer, self.observer.on_message
         return view.cluster
 
-    def _run_for(self, for_ms: int) -> None:
-        end_ms = self.simulation.time_ms + for_ms
-        while self.simulation.time_ms < end_ms and not self.violations:
-            self.simulation.run(self.poll_ms)
-            self.observer.check_majorities()
-            self.violations += cluster_invariants.bounded(self.simulation)
-        self._has_lost_majority = any(fault.name == LOST_MAJORITY for fault in self.faults.log)
+    @property
+    def _has_lost_majority(self) -> bool:
+        return any(fault.name == LOST_MAJORITY for fault in self.faults.log)
+
+    def _check_always(self) -> None:
+        self.observer.check_majorities()
+        super()._check_always()
+
+    def _check_backup(self) -> None:
+        if self.backup.made:
+            self.begin_from_backup()
 
     def _recorded(self) -> list[Operation]:
         return self.workload.recorder.history(expiry_tolerance_ms(self.faults))
@@ -236,11 +226,6 @@ class LinearizableRun(Run):
 
     def _fork(self) -> Random:
         return Random(self._random.getrandbits(64))
-
-    def _make_disk(self, name: str) -> Disk:
-        store = SimulatedStore(f"made at {self.simulation.time_ms}")
-        store.durability, store.watch = self._durability, partial(self._on_commit, name)
-        return Disk(store)
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         at_ms = self.simulation.time_ms
