@@ -19,9 +19,9 @@ from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.simulation.checks.history import Key, OperationOutcome
 from zdynamo.simulation.checks.type_invariants import BASE, INCREMENTS_MAX, Reading, TypedHistory, Update
 from zdynamo.simulation.convergent.recorder import KEYS, KINDS, TypeRecorder
+from zdynamo.simulation.eventual.workload import LATEST, OPEN
 from zdynamo.simulation.scripts import RETRY_MS, call, until_answered
 from zdynamo.simulation.simulator import Simulation
-from zdynamo.simulation.workload import LATEST, OPEN
 
 HOT, BRIEF, KEPT = KEYS  # KEPT is not deleted under faults in the typed buckets.
 LINEARIZABLE = "exact"

@@ -2,18 +2,18 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
+from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.protocol.client import ChangeMember
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.pieces import PIECE_BYTES
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.faults.clocks import all_clocks, one_clock, set_clock
-from zdynamo.simulation.faults.pauses import kill_in_turn, pause_in_turn
 from zdynamo.simulation.faults.replacement import replaced_node_wakes
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
-from zdynamo.simulation.faults.truncated_log import truncate_log
 from zdynamo.simulation.network import OneWayLink, between
+from zdynamo.simulation.node import PausePoint
 
 REJOIN_RATIO = 0.5  # The share of stale copies restored with `zdynamo restore --rejoin`, not as plain directories.
 MEMBERS_MAX = 10  # No node joins a cluster of this size.
@@ -35,6 +35,33 @@ def _pause(faults: FaultSchedule) -> ActiveFault:
     name = faults.victim()
     faults.simulation.pause(name)
     return ActiveFault(name, faults.span(100, 8_000), lambda: faults.simulation.resume(name))
+
+
+def _pause_in_turn(faults: FaultSchedule) -> ActiveFault:
+    """Pause a node at a random point of its next event loop iteration that stores a client's write."""
+    name = faults.victim()
+    node = faults.simulation.nodes[name]
+    node.pause_before = faults.random.choice(get_args(PausePoint))
+
+    def end() -> None:
+        node.pause_before = None
+        faults.simulation.resume(name)
+
+    return ActiveFault(f"{name}, before the {node.pause_before}", faults.span(1_000, 12_000), end)
+
+
+def _kill_in_turn(faults: FaultSchedule) -> ActiveFault:
+    """Kill a node before it commits its next client write, which it may already have sent to the replicas."""
+    name = faults.victim()
+    node = faults.simulation.nodes[name]
+    node.crashes_before_commit = True
+    faults.down.add(name)
+
+    def end() -> None:
+        node.crashes_before_commit = False
+        faults.up(name)
+
+    return ActiveFault(name, faults.span(1_000, 6_000), end)
 
 
 def _pause_all(faults: FaultSchedule) -> ActiveFault:
@@ -299,6 +326,41 @@ def _power(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault(name, faults.span(500, 6_000), partial(faults.up, name))
 
 
+def _truncate_log(faults: FaultSchedule) -> ActiveFault:
+    """Kill a node and discard its last seconds of commits, including fsynced ones, without a reboot.
+
+    The loss is visible only to a quorum in which no other replica has the writes. So the network is partitioned while
+    the writes are made, and the node restarts on the side that missed them.
+    """
+    faults.claim("links")
+    name = faults.victim(losing=True)
+    simulation, network = faults.simulation, faults.simulation.network
+    others = sorted(set(simulation.disks) - {name})
+    faults.random.shuffle(others)
+    stale, current = others[::2], others[1::2]
+    before, after = between(stale, [*current, name]), between([*stale, name], current)
+    network.cut |= before
+    truncated = simulation.disks[name].store.copy()
+
+    def truncate() -> None:
+        if name not in simulation.nodes or not faults.may_lose():
+            return
+        simulation.kill(name)
+        truncated.put(LOST_WRITES_KEY, b"", synced=True)  # As `RocksStore` does when it opens below its watermark.
+        truncated.commit()
+        simulation.disks[name].store = truncated
+        network.cut = network.cut - before | after
+        faults.up(name)
+
+    def end() -> None:
+        network.cut -= before | after
+
+    lost_ms = faults.span(1_500, 4_000)
+    faults.later(lost_ms, truncate)
+    description = f"{name} loses {lost_ms} ms of commits that {', '.join(stale)} missed"
+    return ActiveFault(description, lost_ms + faults.span(2_000, 4_000), end)
+
+
 def _lost_disk(faults: FaultSchedule) -> ActiveFault:
     name = faults.victim(losing=True)
     faults.lose(name)
@@ -372,9 +434,9 @@ def _snapshot(faults: FaultSchedule) -> ActiveFault:
 
 KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "kill": _kill,
-    "kill-in-turn": kill_in_turn,
+    "kill-in-turn": _kill_in_turn,
     "pause": _pause,
-    "pause-in-turn": pause_in_turn,
+    "pause-in-turn": _pause_in_turn,
     "pause-all": _pause_all,
     "outage": _outage,
     "restart": _restart,
@@ -399,7 +461,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "full-disk": _full_disk,
     "broken-disk": _broken_disk,
     "power-cut": _power,
-    "truncated-log": truncate_log,
+    "truncated-log": _truncate_log,
     "lost-disk": _lost_disk,
     "old-copy": _stale_directory,
     "snapshot": _snapshot,

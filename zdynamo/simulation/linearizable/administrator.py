@@ -22,7 +22,6 @@ class Administrator:
     """The scripts of an operator, and their outcomes."""
 
     def __init__(self, simulation: Simulation, random: Random) -> None:
-        self.has_bucket = False  # The creation of the workload's bucket has been acknowledged.
         self.changes = 0  # Acknowledged changes.
         self._simulation = simulation
         self._random = random
@@ -34,7 +33,6 @@ class Administrator:
         """Request the workload's bucket until it exists."""
         while not (yield from self._change(ChangeBucket(UNSENT, "", 0, BUCKET, "create", "linearizable"))):
             yield Pause(RETRY_MS)
-        self.has_bucket = True
 
     def change_settings(self, for_ms: int) -> Steps:
         """Create an eventually consistent bucket and change its TTL. Each change ends all terms."""

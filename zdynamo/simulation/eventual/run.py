@@ -1,0 +1,174 @@
+"""A seeded run of eventually consistent buckets: default, strict, last-write-wins and expiring."""
+
+from collections import Counter
+from collections.abc import Iterator
+from random import Random
+
+from msgspec.structs import replace
+
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.background import CompareHashes, Hashes
+from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
+from zdynamo.protocol.peer import Hello, Ping, Pong, Table
+from zdynamo.simulation.backups import SimulatedBackup
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.checks.acknowledgements import CommitLog, puts_overwrite
+from zdynamo.simulation.checks.client_invariants import Violation, check
+from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry
+from zdynamo.simulation.checks.history import History, Key
+from zdynamo.simulation.checks.trace import Versions, format_trace
+from zdynamo.simulation.disk import Disk
+from zdynamo.simulation.eventual.workload import LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
+from zdynamo.simulation.faults.clocks import undetectable_errors
+from zdynamo.simulation.faults.kinds import KINDS
+from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.run_base import CONVERGENCE_MS, POLL_MS, REAPED_MS, Run, RunPlan
+from zdynamo.simulation.simulator import Simulation
+from zdynamo.simulation.upgrades import SimulatedUpgrade, one_level
+
+NODES = (3, 9)
+QUORUMS = ((3, 2, 2),) * 8 + ((3, 1, 3), (3, 3, 1), (5, 3, 3))  # N, R, W
+# Limits that are low enough for a run to reach them.
+TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4, "full_reads_per_s": 0}
+TIGHT_RATIO = 0.3  # The probability that each `TIGHT` limit applies.
+BOUNDED_MONITORING = 0.4  # The probability that clusters of four or more nodes monitor only two neighbours.
+QUIET_MS = 10_000
+IDLE_MESSAGES = frozenset({Ping, Pong, Table, Hello, CompareHashes, Hashes})  # The messages of an idle cluster.
+
+
+class RandomRun(Run):
+    """A seeded run, divided into phases so that tests can inspect it between them."""
+
+    def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
+        """Derive the run from the plan's seed. Record every stored version of the key `versions_of`, if given."""
+        random = Random(plan.seed)
+        count = plan.nodes or random.randint(*NODES)
+        n, r, w = random.choice([quorum for quorum in QUORUMS if quorum[0] <= count])
+        tight = {name: limit for name, limit in TIGHT.items() if random.random() < TIGHT_RATIO}
+        limits = replace(NodeLimits(r=r, w=w, reap_interval_ms=random.choice((1_000, 3_000))), **tight)
+        simulation = Simulation(random.getrandbits(64), n=n, min_members=random.choice((1, count)), limits=limits)
+        simulation.buckets = bucket_table(limits)
+        self.durability = random.choice(("interval", "interval", "always"))
+        self.dots = DotRegistry()
+        self._commits = CommitLog()
+        simulation.on_answer = self._commits.on_answer
+        load = WorkloadPlan(think_ms=random.choice((300, 600, 1_200)), keys=random.choice((1, 3)))
+        self.workload = Workload(simulation, Random(random.getrandbits(64)), load)
+        kinds = {name: KINDS[name] for name in plan.faults if name in KINDS}
+        faults = FaultSchedule(simulation, Random(random.getrandbits(64)), kinds, losses=w - 1)
+        super().__init__(plan, simulation, faults, count)
+        self.backup = SimulatedBackup(simulation, Random(random.getrandbits(64)))
+        self.upgrade = SimulatedUpgrade(simulation, Random(random.getrandbits(64)))
+        if random.random() < BOUNDED_MONITORING:
+            simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
+        self.versions = Versions(versions_of, simulation.partitions) if versions_of else None
+
+    def exercise(self) -> None:
+        if self.work() and self.come_to_rest():
+            self.stay_quiet()
+
+    def check(self) -> Iterator[Violation]:
+        history, w = self.history(), self.simulation.limits.w
+        yield from self._late_detections()
+        yield from self.dots.violations
+        yield from check(history)
+        yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions)
+        if 2 * w > self.simulation.n:
+            yield from puts_overwrite(history, self.faults.log)
+
+    def outcomes(self) -> Iterator[tuple[str, str]]:
+        return ((each.kind, each.outcome) for each in self.workload.operations)
+
+    def trace(self, key: Key | None) -> list[str]:
+        operations = [operation for operation in self.workload.operations if operation.place == key]
+        return list(format_trace(operations, self.faults.log, self.versions.lines if self.versions else []))
+
+    def work(self) -> bool:
+        """Run the workload under faults, then heal them. Return True if all sessions finish without a violation."""
+        for_ms = int(self.plan.seconds * 1_000)
+        self.workload.begin(for_ms)
+        self.faults.begin(for_ms)
+        self.upgrade.begin(for_ms)
+        self.backup.begin_after(for_ms // 3)
+        self._run_for(for_ms)
+        self.faults.end_all()
+        deadline_ms = max(self.workload.plan.deadlines_ms)
+        self.simulation.run(3 * deadline_ms + POLL_MS)
+        if self.workload.running and not self.violations:  # A violation ends the phase before the sessions finish.
+            self.violations.append(Violation("one-answer", f"{self.workload.running} sessions still await a response"))
+        return not self.violations
+
+    def come_to_rest(self) -> bool:
+        """Wait for the cluster to converge and purge its tombstones. Return True if it does so in time."""
+        has_recovered = self._until([cluster_invariants.one_view, cluster_invariants.settled], CONVERGENCE_MS)
+        if not has_recovered or not self._until(CONVERGED, CONVERGENCE_MS):
+            return False
+        self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)  # Let all short TTLs expire.
+        return self._until([cluster_invariants.reaped], REAPED_MS)
+
+    def stay_quiet(self) -> bool:
+        """Run the idle cluster. Return True if it sends only the expected periodic messages."""
+        simulation = self.simulation
+        simulation.run(2 * POLL_MS)
+        before = Counter(simulation.messages)
+        simulation.run(QUIET_MS)
+        leave_waits = any(node.view and node.view.me.status == "leaving" for node in simulation.nodes.values())
+        expected = IDLE_MESSAGES | {LayoutStatusRequest, LayoutStatusResponse} if leave_waits else IDLE_MESSAGES
+        unexpected = {kind: number for kind, number in (simulation.messages - before).items() if kind not in expected}
+        for kind, number in unexpected.items():
+            self.violations.append(Violation("bounded", f"idle nodes sent {number} {kind.__name__} in {QUIET_MS} ms"))
+        return not unexpected
+
+    def begin_from_backup(self) -> None:
+        """Restore the backup, and check that writes acknowledged before it are neither lost nor undone."""
+        self.backup.restore()
+        if self._until(CONVERGED, CONVERGENCE_MS):
+            history = self.history()
+            history.operations = history.as_of_backup(self.backup.began_ms, self.backup.ended_ms)
+            self.violations += check(history)
+
+    def history(self) -> History:
+        """Return the history so far, with the values that the replicas store now."""
+        is_vouched = self._vouched_predicate()
+        for operation in self.workload.operations:
+            operation.vouched = is_vouched(operation.place, operation.begin_ms, operation.end_ms)
+            operation.twins = self.dots.has_twins(operation.request)
+            if operation.twins or self.simulation.forwarded[operation.request] > 1:
+                operation.doubled = True
+        return History(
+            operations=self.workload.operations,
+            ended_ms=self.simulation.time_ms,
+            final=cluster_invariants.final_values(
+                self.simulation, {operation.place for operation in self.workload.operations}
+            ),
+            lww=frozenset({LATEST}),
+            clock_skew_ms=self.simulation.limits.clock_skew_ms,
+            clock_errors=undetectable_errors(self.faults),
+            answers_late_ms=0,  # Simulated client timers are exact.
+        )
+
+    def _check_backup(self) -> None:
+        if self.backup.made:
+            self.begin_from_backup()
+
+    def _make_disk(self, name: str) -> Disk:
+        disk = super()._make_disk(name)
+        disk.store.on_replaced = self._commits.on_replaced
+        return disk
+
+    def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
+        self.dots.watch(staged)
+        self._commits.on_commit(name, staged)
+        if self.versions is not None:
+            self.versions.stored(name, self.simulation.time_ms, staged)
+
+
+CONVERGED: list[Audit] = [
+    cluster_invariants.at_rest,
+    cluster_invariants.one_view,
+    cluster_invariants.all_own,
+    cluster_invariants.settled,
+    cluster_invariants.convergence,
+    cluster_invariants.hints_drained,
+    one_level,
+]
