@@ -2,8 +2,8 @@
 """Run mutation tests: break one rule at a time and report which test catches the change.
 
 tools/mutations/ has one file of mutations for each package. Each mutation is applied to a copy of the source tree, and
-its tests run until one fails. "SURVIVED" means that all tests passed, so a test is missing. "does not apply" means that
-the mutation's text does not occur exactly once in its file, so the mutation is out of date.
+its quick tests run until one fails. "SURVIVED" means that all tests passed, so a test is missing. "does not apply"
+means that the mutation's text does not occur exactly once in its file, so the mutation is out of date.
 
     tools/mutate.py                      all mutations, two at a time
     tools/mutate.py hint pw              mutations whose name contains one of these words
@@ -112,6 +112,7 @@ def write_source(path: Path, text: str) -> None:
 def run_tests(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
     """Run the tests in `tree` until one fails. Return the outcome and the failing test or an explanation."""
     command = [sys.executable, "-m", "pytest", "-x", "-q", "--tb=no", "-p", "no:cacheprovider", f"--timeout={TEST_S}"]
+    command += ["-m", "not slow"]
     environment = {**os.environ, "PYTHONPATH": str(tree), "PYTHONDONTWRITEBYTECODE": "", "COLUMNS": "1000"}
     try:
         process = subprocess.run(

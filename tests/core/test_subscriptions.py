@@ -2,6 +2,7 @@
 
 import pytest
 from support.nodes import WALL_MS, LoneNode, layout_changing, put, request_id, responses, view
+from support.owners import BUCKET, Owners
 
 from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.settings import NodeLimits
@@ -113,6 +114,19 @@ def test_a_dropped_record_is_reported(node):
     node.node.replica.drop(node.key(b"k"))
 
     assert notifications(node) == [((b"k",), False)]
+
+
+def test_a_touch_of_a_register_is_reported():
+    owners = Owners()
+    owners.run(owners.put("a", b"x", ttl_ms=60_000), "abc")
+    owners.send("b", poll(bucket=BUCKET))
+    owners.advance(RESPONSE_INTERVAL_MS, "b")
+    waiting = owners.send("b", poll(sequence=1, bucket=BUCKET))
+
+    owners.run(owners.mutate("a", "touch", ttl_ms=120_000), "abc")
+    owners.advance(RESPONSE_INTERVAL_MS, "b")
+
+    assert owners.response(waiting).keys == (b"k",)
 
 
 def test_a_lost_response_causes_a_gap(node):

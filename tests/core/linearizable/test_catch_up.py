@@ -175,6 +175,25 @@ def test_readmission_ends_the_rounds_that_counted_a_lost_vote():
     assert owners.read("dce") == "no result"
 
 
+def test_a_source_whose_records_were_quarantined_no_longer_counts():
+    owners = Owners()
+    owners.run(owners.put("a", b"x"), "ab")
+    owners.lose_disk("b")
+    owners.decide("abc")
+    owners.advance(0, "b")
+    owners.flow("ab", CATCH_UP)
+    assert owners.register("b").value == b"x"
+
+    for name in "ac":
+        owners.nodes[name].replica.partitions[0].begin_round(2)
+    owners.flow("bc", CATCH_UP)
+    owners.catch_up("b", "c")
+    assert not owners.can_vote("b")
+
+    owners.catch_up("b", "ac")
+    assert owners.read("cb") == b"x"
+
+
 def test_a_page_from_an_earlier_layout_does_not_count():
     owners = Owners()
     owners.lose_disk("b")

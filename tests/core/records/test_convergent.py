@@ -171,6 +171,19 @@ def test_a_counter_that_is_deleted_and_reused_does_not_grow() -> None:
     assert len(copy.record.siblings) == 2
 
 
+@pytest.mark.parametrize("increment", [(convergent.increment, 4), (convergent.increment_once, 4, b"id")])
+def test_an_increment_inherits_the_latest_expiry_of_a_counter_that_was_created_concurrently(increment) -> None:
+    early, late, copy = Copy(), Copy(), Copy()
+    early.apply(convergent.increment, 1, expires_ms=10)
+    late.apply(convergent.increment, 2, expires_ms=20)
+    copy.receive(early)
+    copy.receive(late)
+
+    copy.apply(*increment, expires_ms=30)
+
+    assert [copy.value("counter", now) for now in (5, 15, 25)] == [7, 6, 0]
+
+
 def test_a_slot_survives_the_replacement_of_the_marker_of_its_own_request() -> None:
     copy = Copy()
     copy.apply(convergent.increment_once, 5, b"expiring", expires_ms=10)
