@@ -46,7 +46,7 @@ ALLOWED = name_sets({
     "devtools": "admin client compat console errors gateway keyspace merge protocol redis server system",
     "gateway": "client config errors security server system",
     "redis": "admin client config errors gateway protocol security system",
-    "http": "admin client compat errors gateway keyspace parsing protocol redis security system tracing",
+    "http": "admin client compat errors gateway keyspace parsing protocol security system tracing",
     "compat": "admin client config core errors keyspace protocol simulation system",
     "testing": "compat simulation",
     "testkit": "client compat config core errors gateway keyspace protocol redis server simulation storage",
@@ -87,18 +87,15 @@ ALLOWED_IN_CORE = name_sets({
     "turn": "coordinator events node peers store",
 })  # fmt: skip
 ALLOWED_IN_REDIS = name_sets({
-    "metrics": "",
     "replies": "",
-    "listener": "",
-    "tls": "listener",
     "resp": "replies",
     "commands": "replies",
     "values": "commands",
-    "database": "commands metrics replies values",
+    "database": "commands replies values",
     "setup": "database",
     "scripting": "commands database replies resp",
-    "session": "commands database metrics replies resp scripting",
-    "server": "listener metrics session tls",
+    "session": "commands database replies resp scripting",
+    "server": "session",
 })  # fmt: skip
 PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.", "zdynamo.client.values.")
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}

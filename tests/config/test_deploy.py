@@ -15,7 +15,7 @@ from zdynamo.cli.main import app
 from zdynamo.config.loading import load
 from zdynamo.config.options import CLIENT_PORT, Config
 from zdynamo.console import USAGE
-from zdynamo.http.app import OPERATIONS
+from zdynamo.http.server import OPERATIONS
 from zdynamo.server.server import STOP_S
 from zdynamo.server.settings import addresses_of
 

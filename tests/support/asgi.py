@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple, TypeVar
 
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.http.app import application
 from zdynamo.http.app_state import AppState
+from zdynamo.http.server import application
 from zdynamo.http.tracing import RequestSpans
 from zdynamo.testkit.cluster import InProcessCluster
 

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from support.clusters import raw_client
 from support.scripted_node import ScriptedCluster, ScriptedNode
 from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, Get, Mutate, Topology
 from zdynamo.redis.commands import Operation, plan
 from zdynamo.redis.database.executor import Database
-from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.replies import CommandError
 from zdynamo.testkit.cluster import InProcessCluster
 

@@ -16,8 +16,8 @@ from support.clusters import running
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.redis.database.buckets import BUCKETS
-from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.replies import NULL_ARRAY, Error, Reply, SetReply, Status, Verbatim
 from zdynamo.redis.server import Server, create_server
 from zdynamo.testkit.cluster import InProcessCluster

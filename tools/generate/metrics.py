@@ -7,11 +7,11 @@ from typing import Any, NamedTuple
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.http.routes.metrics import METRICS, exposition, redis_exposition
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, LayoutMember, MemberRecord, MemberView
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCounts, Statistics, StoreSizes
-from zdynamo.redis.metrics import Metrics
 
 ROOT = Path(__file__).resolve().parents[2]
 MARKDOWN = ROOT / "docs" / "reference" / "metrics.md"

@@ -23,7 +23,7 @@ def plan_workers(
         log_as: The `node` field of log events.
     """
     if "redis" in sockets:
-        from zdynamo.redis.metrics import create_file
+        from zdynamo.gateway.redis_metrics import create_file
         from zdynamo.redis.setup import begin_setup
 
         files = tuple(create_file() for _ in range(count))

@@ -9,14 +9,17 @@ import random
 import selectors
 import time
 from collections import Counter, defaultdict
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 
 import zmq
 from msgspec import Struct, field
 
 from zdynamo.admin.rpc import connect, credential_for, send_nowait
+from zdynamo.client import Client
 from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read, paired_id
 from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.console import counted, note
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import (
@@ -35,6 +38,7 @@ from zdynamo.protocol.codec import decode_answers
 from zdynamo.system.connections import is_readable
 
 BUCKET = "bench"
+CLEANUP_MS = 60_000  # The deadline for deleting the keys.
 CONTENT_TYPE = ""  # Raw bytes.
 DEADLINE_MS = 5000
 LATE_SECONDS = 1.0  # Grace period after the deadline before a request is abandoned.
@@ -272,3 +276,16 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
             self._selector.register(dealer, selectors.EVENT_READ, link)
             link.up = True
         return routes
+
+
+@contextmanager
+def delete_keys_on_exit(nodes: Sequence[str], load: LoadGenerator) -> Iterator[None]:
+    """On exit, delete the generator's keys from the cluster at `nodes`, if any are given."""
+    try:
+        yield
+    finally:
+        if nodes:
+            with Client(*nodes, deadline_ms=CLEANUP_MS) as client:
+                results = client.delete_many(load.names, bucket=BUCKET)
+            if failed := sum(isinstance(result, ZdynamoError) for result in results.values()):
+                note(f"{counted(failed, 'key')} could not be deleted: run `zdynamo delete --all --bucket {BUCKET}`")

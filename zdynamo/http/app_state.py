@@ -5,12 +5,12 @@ from typing import TYPE_CHECKING
 from zdynamo.client.engine.limits import DEFAULTS
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.http.broadcaster import Broadcaster
 from zdynamo.http.framework.problems import busy
 from zdynamo.http.watch_streams import WatchStreams
-from zdynamo.redis.metrics import Metrics
 
 if TYPE_CHECKING:
     from zdynamo.http.tracing import RequestSpans

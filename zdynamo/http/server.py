@@ -8,14 +8,20 @@ import ssl
 import sys
 from functools import partial
 
+from starlette.routing import Router
+from starlette.types import ASGIApp, Receive, Scope, Send
+
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.process import serve_until_stopped
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.settings import GatewaySettings
-from zdynamo.http.app import application
 from zdynamo.http.app_state import UNSENT_BYTES_MAX, AppState
 from zdynamo.http.connections import READING_S, Connection
-from zdynamo.redis.metrics import Metrics
+from zdynamo.http.framework.openapi import documentation
+from zdynamo.http.framework.operation import Operation, by_path
+from zdynamo.http.framework.resource import Resource, unknown_path
+from zdynamo.http.routes import assets, atomic, buckets, bulk, events, keys, listing, locks, monitoring, simple, watch
 from zdynamo.system.processes import files_max
 from zdynamo.tracing.setup import open_export
 
@@ -25,6 +31,20 @@ CANCEL_S = 0.2  # Cancelled requests then get this long to send their error.
 BACKLOG = 1_024  # Connections waiting to be accepted; the kernel may lower it.
 CHECK_S = 1.0  # Interval between checks for slow connections.
 STALLED_S = 5.0  # Replaces READING_S while more than half of the memory for responses is in use.
+
+GROUPS = (simple, keys, listing, watch, bulk, atomic, locks, buckets, monitoring, events)
+OPERATIONS: tuple[Operation, ...] = tuple(each for group in GROUPS for each in group.OPERATIONS)
+
+
+def application(state: AppState) -> ASGIApp:
+    """Build the router. Requests go directly to their handlers, without middleware."""
+    paths = by_path((*OPERATIONS, documentation(OPERATIONS), *assets.OPERATIONS))
+    routes = [Resource(state, path, operations) for path, operations in paths.items()]
+    return Router(routes, redirect_slashes=False, default=_unknown)
+
+
+async def _unknown(scope: Scope, receive: Receive, send: Send) -> None:
+    await unknown_path(scope).response()(scope, receive, send)
 
 
 class Server:

@@ -6,8 +6,8 @@ import sys
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.process import run_event_loop, serve_until_stopped
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.settings import GatewaySettings, parse
-from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.server import create_server
 from zdynamo.system.processes import wait_for_close
 

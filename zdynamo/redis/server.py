@@ -7,12 +7,12 @@ from functools import partial
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
+from zdynamo.gateway.listener import Listener, PlainListener
 from zdynamo.gateway.log import ProcessLog
-from zdynamo.redis.listener import Listener, PlainListener
-from zdynamo.redis.metrics import Metrics
+from zdynamo.gateway.redis_metrics import Metrics
+from zdynamo.gateway.tls_transport import TlsListener
 from zdynamo.redis.session.connection import Connection
 from zdynamo.redis.session.state import Gateway
-from zdynamo.redis.tls import TlsListener
 from zdynamo.system.processes import files_max
 
 FINISH_S = 0.9  # At shutdown, commands in progress get this long to finish.

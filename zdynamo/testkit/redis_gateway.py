@@ -11,8 +11,8 @@ from threading import Thread
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.redis.database.buckets import create_buckets
-from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.server import create_server
 
 HOST = "127.0.0.1"

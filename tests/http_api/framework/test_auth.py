@@ -14,7 +14,7 @@ from support.secured import secured_node, token
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.tokens import WARN_S, watch_expiry
-from zdynamo.http.app import OPERATIONS
+from zdynamo.http.server import OPERATIONS
 from zdynamo.security.tokens import credentials_of
 from zdynamo.testkit.cluster import InProcessCluster
 

@@ -10,8 +10,8 @@ from hypothesis import HealthCheck, Phase, given, settings
 from support.asgi import Http
 from support.http_server import RunningServer, http_server
 
-from zdynamo.http.app import OPERATIONS as DESCRIBED
 from zdynamo.http.framework.openapi import document
+from zdynamo.http.server import OPERATIONS as DESCRIBED
 from zdynamo.testkit.cluster import InProcessCluster
 
 if TYPE_CHECKING:

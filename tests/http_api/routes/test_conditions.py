@@ -6,7 +6,7 @@ import pytest
 from harness.cluster import wait_until
 from support.asgi import ask
 
-from zdynamo.http.app import OPERATIONS
+from zdynamo.http.server import OPERATIONS
 
 KEY = "/v1/buckets/default/keys/k"
 DATE = "Sat, 01 Jan 2000 00:00:00 GMT"

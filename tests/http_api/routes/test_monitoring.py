@@ -10,9 +10,9 @@ import zmq
 from prometheus_client.parser import text_string_to_metric_families
 from support.asgi import Http, http_app
 
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.protocol.client import Refused
 from zdynamo.protocol.codec import decode_requests, encode
-from zdynamo.redis.metrics import Metrics
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 

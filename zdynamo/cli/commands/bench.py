@@ -65,8 +65,7 @@ def bench(
     if ceiling:
         settings = {"seconds": seconds, "value-bytes": value_bytes, "keys": keys, "storage": storage or "memory"}
         _compare(levels, settings | {"requests": requests}, nodes, as_json=as_json)
-    from zdynamo.devtools.cleanup import delete_keys_on_exit
-    from zdynamo.devtools.load import LoadGenerator
+    from zdynamo.devtools.load import LoadGenerator, delete_keys_on_exit
 
     with (
         _nodes(nodes, storage or "memory") as addresses,

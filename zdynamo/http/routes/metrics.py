@@ -19,9 +19,9 @@ from zdynamo.admin.rates import FAILED
 from zdynamo.admin.readiness import short_of_quorum
 from zdynamo.compat.metrics import with_former_metrics
 from zdynamo.compat.names import without_former_counters
+from zdynamo.gateway.redis_metrics import Metrics as RedisMetrics
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.statistics import Digests, Histogram, Statistics
-from zdynamo.redis.metrics import Metrics as RedisMetrics
 
 
 class Metric(NamedTuple):

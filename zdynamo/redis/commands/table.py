@@ -1,4 +1,4 @@
-"""The table of data commands."""
+"""The table of data commands, and DEL, EXISTS and TYPE, which apply to every type."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -7,10 +7,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from zdynamo.redis.commands import expiry, hashes, keys, lists, sets, strings
-from zdynamo.redis.commands.entry import Arguments, Result, State
+from zdynamo.redis.commands import expiry, hashes, lists, sets, strings
+from zdynamo.redis.commands.entry import Arguments, Result, State, type_name
 from zdynamo.redis.commands.expiry import EX, EXAT, PX, PXAT
-from zdynamo.redis.replies import OK, Reply
+from zdynamo.redis.replies import OK, Reply, Status
 
 
 class Command(Struct, frozen=True):
@@ -29,11 +29,23 @@ class Command(Struct, frozen=True):
     key_step: int = 1  # For such a command, the number of arguments per key.
 
 
+def _delete(state: State, arguments: Arguments, now_ms: int) -> Result:
+    return None, int(state is not None)
+
+
+def _exists(state: State, arguments: Arguments, now_ms: int) -> Result:
+    return state, int(state is not None)
+
+
+def _type(state: State, arguments: Arguments, now_ms: int) -> Result:
+    return state, Status(type_name(state))
+
+
 _TABLE = (
-    Command("del", -2, keys.delete, writes=True, combine=sum),
-    Command("unlink", -2, keys.delete, writes=True, combine=sum),
-    Command("exists", -2, keys.exists, combine=sum),
-    Command("type", 2, keys.type_),
+    Command("del", -2, _delete, writes=True, combine=sum),
+    Command("unlink", -2, _delete, writes=True, combine=sum),
+    Command("exists", -2, _exists, combine=sum),
+    Command("type", 2, _type),
     Command("expire", -3, partial(expiry.expire, EX), writes=True),
     Command("pexpire", -3, partial(expiry.expire, PX), writes=True),
     Command("expireat", -3, partial(expiry.expire, EXAT), writes=True),

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.completions import complete
 from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.redis.commands import Arguments, Operation
 from zdynamo.redis.database.batches import apply_in_turns
 from zdynamo.redis.database.buckets import bucket_of
@@ -15,7 +16,6 @@ from zdynamo.redis.database.hot_keys import HotKeys
 from zdynamo.redis.database.key_queue import JOB_OPERATIONS_MAX, Context, Job, KeyQueue, RunBatch
 from zdynamo.redis.database.keyspace import Keyspace
 from zdynamo.redis.database.requests import Target
-from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.replies import CommandError, Reply
 from zdynamo.system import monotonic
 

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.protocol.client import ConditionFailed, Get, Mutate, Mutated, WrongType
 from zdynamo.redis.commands import Operation, State, type_name
 from zdynamo.redis.database.batches import apply_all
@@ -26,7 +27,6 @@ from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, un
 from zdynamo.redis.database.hot_keys import HotKeys
 from zdynamo.redis.database.native import native_write
 from zdynamo.redis.database.requests import Target, state_in
-from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.replies import CommandError, Reply
 from zdynamo.system import monotonic
 

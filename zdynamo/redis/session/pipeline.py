@@ -10,15 +10,16 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from zdynamo.redis.commands import Plan
-from zdynamo.redis.metrics import outcome_of
-from zdynamo.redis.replies import CommandError, Error, Reply
+from zdynamo.gateway.redis_metrics import UNSUPPORTED, outcome_of
+from zdynamo.redis.commands import Arguments, Plan, plan
+from zdynamo.redis.replies import OK, CommandError, Error, Reply, check_arity
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
+from zdynamo.redis.session import transactions
 from zdynamo.redis.session.buffers import SMALL_BYTES_MAX
-from zdynamo.redis.session.dispatch import dispatch
 from zdynamo.redis.session.fanout import TOO_LARGE, Fanout, Group, as_unknown
 from zdynamo.redis.session.state import Gateway, Session
 from zdynamo.redis.session.steps import Barrier, Conditional, Hangup, Step
+from zdynamo.redis.session.table import Kind, Row, find_row, report_unsupported
 
 WINDOW = 256  # Unanswered commands, and also key operations in progress. Later ones wait.
 UNSENT_BYTES_MAX = 8 * 2**20  # While this many bytes of replies are unsent, no command starts.
@@ -29,6 +30,13 @@ SHUTTING_DOWN = Error(b"TRYAGAIN the gateway is shutting down: reconnect")
 NO_MEMORY = Error(b"TRYAGAIN too many large requests and replies are in progress: try again later")
 UNWATCHED = Error(b"EXECABORT Transaction discarded because the preceding WATCH failed.")
 INTERNAL_ERROR = Error(b"UNKNOWN internal error: see the gateway's log")
+CONTROLS: dict[bytes, Callable[[Session, Arguments], Step]] = {
+    b"multi": transactions.multi,
+    b"exec": transactions.execute,
+    b"discard": transactions.discard,
+    b"watch": transactions.watch,
+    b"quit": lambda session, arguments: Hangup(OK),
+}
 
 
 class Job:
@@ -168,7 +176,7 @@ class Pipeline:
             self._blocker = job
         block = self.session.block
         try:
-            job.name, step = dispatch(self.session, arguments)
+            job.name, step = _dispatch(self.session, arguments)
             if block is not None and job.name == b"exec":
                 self._resize(job, block.buffered_bytes)
                 if offset < self._unwatched_until:
@@ -312,3 +320,46 @@ class Pipeline:
 def _ignore_result(future: "asyncio.Future[Any]") -> None:
     if not future.cancelled():
         future.exception()  # Otherwise asyncio logs the exception.
+
+
+def _dispatch(session: Session, arguments: Arguments) -> tuple[bytes, Step]:
+    """Return the command's name for the metrics, and the step that produces its reply."""
+    row = find_row(arguments)
+    try:
+        if row is None:
+            return UNSUPPORTED, _refuse_unsupported(session, arguments)
+        if len(arguments) != row.arity:
+            check_arity(row.name.decode(), row.arity, len(arguments))
+        if row.needs_authentication and not session.is_authenticated:
+            raise CommandError("NOAUTH Authentication required.")
+        if session.block is not None and row.kind is not Kind.CONTROL:
+            return row.name, transactions.enqueue(session.block, row, arguments)
+        return row.name, _step_of(session, row, arguments)
+    except CommandError as error:
+        return row.name if row else UNSUPPORTED, transactions.reject(session, row, error.reply)
+
+
+def _step_of(session: Session, row: Row, arguments: Arguments) -> Step:
+    if row.kind is Kind.DATA:
+        if row.name == b"mset" and session.gateway.settings.strict and len(set(arguments[1:-1:2])) > 1:
+            raise CommandError(transactions.STRICT.format("MSET"))
+        return plan(arguments)
+    if row.kind is Kind.CONTROL:
+        return CONTROLS[row.name](session, arguments)
+    if row.kind is Kind.SCRIPT:
+        scripts, token, number = session.gateway.scripts, session.token, session.number
+        return scripts.plan_cached(token, number, arguments) or Barrier(partial(scripts.plan, token, number, arguments))
+    assert row.handler is not None
+    return Barrier(partial(row.handler, session, arguments), row.writes)
+
+
+def _refuse_unsupported(session: Session, arguments: Arguments) -> Hangup:
+    """Close the connection if the request is HTTP, whose body a web page could fill with commands.
+
+    Raises:
+        CommandError: The request is any other unsupported command.
+    """
+    name = arguments[0].lower()
+    if name != b"post" and not name.startswith(b"host:"):
+        raise report_unsupported(session.gateway, arguments)
+    return Hangup(Error(b"ERR this port speaks the Redis protocol, not HTTP: use the HTTP port"))

@@ -8,11 +8,11 @@ from typing import NamedTuple
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.redis.commands import Arguments
 from zdynamo.redis.database.executor import Database
-from zdynamo.redis.metrics import Metrics
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES
 from zdynamo.redis.scripting.scripts import Scripts
 from zdynamo.redis.session.buffers import BufferBudget

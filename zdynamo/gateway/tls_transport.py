@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from zdynamo.redis.listener import Listener
+from zdynamo.gateway.listener import Listener
 
 HANDSHAKE_S = 3.0  # A connection that takes longer to complete its handshake is closed.
 RECORD_BYTES = 16 * 2**10  # The largest TLS record. Reading less would leave data that the event loop cannot see.

@@ -7,7 +7,7 @@ from typing import Any
 
 from support.redis_peers import in_event_loop, until
 
-from zdynamo.redis.listener import TURN_ACCEPTS_MAX, PlainListener
+from zdynamo.gateway.listener import TURN_ACCEPTS_MAX, PlainListener
 
 
 @in_event_loop

@@ -11,8 +11,8 @@ import pytest
 from support.redis_gateway import RedisClient, tls_contexts
 from support.redis_peers import in_event_loop, until
 
+from zdynamo.gateway.tls_transport import TlsListener
 from zdynamo.redis.replies import Error
-from zdynamo.redis.tls import TlsListener
 
 SERVING, TRUSTING = tls_contexts()
 NEVER_S = 3600.0

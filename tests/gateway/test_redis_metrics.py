@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from zdynamo.redis.metrics import COMMANDS_MAX, Metrics, create_file, outcome_of
+from zdynamo.gateway.redis_metrics import COMMANDS_MAX, Metrics, create_file, outcome_of
 
 
 @pytest.fixture
