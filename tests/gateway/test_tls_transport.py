@@ -1,4 +1,4 @@
-"""The TLS listener and transport. test_server.py covers long pipelines and shutdown over TLS."""
+"""The TLS listener and transport. The Redis server's tests cover long pipelines and shutdown over TLS."""
 
 import asyncio
 import socket
@@ -13,6 +13,7 @@ from support.redis_peers import in_event_loop, until
 
 from zdynamo.gateway.tls_transport import TlsListener
 from zdynamo.redis.replies import Error
+from zdynamo.redis.server import TLS_REQUIRED
 
 SERVING, TRUSTING = tls_contexts()
 NEVER_S = 3600.0
@@ -45,7 +46,9 @@ class Recorder(asyncio.Protocol):
 @contextmanager
 def listening(recorder: Recorder, *, backlog: int = 8, handshake_s: float = NEVER_S) -> Iterator[int]:
     bound = socket.create_server(("127.0.0.1", 0))
-    with closing(TlsListener(lambda: recorder, bound, SERVING, backlog=backlog, handshake_s=handshake_s)):
+    with closing(
+        TlsListener(lambda: recorder, bound, SERVING, backlog=backlog, refusal=TLS_REQUIRED, handshake_s=handshake_s)
+    ):
         yield bound.getsockname()[1]
 
 

@@ -13,8 +13,7 @@ from harness.cluster import wait_until
 from support.http_server import RunningServer, http_server
 
 from zdynamo.http.app_state import UNSENT_BYTES_MAX
-from zdynamo.http.connections import CONNECTIONS_MAX, HEAD_BYTES_MAX, KEEP_ALIVE_S, READING_S, REQUEST_S, SILENT_S
-from zdynamo.system.processes import raise_file_limit
+from zdynamo.http.connections import HEAD_BYTES_MAX, KEEP_ALIVE_S, READING_S, REQUEST_S, SILENT_S
 from zdynamo.testkit.cluster import InProcessCluster
 
 PING = b"GET /ping HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -160,13 +159,16 @@ def test_a_client_that_does_not_read_responses_is_disconnected(server: RunningSe
 
 @pytest.mark.parametrize(("payload", "status"), [(b"GET /ping HT", b"429"), (b"", b"200"), (PING, b"200")])
 def test_a_connection_over_the_limit_evicts_an_idle_one_or_is_asked_to_retry(
-    server: RunningServer, payload: bytes, status: bytes
+    cluster: InProcessCluster, payload: bytes, status: bytes
 ) -> None:
-    raise_file_limit()
-    with ExitStack() as stack:
-        for _ in range(CONNECTIONS_MAX):
-            stack.enter_context(server.connect()).sendall(payload)
-        wait_until(lambda: len(connections_of(server)) >= CONNECTIONS_MAX)
+    with http_server(cluster, connections_max=4, check_s=3_600) as server, ExitStack() as stack:
+        for _ in range(4):
+            connection = stack.enter_context(server.connect())
+            connection.sendall(payload)
+            if payload == PING:
+                connection.recv(1)
+        is_idle = status == b"200"
+        wait_until(lambda: [each.is_idle for each in connections_of(server)] == [is_idle] * 4)
 
         answer = read_until(server, PING, ending=b"}")
 

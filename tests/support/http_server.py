@@ -36,7 +36,7 @@ class RunningServer(NamedTuple):
 
 
 @contextmanager
-def http_server(cluster: InProcessCluster, served_by: str = "") -> Iterator[RunningServer]:
+def http_server(cluster: InProcessCluster, served_by: str = "", **limits) -> Iterator[RunningServer]:
     listening = socket.create_server(("127.0.0.1", 0))
     port = listening.getsockname()[1]
     started: queue.SimpleQueue[RunningServer] = queue.SimpleQueue()
@@ -46,7 +46,7 @@ def http_server(cluster: InProcessCluster, served_by: str = "") -> Iterator[Runn
         await client.topology()
         settings = GatewaySettings(0, (), served_by or f"127.0.0.1:{port}", names=("proxy.example",))
         state = AppState(client, settings.served_by, names=allowed_host_names(settings, listening))
-        server = Server(state)
+        server = Server(state, **limits)
         started.put(RunningServer(port, server, asyncio.get_running_loop()))
         await server.run(listening)
 

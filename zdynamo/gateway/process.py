@@ -3,29 +3,19 @@
 import asyncio
 import contextlib
 import socket
-import ssl
 import sys
 from collections.abc import Coroutine
-from typing import Any, Protocol
+from typing import Any
 
 from zdynamo.errors import ConfigError
 from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.server import GatewayServer
 from zdynamo.gateway.tls import Certificate, Files
 from zdynamo.gateway.tokens import watch_expiry
 from zdynamo.security.tokens import own_credentials
 from zdynamo.system.processes import end_with_stdin, ending_signals, reduce_gc_frequency
 
 GONE_S = 3.0  # A process that outlives its parent by this long exits without cleaning up.
-
-
-class ProtocolServer(Protocol):
-    """The server of one protocol."""
-
-    async def run(self, listening: socket.socket, tls: ssl.SSLContext | None = None) -> None:
-        """Serve until `end` is called."""
-
-    def end(self) -> None:
-        """Begin a graceful shutdown."""
 
 
 def run_event_loop(main: Coroutine[Any, Any, None]) -> None:
@@ -41,7 +31,9 @@ def run_event_loop(main: Coroutine[Any, Any, None]) -> None:
         sys.exit(f"zdynamo: {error}")
 
 
-async def serve_until_stopped(server: ProtocolServer, listening: socket.socket, files: Files, log: ProcessLog) -> None:
+async def serve_until_stopped(
+    server: GatewayServer[Any], listening: socket.socket, files: Files, log: ProcessLog
+) -> None:
     """Run a server until the parent exits or signals, with TLS if `files` is not empty. Raises: ConfigError."""
     certificate = Certificate(files, log) if files else None
     watchers = [asyncio.create_task(watch_expiry(own_credentials(), log))]

@@ -17,7 +17,6 @@ from zdynamo.gateway.listener import Listener
 HANDSHAKE_S = 3.0  # A connection that takes longer to complete its handshake is closed.
 RECORD_BYTES = 16 * 2**10  # The largest TLS record. Reading less would leave data that the event loop cannot see.
 TURN_RECORDS_MAX = 16  # After this many records, other connections get a turn.
-TLS_REQUIRED = b"-ERR this port requires TLS: use a rediss:// URL, or redis-cli --tls\r\n"
 
 
 class TlsListener(Listener):
@@ -30,11 +29,16 @@ class TlsListener(Listener):
         context: ssl.SSLContext,
         *,
         backlog: int,
+        refusal: bytes = b"",
         handshake_s: float = HANDSHAKE_S,
     ) -> None:
-        """Start accepting. While `backlog` handshakes are in progress, further connections wait in the kernel."""
+        """Start accepting. While `backlog` handshakes are in progress, further connections wait in the kernel.
+
+        A client whose handshake fails receives `refusal` without encryption.
+        """
         super().__init__(new_protocol, listening, backlog=backlog)
         self._context = context
+        self._refusal = refusal
         self._handshake_s = handshake_s
         self._handshakes: dict[ssl.SSLSocket, asyncio.TimerHandle] = {}
 
@@ -64,7 +68,7 @@ class TlsListener(Listener):
             self._loop.add_writer(connection.fileno(), self._continue_handshake, connection)
         except OSError:  # Includes SSLError.
             with suppress(OSError):  # Only a client without TLS reads this reply. A TLS client stops at the alert.
-                os.write(connection.fileno(), TLS_REQUIRED)
+                os.write(connection.fileno(), self._refusal)
             self._drop(connection)
         else:
             self._handshakes.pop(connection).cancel()

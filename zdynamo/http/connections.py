@@ -12,7 +12,6 @@ from starlette.types import ASGIApp, Scope
 
 from zdynamo.http.exchange import CLOSE, Exchange, encode_head
 from zdynamo.http.framework.problems import Problem, busy, malformed
-from zdynamo.system.processes import files_max
 
 CONNECTIONS_MAX = 1_000  # One more replaces the connection that was idle longest, or gets 429 if none is idle.
 HEAD_BYTES_MAX = 64 * 2**10  # Limit of unfinished headers or trailers, checked after each read. More gets 431.
@@ -32,10 +31,13 @@ class Connection(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, app: ASGIApp, connections: set["Connection"], tasks: set[asyncio.Task[None]]) -> None:
+    def __init__(
+        self, app: ASGIApp, connections: set["Connection"], tasks: set[asyncio.Task[None]], connections_max: int
+    ) -> None:
         """Create a connection that registers itself in `connections` and its running request in `tasks`."""
         self._app = app
         self._connections = connections
+        self._connections_max = connections_max
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)  # None: discard input.
@@ -60,12 +62,11 @@ class Connection(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         self._peer = transport.get_extra_info("peername")
         self._scheme = "https" if transport.get_extra_info("sslcontext") else "http"
-        limit = min(CONNECTIONS_MAX, files_max() // 2)  # The other descriptors are for connections to nodes.
-        if len(self._connections) >= limit:
+        if len(self._connections) >= self._connections_max:
             if idle := [each for each in self._connections if each.is_idle]:
                 min(idle, key=lambda each: each._idle_since).transport.close()
             else:
-                self._refuse(busy(f"the limit of {limit} connections is reached: try again later"))
+                self._refuse(busy(f"the limit of {self._connections_max} connections is reached: try again later"))
                 self.transport.close()
         self._connections.add(self)
 
@@ -145,7 +146,7 @@ class Connection(asyncio.Protocol):
         self._unparsed_bytes = 0
 
     def close_if_slow(self, now: float, reading_s: float = READING_S) -> None:
-        """Enforce the time limits. The server calls this periodically, which is cheaper than a timer per request."""
+        """Enforce the time limits. The server calls this periodically."""
         if self.unread_since is not None:
             if now - self.unread_since > reading_s:
                 self.transport.abort()

@@ -1,4 +1,4 @@
-"""The HTTP server: accept connections, close slow ones, and shut down gracefully."""
+"""The HTTP server, and the ASGI application that combines all routes."""
 
 import asyncio
 import ipaddress
@@ -6,7 +6,8 @@ import random
 import socket
 import ssl
 import sys
-from functools import partial
+from collections.abc import Coroutine, Iterable
+from typing import Any
 
 from starlette.routing import Router
 from starlette.types import ASGIApp, Receive, Scope, Send
@@ -15,21 +16,18 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.process import serve_until_stopped
 from zdynamo.gateway.redis_metrics import Metrics
+from zdynamo.gateway.server import CHECK_S, GatewayServer, limit_connections
 from zdynamo.gateway.settings import GatewaySettings
+from zdynamo.gateway.tls_transport import HANDSHAKE_S
 from zdynamo.http.app_state import UNSENT_BYTES_MAX, AppState
-from zdynamo.http.connections import READING_S, Connection
+from zdynamo.http.connections import CONNECTIONS_MAX, READING_S, Connection
 from zdynamo.http.framework.openapi import documentation
 from zdynamo.http.framework.operation import Operation, by_path
 from zdynamo.http.framework.resource import Resource, unknown_path
 from zdynamo.http.routes import assets, atomic, buckets, bulk, events, keys, listing, locks, monitoring, simple, watch
-from zdynamo.system.processes import files_max
 from zdynamo.tracing.setup import open_export
 
-HANDSHAKE_S = 3.0  # Time limit of a TLS handshake.
 FINISH_S = 1.0  # At shutdown, requests in progress get this long to finish.
-CANCEL_S = 0.2  # Cancelled requests then get this long to send their error.
-BACKLOG = 1_024  # Connections waiting to be accepted; the kernel may lower it.
-CHECK_S = 1.0  # Interval between checks for slow connections.
 STALLED_S = 5.0  # Replaces READING_S while more than half of the memory for responses is in use.
 
 GROUPS = (simple, keys, listing, watch, bulk, atomic, locks, buckets, monitoring, events)
@@ -47,58 +45,49 @@ async def _unknown(scope: Scope, receive: Receive, send: Send) -> None:
     await unknown_path(scope).response()(scope, receive, send)
 
 
-class Server:
-    """Accepts connections for the application until `end` is called."""
+class Server(GatewayServer[Connection]):
+    """Serves the application."""
 
-    def __init__(self, state: AppState) -> None:
+    def __init__(self, state: AppState, *, connections_max: int = CONNECTIONS_MAX, check_s: float = CHECK_S) -> None:
+        super().__init__(finish_s=FINISH_S, check_s=check_s)
         self.state = state
-        self.connections: set[Connection] = set()
-        self.tasks: set[asyncio.Task[None]] = set()
-        self._ended = asyncio.Event()
+        self.tasks: set[asyncio.Task[None]] = set()  # The requests in progress.
+        self._app = application(state)
+        self._connections_max = limit_connections(connections_max)
 
-    def end(self) -> None:
-        """Begin a graceful shutdown."""
-        self._ended.set()
+    def _create_connection(self) -> Connection:
+        return Connection(self._app, self.connections, self.tasks, self._connections_max)
 
-    async def run(self, listening: socket.socket, tls: ssl.SSLContext | None = None) -> None:
-        """Serve until `end` is called, then close the socket, the connections and the client."""
-        listener = await asyncio.get_running_loop().create_server(
-            partial(Connection, application(self.state), self.connections, self.tasks),
-            sock=listening,
-            backlog=min(BACKLOG, files_max() // 16),  # asyncio accepts this many before the connection limit applies.
-            ssl=tls,
-            ssl_handshake_timeout=HANDSHAKE_S if tls else None,
+    async def _listen_tls(self, listening: socket.socket, tls: ssl.SSLContext, backlog: int) -> asyncio.Server:
+        return await asyncio.get_running_loop().create_server(
+            self._create_connection, sock=listening, backlog=backlog, ssl=tls, ssl_handshake_timeout=HANDSHAKE_S
         )
-        watchers = [asyncio.create_task(self._close_slow()), asyncio.create_task(self.state.stalls.watch())]
-        try:
-            await self._ended.wait()
-            listener.close()  # First, because a restarted node may need the port.
-            await self._finish_requests()
-        finally:
-            for watcher in watchers:
-                watcher.cancel()
-            for connection in list(self.connections):
-                connection.transport.abort()
-            await self.state.client.close()
 
-    async def _finish_requests(self) -> None:
+    def _watchers(self) -> Iterable[Coroutine[Any, Any, None]]:
+        return [self.state.stalls.watch()]
+
+    def _close_slow(self) -> None:
+        now = asyncio.get_running_loop().time()
+        reading_s = STALLED_S if self.state.unsent_bytes > UNSENT_BYTES_MAX // 2 else READING_S
+        for connection in list(self.connections):
+            connection.close_if_slow(now, reading_s)
+
+    def _drain(self) -> None:
         self.state.broadcaster.end()  # Event streams never finish otherwise.
         self.state.watch_streams.end()
         for connection in list(self.connections):
             connection.shut_down()
-        for limit_s in (FINISH_S, CANCEL_S):
-            if self.tasks:
-                await asyncio.wait(self.tasks, timeout=limit_s)
-            for task in self.tasks:
-                task.cancel()
 
-    async def _close_slow(self) -> None:
-        while True:
-            await asyncio.sleep(CHECK_S)
-            now = asyncio.get_running_loop().time()
-            reading_s = STALLED_S if self.state.unsent_bytes > UNSENT_BYTES_MAX // 2 else READING_S
-            for connection in list(self.connections):
-                connection.close_if_slow(now, reading_s)
+    def _interrupt(self) -> None:
+        for task in self.tasks:
+            task.cancel()
+
+    def _is_busy(self) -> bool:
+        return bool(self.tasks)
+
+    async def _close(self) -> None:
+        self._interrupt()
+        await self.state.client.close()
 
 
 async def serve(settings: GatewaySettings) -> None:

@@ -89,7 +89,7 @@ class Connection(asyncio.Protocol):
         self._advance()
 
     def close_if_stuck(self, now_s: float) -> None:
-        """Enforce the time limits. The server calls this periodically, which is cheaper than a timer per request."""
+        """Enforce the time limits. The server calls this periodically."""
         if self._has_progressed or not self.pipeline.is_idle:  # Commands have their own deadlines.
             self._has_progressed, self._progressed_at_s = False, now_s
         waited_s = now_s - self._progressed_at_s

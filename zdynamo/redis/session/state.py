@@ -9,6 +9,7 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.redis_metrics import Metrics
+from zdynamo.gateway.server import limit_connections
 from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.redis.commands import Arguments
@@ -16,7 +17,6 @@ from zdynamo.redis.database.executor import Database
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES
 from zdynamo.redis.scripting.scripts import Scripts
 from zdynamo.redis.session.buffers import BufferBudget
-from zdynamo.system.processes import files_max
 
 CONNECTIONS_MAX = 10_000  # A further connection gets an error and is closed.
 
@@ -36,7 +36,7 @@ class Gateway:
         )
         self.stalls = StallDetector()
         self.buffers = BufferBudget()
-        self.connections_max = min(CONNECTIONS_MAX, files_max() // 2)  # Other descriptors are for the nodes.
+        self.connections_max = limit_connections(CONNECTIONS_MAX)
         self.client_ids = itertools.count(1)
         self.started_at_s = time.monotonic()
         self.unsupported_logged_at_s: dict[bytes, float] = {}
