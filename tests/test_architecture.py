@@ -69,22 +69,23 @@ ALLOWED_IN_CORE = name_sets({
     "records": "events store",
     "peers": "component events membership records ring",
     "replica": "buckets component congestion events records ring settings store throttle timers",
-    "coordinator": "buckets component congestion context events peers records replica ring settings store throttle "
-        "timers",
-    "context": "buckets component coordinator peers replica settings throttle timers",
+    "pending": "congestion events ring settings throttle timers",
+    "context": "buckets component peers pending replica settings throttle timers",
+    "coordinator": "buckets component congestion context events peers pending records replica ring settings store "
+        "throttle timers",
     "anti_entropy": "component context events records replica ring throttle timers",
     "tombstone_gc": "component context events records replica ring throttle timers",
-    "admin": "buckets component congestion context coordinator events membership peers records replica ring store "
-        "timers",
-    "transfer": "component context coordinator events records replica ring throttle timers",
-    "handoff": "component context coordinator events replica ring throttle timers transfer",
-    "linearizable": "component congestion context coordinator events peers records replica ring settings store "
+    "admin": "buckets component congestion context events membership peers pending records replica ring store timers",
+    "transfer": "component context events pending records replica ring throttle timers",
+    "handoff": "component context events pending replica ring throttle timers transfer",
+    "linearizable": "component congestion context coordinator events peers pending records replica ring settings store "
         "throttle timers",
+    "listing": "buckets component context coordinator events linearizable pending records replica ring store",
     "subscriptions": "component context events records ring timers",
-    "node": "admin anti_entropy buckets component congestion context coordinator events handoff linearizable peers "
-        "records replica ring settings store subscriptions throttle timers tombstone_gc transfer",
+    "node": "admin anti_entropy buckets component congestion context coordinator events handoff linearizable listing "
+        "peers pending records replica ring settings store subscriptions throttle timers tombstone_gc transfer",
     "peer_links": "congestion node peers",
-    "turn": "coordinator events node peers store",
+    "turn": "coordinator events node peers pending store",
 })  # fmt: skip
 ALLOWED_IN_REDIS = name_sets({
     "replies": "",

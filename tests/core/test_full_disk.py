@@ -5,7 +5,7 @@ from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, get, put, reque
 from support.records import record_of, sibling
 from support.tombstones import KEY, PARTITION, TOMBSTONE, VALUE, digest
 
-from zdynamo.core.coordinator.mutations import NEARLY_FULL
+from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
 from zdynamo.core.coordinator.put import FULL
 from zdynamo.core.events import Reply, Send, Tick
 from zdynamo.core.store import DiskSpace

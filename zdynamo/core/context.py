@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.component import Component
-from zdynamo.core.coordinator.pending import Pending
 from zdynamo.core.peers.timeouts import PeerTimeouts
+from zdynamo.core.pending import Pending
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.throttle import Throttle

@@ -23,7 +23,6 @@ from zdynamo.core.component import Component, Handlers
 from zdynamo.core.congestion import Congestion
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.dispatch import Dispatcher
-from zdynamo.core.coordinator.pending import Pending, answer
 from zdynamo.core.events import (
     Effect,
     Event,
@@ -44,14 +43,15 @@ from zdynamo.core.handoff.eligibility import HintEligibility
 from zdynamo.core.handoff.replay import Handoff
 from zdynamo.core.linearizable.acceptor import Acceptor
 from zdynamo.core.linearizable.catch_up import CatchUp
-from zdynamo.core.linearizable.listing import RegisterListings
 from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.linearizable.recovery import Recovery
 from zdynamo.core.linearizable.requests import LinearizableRequests
+from zdynamo.core.listing.registers import RegisterListings
 from zdynamo.core.peers.clock_monitor import ClockMonitor
 from zdynamo.core.peers.fencing import FENCED, Fence
 from zdynamo.core.peers.handshake import Handshakes
 from zdynamo.core.peers.timeouts import PeerTimeouts, path_lost
+from zdynamo.core.pending import Pending, answer
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.replica.deferred_fetches import DeferredFetches

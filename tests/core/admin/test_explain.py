@@ -5,9 +5,8 @@ from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.admission import LATE
-from zdynamo.core.coordinator.list_keys import digest_of
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
-from zdynamo.core.records.record import Clock, Record, Sibling, encode_record
+from zdynamo.core.records.record import Clock, Record, Sibling, digest_of, encode_record
 from zdynamo.core.ring.ring import Ring
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, partition_of_storage_key

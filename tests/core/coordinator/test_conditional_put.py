@@ -17,7 +17,7 @@ from support.nodes import (
 from support.records import merged
 
 from zdynamo.core.buckets.types import LAST_WRITE_WINS, SIBLINGS
-from zdynamo.core.coordinator.mutations import is_satisfied
+from zdynamo.core.coordinator.plain_writes import is_satisfied
 from zdynamo.core.events import Effect, Tick
 from zdynamo.core.records.context import clock_in, encode_context
 from zdynamo.core.records.record import (

@@ -6,9 +6,9 @@ from support.fallbacks import LIMITS, NodeOfFive, hint_targets, path_losses, rep
 from support.nodes import CLUSTER, LoneNode, delete, member, put, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.forwarding import PATIENCE
-from zdynamo.core.coordinator.pending import SCAN_MS
 from zdynamo.core.events import Effect, FromPeer, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.peers.timeouts import FALLBACK_BURST, TIMEOUTS_MAX
+from zdynamo.core.pending import SCAN_MS
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.settings import NodeLimits

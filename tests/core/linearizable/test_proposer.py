@@ -4,8 +4,8 @@ import pytest
 from support.owners import BUCKET, Owners
 
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, LARGE_BYTES
-from zdynamo.core.coordinator.pending import SCAN_MS
 from zdynamo.core.events import PeerUnreachable
+from zdynamo.core.pending import SCAN_MS
 from zdynamo.protocol.client import Found, Get, Mutated, OutcomeUnknown, Overloaded, QuorumNotMet
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, Accept, Prepare, RegisterVote
 

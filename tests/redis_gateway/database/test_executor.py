@@ -18,7 +18,7 @@ from support.redis_peers import in_event_loop
 
 from zdynamo.client import Client
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.core.coordinator.mutations import NEARLY_FULL
+from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.protocol.client import Found, Get, Mutate, OutcomeUnknown, Refused, Stale
 from zdynamo.redis.commands import Entry, Operation, State

@@ -3,7 +3,7 @@
 import pytest
 
 from zdynamo import errors
-from zdynamo.core.coordinator.mutations import NEARLY_FULL
+from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
 from zdynamo.core.linearizable.proposer import NO_SPACE, NOT_VOTING
 from zdynamo.redis.database.failures import failure_of
 

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.pending import Operation, answer
 from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.pending import Operation, answer
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import Record, Sibling, digest_of
 from zdynamo.core.records.register import register_in

@@ -12,10 +12,10 @@ from typing import Any, Generic, Protocol, Self, TypeVar
 from msgspec import Struct
 
 from zdynamo.core.buckets.types import BucketType
-from zdynamo.core.coordinator.pending import Handler, Operation, Origin, Pending, answer
 from zdynamo.core.coordinator.quorum import Nodes, Quorum
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.peers.timeouts import PeerTimeouts
+from zdynamo.core.pending import Handler, Operation, Origin, Pending, answer
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import OutcomeUnknown

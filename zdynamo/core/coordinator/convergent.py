@@ -15,11 +15,11 @@ from zdynamo.core.buckets.types import type_of
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
 from zdynamo.core.coordinator.get import ReadEntry, ReadResult, Reads
-from zdynamo.core.coordinator.mutations import BATCHED_VALUE_BYTES_MAX, NEARLY_FULL, STALE_READ, expiry_of
-from zdynamo.core.coordinator.pending import Origin, answer
+from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX, NEARLY_FULL, STALE_READ, expiry_of
 from zdynamo.core.coordinator.put import WriteEntry, Writes
 from zdynamo.core.coordinator.quorum import Quorum, quorum_of
 from zdynamo.core.events import Effect, LogEvent, Now, fields_of_key
+from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import convergent
 from zdynamo.core.records.convergent import Edit
 from zdynamo.core.records.dots import Dots

@@ -15,13 +15,13 @@ from zdynamo.core.coordinator.convergent import ConvergentWrites
 from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
 from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
-from zdynamo.core.coordinator.mutations import Mutations
-from zdynamo.core.coordinator.pending import Origin, answer
+from zdynamo.core.coordinator.plain_writes import Mutations
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.put import Write, Writes
 from zdynamo.core.coordinator.quorum import quorum_of
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.peers.fencing import outdated
+from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.pending import Operation, Origin, answer
 from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.pending import Operation, Origin, answer
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import (
     Absent,

@@ -22,12 +22,12 @@ from zdynamo.core.buckets.types import SIBLINGS, BucketType
 from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.batch import Batch, Batcher, Entry
-from zdynamo.core.coordinator.pending import answer, drop_stale_replicas
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.quorum import Nodes, Quorum, ReadQuorum
 from zdynamo.core.coordinator.read_repair import ReadRepair
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.timeouts import timed_out
+from zdynamo.core.pending import answer, drop_stale_replicas
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.convergent import encode_value
 from zdynamo.core.records.hybrid_clock import wall_ms_of

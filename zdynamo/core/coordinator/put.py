@@ -13,12 +13,12 @@ from collections.abc import Callable, Sequence
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import RETRY_AFTER_MS, WRITE_WAIT_MS_MAX
 from zdynamo.core.coordinator.batch import Batch, Batcher, Entry
-from zdynamo.core.coordinator.pending import answer
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.quorum import Nodes, WriteQuorum
 from zdynamo.core.coordinator.retries import Version, is_superseded, predecessors
 from zdynamo.core.events import Effect, LogEvent, Now, Send, fields_of_key
 from zdynamo.core.peers.timeouts import timed_out
+from zdynamo.core.pending import answer
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.dots import Dots

@@ -7,8 +7,8 @@ and tombstones would otherwise circulate indefinitely.
 from collections.abc import Mapping
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.pending import Operation
 from zdynamo.core.records.record import Record, encode_record
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId

@@ -11,8 +11,8 @@ from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.events import Effect, LogEvent, Now, Send
+from zdynamo.core.pending import Operation
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.core.timers import NEVER, Timer

@@ -12,8 +12,8 @@ from collections import deque
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
+from zdynamo.core.pending import Operation
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.majorities import majority_of

@@ -14,8 +14,8 @@ from struct import Struct as Layout
 import msgspec
 from msgspec import Struct
 
-from zdynamo.core.coordinator.pending import Origin
 from zdynamo.core.events import Effect, Now
+from zdynamo.core.pending import Origin
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.register import TIME_BYTES, Register, issued_ms_of
 from zdynamo.core.ring.placement import Placement

@@ -13,10 +13,10 @@ election and no lease. The holder of a term needs one round trip for most operat
 from zdynamo.core.component import Handlers
 from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.pending import answer
 from zdynamo.core.events import Effect, Now, Randomness, Send
 from zdynamo.core.linearizable.commands import Command, Continuation, Executor, read
-from zdynamo.core.linearizable.rounds import SEQUENCE_MAX, Round, Term, clock_term
+from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Round, Term, clock_term
+from zdynamo.core.pending import answer
 from zdynamo.core.records.register import decode_register, encode_register
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement

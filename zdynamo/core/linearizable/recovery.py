@@ -11,7 +11,7 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Reply
 from zdynamo.core.linearizable.catch_up import CatchUp
-from zdynamo.core.linearizable.rounds import clock_term
+from zdynamo.core.linearizable.proposals import clock_term
 from zdynamo.core.records.register import SEQUENCE_BITS
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import MIN_TOKEN_MAX, RecoverPartitions, RecoveryProgress, Refused

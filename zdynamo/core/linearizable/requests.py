@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Forwarding, Forwards
-from zdynamo.core.coordinator.mutations import NEARLY_FULL, NO_EXPIRY
-from zdynamo.core.coordinator.pending import Origin, answer
+from zdynamo.core.coordinator.plain_writes import NEARLY_FULL, NO_EXPIRY
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.linearizable.commands import Command
 from zdynamo.core.linearizable.proposer import NOT_VOTING, Proposer
+from zdynamo.core.pending import Origin, answer
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import DEFAULT_BUCKET, storage_key

@@ -14,8 +14,8 @@ from msgspec import Struct
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.pending import Operation
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.replica.partitions import Partition

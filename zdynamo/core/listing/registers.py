@@ -11,12 +11,13 @@ from typing import Any
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.admission import Admission
-from zdynamo.core.coordinator.list_keys import SCAN_BYTES, SCAN_RECORDS, KeyRange, Listing, Listings, compare
-from zdynamo.core.coordinator.pending import Operation, answer
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.linearizable import commands
 from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.linearizable.requests import NO_QUORUMS
+from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, KeyRange
+from zdynamo.core.listing.quorum import Listing, Listings, compare
+from zdynamo.core.pending import Operation, answer
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.records.register import decode_register

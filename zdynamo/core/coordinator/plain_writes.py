@@ -8,11 +8,11 @@ from functools import partial
 from zdynamo.core.buckets.types import BucketType, type_of
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.get import Continuation, ReadEntry, ReadResult, Reads
-from zdynamo.core.coordinator.pending import Origin, answer
 from zdynamo.core.coordinator.put import NO_DOT, WriteEntry, Writes, context_after
 from zdynamo.core.coordinator.quorum import Quorum, quorum_of
 from zdynamo.core.coordinator.retries import call_start_ms
 from zdynamo.core.events import Effect, Now
+from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import decode_context, encode_context
 from zdynamo.core.records.hybrid_clock import HybridClock

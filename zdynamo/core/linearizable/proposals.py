@@ -2,8 +2,8 @@
 
 from typing import Literal
 
-from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.linearizable.commands import Command
+from zdynamo.core.pending import Operation
 from zdynamo.core.records.register import SEQUENCE_BITS, Register
 from zdynamo.core.ring.majorities import voting_sets
 from zdynamo.core.ring.placement import Placement
