@@ -75,7 +75,8 @@ ALLOWED_IN_CORE = name_sets({
         "throttle timers",
     "anti_entropy": "component context events records replica ring throttle timers",
     "tombstone_gc": "component context events records replica ring throttle timers",
-    "admin": "buckets component congestion context events membership peers pending records replica ring store timers",
+    "admin": "buckets component congestion context coordinator events membership peers pending records replica ring "
+        "store timers",
     "transfer": "component context events pending records replica ring throttle timers",
     "handoff": "component context events pending replica ring throttle timers transfer",
     "linearizable": "component congestion context coordinator events peers pending records replica ring settings store "

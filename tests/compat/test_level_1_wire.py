@@ -37,6 +37,7 @@ FORMER_NAMES = {
     "MemberStatusChange": "MemberWish",
     "BatchedRecord": "GroupedRecord",
     "BatchedKey": "GroupedKey",
+    "VersionVector": "Clock",
 }
 
 

@@ -14,7 +14,7 @@ from zdynamo.backup.manifest import BackedUpFile, Manifest
 from zdynamo.core.membership.events import SavedMembership, SavedVote
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.core.records import dots
-from zdynamo.core.records.record import Clock, Record, Sibling
+from zdynamo.core.records.record import Record, Sibling, VersionVector
 from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones
 from zdynamo.errors import ConfigError, StoreFailed
 from zdynamo.protocol.cluster import (
@@ -50,7 +50,7 @@ STORED_FIELDS = {
     Bucket: "name r w pr pw expiry_ms conflict",
     LayoutMember: "id zone weight",
     Record: "clock siblings",
-    Clock: "entries cloud",
+    VersionVector: "entries cloud",
     Sibling: "dot time expires_ms tombstone content_type value request gone",
     partitions.SavedPartition: "round state reason transfers quarantined_to told_round taken_under left_over unproven",
     partitions.Transfer: "after sure whole taken durable",

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from zdynamo.core.records.context import decode_context, encode_context
-from zdynamo.core.records.record import Clock, Record, Sibling, decode_record, encode_record
+from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_record, encode_record
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
 from zdynamo.protocol.background import (
@@ -163,7 +163,7 @@ TRACE = bytes(range(1, 25)) + b"\x01"
 GET = Get(REQUEST, "cl", 5000, "default", b"key", 2, 1, TRACE)
 PUT = Put(REQUEST, "cl", 5000, "default", b"key", b"value", "s", 2, b"ctx", 3, 1, 60_000, "unchanged", TRACE)
 DELETE = Delete(REQUEST, "cl", 5000, "default", b"key", 2, b"ctx", 2, 3, TRACE)
-CLOCK = Clock(((1, 2, 300), (2**64 - 1, 5, 6)), ((7, 8, 9),))
+CLOCK = VersionVector(((1, 2, 300), (2**64 - 1, 5, 6)), ((7, 8, 9),))
 RECORD = Record(CLOCK, (Sibling((1, 2, 300), 1_800_000_000_000 << 16, 0, False, "s", b"value", REQUEST),))
 STATE = ReplicaState(
     "0123456789abcdef", True, True, 3, 2**64 - 1, ((1, 2, 300),), ((7, 8, 9),),

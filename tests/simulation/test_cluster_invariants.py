@@ -3,7 +3,7 @@
 from support.records import merged, record, sibling
 from support.scenarios import BUCKET, NAMES, cluster, delete, put
 
-from zdynamo.core.records.record import Clock, Record, Sibling, encode_record
+from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
 from zdynamo.core.replica.replica import NO_BIRTH
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol import codec
@@ -63,7 +63,9 @@ def test_divergent_owners_are_detected() -> None:
 def test_owners_may_reap_a_dead_record_at_different_times() -> None:
     simulation = cluster()
 
-    planted(simulation, "b", encode_record(Record(Clock((DOT,)), (Sibling(DOT, 0, 1, False, "", b"v", b"r" * 16),))))
+    planted(
+        simulation, "b", encode_record(Record(VersionVector((DOT,)), (Sibling(DOT, 0, 1, False, "", b"v", b"r" * 16),)))
+    )
 
     assert found(cluster_invariants.convergence, simulation) == []
     assert found(cluster_invariants.reaped, simulation) != []

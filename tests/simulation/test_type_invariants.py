@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from zdynamo.core.records.record import Clock
+from zdynamo.core.records.record import VersionVector
 from zdynamo.protocol.cluster import DataType
 from zdynamo.simulation.checks.type_invariants import Attempt, Reading, TypeChecker, TypedHistory, Update
 
@@ -24,7 +24,7 @@ def update(at_ms: int, *observed: Update, **fields: Any) -> Update:
 def retried(earlier: Update, *observed: Update) -> Update:
     dot = (next(_actors), 1, 1)
     seen = {entry for each in observed for entry in each.attempts[0].clock.entries}
-    earlier.attempts.append(Attempt(earlier.begin_ms, dot, Clock(tuple(sorted({dot, *seen})))))
+    earlier.attempts.append(Attempt(earlier.begin_ms, dot, VersionVector(tuple(sorted({dot, *seen})))))
     return earlier
 
 

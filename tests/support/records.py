@@ -1,7 +1,7 @@
 """Build records in their stored and wire form, without a node."""
 
 from support.nodes import WALL_MS, request_id
-from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Clock, Record, Sibling, encode_record, merge, write
+from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, VersionVector, encode_record, merge, write
 
 
 def sibling(
@@ -20,7 +20,7 @@ def sibling(
 
 
 def record_of(*siblings: Sibling) -> bytes:
-    return encode_record(Record(Clock((max(sibling.dot for sibling in siblings),)), siblings))
+    return encode_record(Record(VersionVector((max(sibling.dot for sibling in siblings),)), siblings))
 
 
 def record(value: bytes = b"v", counter: int = 1, **fields: object) -> bytes:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from zdynamo.core.records.context import encode_context
-from zdynamo.core.records.record import NOTHING_SEEN, Clock
+from zdynamo.core.records.record import NOTHING_SEEN, VersionVector
 from zdynamo.keyspace import partition_of, storage_key
 from zdynamo.protocol import client, cluster, codec, statistics
 from zdynamo.protocol.client import (
@@ -103,7 +103,7 @@ SECRET = bytes(range(32))
 TOKEN = token_for(ClusterKey(SECRET), Grant("shop", ("orders",), ("carts",)))
 [CREDENTIAL] = credentials_of(TOKEN)
 STORAGE_KEY = storage_key(b"default", b"key", 256)
-CONTEXT = encode_context(Clock(((1, 2, 300),), ((7, 8, 9),)), STORAGE_KEY)
+CONTEXT = encode_context(VersionVector(((1, 2, 300),), ((7, 8, 9),)), STORAGE_KEY)
 ISSUED_MS = 1_800_000_000_000
 KEYS = [
     ("default", b"key"),

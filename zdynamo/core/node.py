@@ -193,7 +193,7 @@ class Node:
 
     def _heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
         """Synchronize all owners of a storage key for tombstone GC."""
-        heal = self._proposer.rewrite if self.buckets.is_register_key(key) else self._dispatcher.heal
+        heal = self._proposer.rewrite if self.buckets.is_linearizable_key(key, active=True) else self._dispatcher.heal
         return heal(key, placement, now)
 
     def _steps_by_event(self) -> Handlers:

@@ -6,7 +6,7 @@ from support.nodes import WALL_MS, LoneNode, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
-from zdynamo.core.records.record import Clock, Record, Sibling, digest_of, encode_record
+from zdynamo.core.records.record import Record, Sibling, VersionVector, digest_of, encode_record
 from zdynamo.core.ring.ring import Ring
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, partition_of_storage_key
@@ -17,7 +17,7 @@ from zdynamo.protocol.peer import Inspect, Inspected, ReplicaRefused, StoreRepli
 RULES = Bucket("default", 2, 2)
 VALUE = Sibling((7, 1, 3), WALL_MS << 16 | 5, WALL_MS + 10, False, "text", b"secret", request_id(8))
 TOMBSTONE = Sibling((8, 1, 2), (WALL_MS - 1) << 16, 0, True, "", b"", request_id(9))
-BOTH = Record(Clock(((7, 1, 3), (8, 1, 2)), ((9, 1, 5),)), (VALUE, TOMBSTONE))
+BOTH = Record(VersionVector(((7, 1, 3), (8, 1, 2)), ((9, 1, 5),)), (VALUE, TOMBSTONE))
 
 
 def explain(**fields: object) -> Explain:
@@ -219,8 +219,8 @@ def test_only_a_dead_record_reports_why_it_is_not_reaped() -> None:
         return node.inspect(node.key(b"k")).waits
 
     expired = replace(VALUE, expires_ms=WALL_MS)
-    assert waits(Record(Clock((TOMBSTONE.dot,)), (TOMBSTONE,))) == "not scanned yet"
-    assert waits(Record(Clock((expired.dot,)), (expired,))) == "not scanned yet"
+    assert waits(Record(VersionVector((TOMBSTONE.dot,)), (TOMBSTONE,))) == "not scanned yet"
+    assert waits(Record(VersionVector((expired.dot,)), (expired,))) == "not scanned yet"
     assert waits(BOTH) == ""
     assert waits() == ""
 

@@ -18,7 +18,7 @@ from zdynamo.core.anti_entropy.repair_sessions import RECORDS_REFUSED
 from zdynamo.core.anti_entropy.runner import BACKOFF_MS, EXCHANGES_MAX
 from zdynamo.core.anti_entropy.scheduler import SESSION_INTERVAL_MS
 from zdynamo.core.events import Effect, LogEvent, Send, Tick, ViewChanged
-from zdynamo.core.records.record import Clock, Record, Sibling, decode_record, encode_record
+from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_record, encode_record
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN, digest, leaves_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key, storage_key
@@ -38,7 +38,7 @@ def covering(encoded: bytes, *, tombstone: bool = False) -> bytes:
     clock = decode_record(encoded).clock
     dot = (9, 1, 1)
     sibling = Sibling(dot, (WALL_MS + 1) << 16, 0, tombstone, "", b"" if tombstone else b"later", request_id(9))
-    return encode_record(Record(Clock((*clock.entries, dot)), (sibling,)))
+    return encode_record(Record(VersionVector((*clock.entries, dot)), (sibling,)))
 
 
 def keys_in(partition: int, count: int) -> list[bytes]:

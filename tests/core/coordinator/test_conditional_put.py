@@ -23,9 +23,9 @@ from zdynamo.core.records.context import clock_in, encode_context
 from zdynamo.core.records.record import (
     EMPTY,
     NOTHING_SEEN,
-    Clock,
     Record,
     Sibling,
+    VersionVector,
     covers,
     decode_record,
     encode_record,
@@ -89,20 +89,20 @@ HOLDS = [
     ("absent", merged(sibling(1, expires_ms=WALL_MS + 1)), NOTHING_SEEN, False),
     ("absent", merged(sibling(1, tombstone=True), sibling(2)), NOTHING_SEEN, False),
     ("unchanged", EMPTY, NOTHING_SEEN, True),
-    ("unchanged", EMPTY, Clock(((1, 1, 1),)), False),
+    ("unchanged", EMPTY, VersionVector(((1, 1, 1),)), False),
     ("unchanged", merged(sibling(1)), NOTHING_SEEN, False),
-    ("unchanged", merged(sibling(1)), Clock(((1, 1, 1),)), True),
-    ("unchanged", merged(sibling(1), sibling(2)), Clock(((1, 1, 1),)), False),
-    ("unchanged", merged(sibling(1, 2)), Clock(((1, 1, 1),)), False),
-    ("unchanged", merged(sibling(1, 2, tombstone=True)), Clock(((1, 1, 1),)), False),
-    ("unchanged", merged(sibling(1, tombstone=True)), Clock(((1, 1, 1),)), True),
-    ("unchanged", merged(sibling(1)), Clock(((1, 1, 5), (2, 1, 1))), True),
+    ("unchanged", merged(sibling(1)), VersionVector(((1, 1, 1),)), True),
+    ("unchanged", merged(sibling(1), sibling(2)), VersionVector(((1, 1, 1),)), False),
+    ("unchanged", merged(sibling(1, 2)), VersionVector(((1, 1, 1),)), False),
+    ("unchanged", merged(sibling(1, 2, tombstone=True)), VersionVector(((1, 1, 1),)), False),
+    ("unchanged", merged(sibling(1, tombstone=True)), VersionVector(((1, 1, 1),)), True),
+    ("unchanged", merged(sibling(1)), VersionVector(((1, 1, 5), (2, 1, 1))), True),
 ]
 
 
 @pytest.mark.parametrize(("condition", "record", "seen", "expected"), HOLDS)
 def test_the_condition_is_evaluated_against_the_stored_record(
-    condition: str, record: Record, seen: Clock, expected: bool
+    condition: str, record: Record, seen: VersionVector, expected: bool
 ) -> None:
     assert is_satisfied(condition, record, seen, LATER, WALL_MS, SIBLINGS) is expected
 

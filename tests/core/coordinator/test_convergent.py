@@ -9,7 +9,7 @@ from support.nodes import LoneNode, request_id, responses, sent, view
 from zdynamo.core.coordinator.convergent import ACTORS_WARN
 from zdynamo.core.events import Effect, FromClients, LogEvent, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.dots import BLOCK
-from zdynamo.core.records.record import Clock, Record, Sibling, encode_record
+from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
     COLLECTION_BYTES_MAX,
@@ -217,7 +217,7 @@ def test_a_forwarded_put_is_not_taken_over_once_its_bucket_has_a_data_type() -> 
 
 def test_a_key_with_many_actors_is_logged() -> None:
     node, actors = node_with(), tuple((actor, 1, 1) for actor in range(ACTORS_WARN - 1))
-    record = Record(Clock(actors), (Sibling(actors[0], 0, 0, True, "", b"", b""),))
+    record = Record(VersionVector(actors), (Sibling(actors[0], 0, 0, True, "", b"", b""),))
     node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k", "counter"), encode_record(record)))
 
     [logged] = [effect for effect in node.submit(modify(amount=1)) if isinstance(effect, LogEvent)]

@@ -7,9 +7,9 @@ from zdynamo.core.records.context import clock_in, encode_context
 from zdynamo.core.records.record import (
     EMPTY,
     NOTHING_SEEN,
-    Clock,
     Record,
     Sibling,
+    VersionVector,
     covers,
     decode_record,
     encode_record,
@@ -453,8 +453,8 @@ def notes(effects: list[Effect]) -> list[dict[str, object]]:
 def test_a_record_that_covers_a_write_but_not_its_history_resurrects_nothing() -> None:
     """A late attempt may cover a write but not its predecessors. The replica keeps the fuller history."""
     past, held, late = (Sibling((actor, 1, 1), 1 << 16, 0, False, "", b"", bytes(16)) for actor in (1, 2, 3))
-    knows = write(write(EMPTY, NOTHING_SEEN, past), Clock((past.dot,)), held)
-    brings = Record(Clock((past.dot, held.dot, late.dot)), (past, late))
+    knows = write(write(EMPTY, NOTHING_SEEN, past), VersionVector((past.dot,)), held)
+    brings = Record(VersionVector((past.dot, held.dot, late.dot)), (past, late))
     node = LoneNode()
     for record in (knows, brings):
         node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), encode_record(record)))
@@ -470,14 +470,14 @@ def test_a_forged_context_does_not_supersede_its_own_write() -> None:
     (done,) = responses(node.submit(put(1, w=1)))
     assert isinstance(done, Done)
     ((actor, birth, counter),) = clock_in(done.context).entries
-    forged = encode_context(Clock(((actor, birth, counter + 1000),)), node.key(b"k"))
+    forged = encode_context(VersionVector(((actor, birth, counter + 1000),)), node.key(b"k"))
 
     record = decode_record(stored(node.submit(put(2, value=b"new", context=forged, w=1))).record)
     other = LoneNode(view(me="b", others="ac"))
     other.receive("a", StoreReplica(1, 1000, 1, 0, other.key(b"k"), encode_record(record)))
 
     assert [sibling.value for sibling in record.siblings] == [b"new"]
-    assert not covers(Clock(((actor, birth, counter + 1000),)), record.siblings[0].dot)
+    assert not covers(VersionVector(((actor, birth, counter + 1000),)), record.siblings[0].dot)
 
 
 def test_an_oversized_context_is_rejected() -> None:

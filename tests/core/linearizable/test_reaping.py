@@ -6,7 +6,7 @@ from support.nodes import delete
 from support.owners import KEY, VOTING, Owners
 
 from zdynamo.core.records.context import encode_context
-from zdynamo.core.records.record import Clock
+from zdynamo.core.records.record import VersionVector
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.background import PassMessage
@@ -127,7 +127,7 @@ def test_a_tombstone_is_reaped_although_the_slowest_owner_has_promised_a_higher_
 def test_an_ordinary_record_is_not_taken_for_a_register_because_of_a_context():
     owners = Owners()
     key = storage_key(b"default", b"k", 1)
-    owners.send("a", delete(key=b"k", context=encode_context(Clock(((0, 0, 5),)), key)))
+    owners.send("a", delete(key=b"k", context=encode_context(VersionVector(((0, 0, 5),)), key)))
     owners.flow("abc", (StoreReplica, ReplicaStored))
     assert all(node.replica.fetch(key) for node in owners.nodes.values())
 

@@ -6,7 +6,7 @@ from support.nodes import WALL_MS, delete, get, put, touch
 from support.owners import BUCKET, KEY, Owners
 
 from zdynamo.core.events import PeerUnreachable
-from zdynamo.core.records.record import Clock, Record, Sibling, encode_record
+from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
 from zdynamo.core.records.register import Register, encode_register
 from zdynamo.protocol.client import Found, Mutate, Mutated, Refused
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, version_context
@@ -98,8 +98,8 @@ def test_a_nearly_full_disk_refuses_new_values_but_serves_reads_and_deletes():
     assert owners.run(owners.mutate("b", "delete"), "abc").result == 1
 
 
-ORDINARY = Record(Clock(((7, 1, 1),)), (Sibling((7, 1, 1), 1, 0, False, "", b"x", bytes(16)),))
-DAMAGED = Record(Clock(((0, 0, 1 << 20),)), (Sibling((0, 0, 1 << 20), 0, 0, False, "", b"x", b""),))
+ORDINARY = Record(VersionVector(((7, 1, 1),)), (Sibling((7, 1, 1), 1, 0, False, "", b"x", bytes(16)),))
+DAMAGED = Record(VersionVector(((0, 0, 1 << 20),)), (Sibling((0, 0, 1 << 20), 0, 0, False, "", b"x", b""),))
 
 
 @pytest.mark.parametrize(

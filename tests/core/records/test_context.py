@@ -5,10 +5,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zdynamo.core.records.context import decode_context, encode_context
-from zdynamo.core.records.record import Clock, covers
+from zdynamo.core.records.record import VersionVector, covers
 from zdynamo.errors import Malformed
 
-CLOCK = Clock(((1, 2, 300), (2, 5, 6)), ((7, 8, 9),))
+CLOCK = VersionVector(((1, 2, 300), (2, 5, 6)), ((7, 8, 9),))
 
 KEY = b"\x00\x01\x07defaultkey"
 
@@ -19,7 +19,7 @@ dots = st.tuples(*[st.integers(0, 2**64 - 1)] * 3)
 def test_a_context_round_trips_its_clock(
     entries: list[tuple[int, int, int]], cloud: list[tuple[int, int, int]]
 ) -> None:
-    clock = Clock(tuple(sorted(entries)), tuple(sorted(cloud)))
+    clock = VersionVector(tuple(sorted(entries)), tuple(sorted(cloud)))
 
     assert decode_context(encode_context(clock, KEY), KEY) == clock
 

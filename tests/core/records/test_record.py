@@ -8,9 +8,9 @@ from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.records.record import (
     EMPTY,
     NOTHING_SEEN,
-    Clock,
     Record,
     Sibling,
+    VersionVector,
     covers,
     current,
     decode_record,
@@ -42,14 +42,14 @@ clocks = st.builds(
 )
 
 
-def _claiming(entries: list[Dot]) -> Clock:
+def _claiming(entries: list[Dot]) -> VersionVector:
     clock = NOTHING_SEEN
     for entry in entries:
-        clock = join(clock, Clock((entry,)))
+        clock = join(clock, VersionVector((entry,)))
     return clock
 
 
-def _record(clock: Clock, living: dict[Dot, int]) -> Record:
+def _record(clock: VersionVector, living: dict[Dot, int]) -> Record:
     return Record(clock, tuple(sibling(dot, expires_ms=living[dot]) for dot in sorted(living) if covers(clock, dot)))
 
 
@@ -60,7 +60,7 @@ def dots_of(record: Record) -> set[Dot]:
     return {sibling.dot for sibling in record.siblings}
 
 
-def seen_by(clock: Clock) -> set[Dot]:
+def seen_by(clock: VersionVector) -> set[Dot]:
     return {dot for dot in ALL_DOTS if covers(clock, dot)}
 
 
@@ -106,13 +106,13 @@ def test_merge_keeps_shared_and_unseen_siblings(one: Record, other: Record) -> N
 
 
 @given(clocks, clocks)
-def test_a_joined_clock_is_the_union(one: Clock, other: Clock) -> None:
+def test_a_joined_clock_is_the_union(one: VersionVector, other: VersionVector) -> None:
     assert seen_by(join(one, other)) == seen_by(one) | seen_by(other)
     assert join(one, other) == join(other, one)
 
 
 @given(records, clocks)
-def test_a_write_supersedes_exactly_its_context(record: Record, context: Clock) -> None:
+def test_a_write_supersedes_exactly_its_context(record: Record, context: VersionVector) -> None:
     new = sibling((1, 1, 9))
 
     written = write(record, context, new)
@@ -168,7 +168,7 @@ def test_a_dot_beyond_the_clock_claims_no_earlier_one() -> None:
 
 def test_a_context_that_names_an_unseen_dot_does_not_lose_the_actors_earlier_write() -> None:
     replica = write(EMPTY, NOTHING_SEEN, sibling((2, 1, 2)))
-    late = Record(Clock(((1, 1, 3),)), (sibling((1, 1, 3)),))
+    late = Record(VersionVector(((1, 1, 3),)), (sibling((1, 1, 3)),))
 
     written = write(replica, with_dots(NOTHING_SEEN, [(1, 1, 5)]), sibling((2, 1, 4)))
 
@@ -176,7 +176,7 @@ def test_a_context_that_names_an_unseen_dot_does_not_lose_the_actors_earlier_wri
 
 
 def test_a_dot_that_a_context_named_stays_covered_when_it_arrives_late() -> None:
-    late = Record(Clock((), ((1, 1, 5),)), (sibling((1, 1, 5)),))
+    late = Record(VersionVector((), ((1, 1, 5),)), (sibling((1, 1, 5)),))
 
     written = write(EMPTY, with_dots(NOTHING_SEEN, [(1, 1, 5)]), sibling((2, 1, 4)))
 
@@ -184,21 +184,21 @@ def test_a_dot_that_a_context_named_stays_covered_when_it_arrives_late() -> None
 
 
 def test_an_earlier_birth_does_not_cover_a_later_one() -> None:
-    before = Record(Clock(((1, 1, 6),)), (sibling((1, 1, 6)),))
-    reborn = Record(Clock(((1, 4, 5),)), (sibling((1, 4, 5)),))
+    before = Record(VersionVector(((1, 1, 6),)), (sibling((1, 1, 6)),))
+    reborn = Record(VersionVector(((1, 4, 5),)), (sibling((1, 4, 5)),))
 
     assert dots_of(merge(before, reborn)) == {(1, 1, 6), (1, 4, 5)}
 
 
 def test_a_dot_leaves_the_cloud_once_the_clock_covers_it() -> None:
-    clock = with_dots(Clock(((1, 1, 2),)), [(1, 1, 4), (1, 1, 2)])
+    clock = with_dots(VersionVector(((1, 1, 2),)), [(1, 1, 4), (1, 1, 2)])
 
-    assert clock == Clock(((1, 1, 2),), ((1, 1, 4),))
-    assert join(clock, Clock(((1, 1, 4),))) == Clock(((1, 1, 4),))
+    assert clock == VersionVector(((1, 1, 2),), ((1, 1, 4),))
+    assert join(clock, VersionVector(((1, 1, 4),))) == VersionVector(((1, 1, 4),))
 
 
 def test_equal_sets_of_dots_are_equal_clocks() -> None:
-    assert with_dots(Clock(((1, 1, 2),)), [(1, 1, 4), (1, 1, 3)]) == Clock(((1, 1, 4),))
+    assert with_dots(VersionVector(((1, 1, 2),)), [(1, 1, 4), (1, 1, 3)]) == VersionVector(((1, 1, 4),))
 
 
 def test_merging_a_known_record_allocates_no_new_record() -> None:
@@ -220,7 +220,7 @@ def test_a_record_round_trips(record: Record) -> None:
 
 def test_the_record_encoding_is_frozen() -> None:
     record = Record(
-        Clock(((1, 2, 3),), ((4, 5, 6),)),
+        VersionVector(((1, 2, 3),), ((4, 5, 6),)),
         (Sibling((1, 2, 3), 7 << 16, 0, False, "text", b"milk", b"request-16-bytes"),),
     )
 
@@ -236,15 +236,15 @@ A, B = sibling((1, 1, 1)), sibling((2, 1, 1))
 @pytest.mark.parametrize(
     "record",
     [
-        Record(Clock((B.dot, A.dot)), (A, B)),
-        Record(Clock((A.dot, A.dot)), (A,)),
-        Record(Clock(((1, 1, 1), (1, 1, 2))), (A,)),
-        Record(Clock((A.dot, B.dot)), (B, A)),
-        Record(Clock((A.dot, B.dot)), (A, A)),
-        Record(Clock((), (B.dot, A.dot)), (A,)),
-        Record(Clock(((1, 1, 3),), ((1, 1, 2),)), (A,)),
-        Record(Clock(((1, 1, 3),), ((1, 1, 4),)), (A,)),
-        Record(Clock((B.dot,)), (A,)),
+        Record(VersionVector((B.dot, A.dot)), (A, B)),
+        Record(VersionVector((A.dot, A.dot)), (A,)),
+        Record(VersionVector(((1, 1, 1), (1, 1, 2))), (A,)),
+        Record(VersionVector((A.dot, B.dot)), (B, A)),
+        Record(VersionVector((A.dot, B.dot)), (A, A)),
+        Record(VersionVector((), (B.dot, A.dot)), (A,)),
+        Record(VersionVector(((1, 1, 3),), ((1, 1, 2),)), (A,)),
+        Record(VersionVector(((1, 1, 3),), ((1, 1, 4),)), (A,)),
+        Record(VersionVector((B.dot,)), (A,)),
     ],
     ids=[
         "entries",
@@ -286,7 +286,7 @@ def test_a_corrupted_record_is_rejected_or_still_valid(record: Record, at: int, 
 
 def test_reads_omit_tombstones_and_expired_values() -> None:
     siblings = (sibling((1, 1, 1)), sibling((1, 1, 2), tombstone=True), sibling((1, 1, 3), expires_ms=500))
-    record = Record(Clock(((1, 1, 3),)), siblings)
+    record = Record(VersionVector(((1, 1, 3),)), siblings)
 
     assert [one.dot for one in SIBLINGS.visible(record, 499)] == [(1, 1, 1), (1, 1, 3)]
     assert [one.dot for one in SIBLINGS.visible(record, 500)] == [(1, 1, 1)]
@@ -311,7 +311,7 @@ def remembering(draw: st.DrawFn) -> Record:
         for number in range(draw(st.integers(1, 6)))
         for gone in [draw(st.lists(st.sampled_from(names), unique=True))]
     ]
-    return Record(Clock(tuple(sibling.dot for sibling in siblings)), tuple(siblings))
+    return Record(VersionVector(tuple(sibling.dot for sibling in siblings)), tuple(siblings))
 
 
 @given(remembering())
@@ -332,7 +332,9 @@ def test_requests_that_replaced_each_other_in_a_cycle_all_survive() -> None:
         for at, name in enumerate((b"a", b"b", b"c"))
     )
     beside = Sibling((9, 1, 1), 9, 0, False, "", b"d", b"d", (b"d",))
-    record = Record(Clock(tuple(sibling.dot for sibling in (one, two, three, beside))), (one, two, three, beside))
+    record = Record(
+        VersionVector(tuple(sibling.dot for sibling in (one, two, three, beside))), (one, two, three, beside)
+    )
 
     assert current(record) == record.siblings
 
@@ -351,7 +353,7 @@ def test_comparing_clocks_is_linear_in_the_number_of_actors():
     def dots_at(counter):
         return tuple((Counted(actor), Counted(1), counter) for actor in range(500))
 
-    older, newer = Clock(dots_at(1), dots_at(5)), Clock(dots_at(7), dots_at(9))
+    older, newer = VersionVector(dots_at(1), dots_at(5)), VersionVector(dots_at(7), dots_at(9))
 
     assert join(older, newer) is newer
     assert comparisons < 10 * 500

@@ -10,7 +10,7 @@ from support.nodes import CLUSTER, PARTITIONS, WALL_MS, layout_of, member, reque
 
 from zdynamo.core.events import Effect, Event, FromClients, FromPeer, Now, Send, Tick, ViewChanged
 from zdynamo.core.node import Node
-from zdynamo.core.records.record import Clock, Record, covers, current, decode_record
+from zdynamo.core.records.record import Record, VersionVector, covers, current, decode_record
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import HASH_VERSION, storage_key
 from zdynamo.protocol import codec
@@ -49,7 +49,7 @@ class Owners:
         self.nodes: dict[str, Node] = {}
         self.on_the_way: list[tuple[str, Frame]] = []
         self.late: list[tuple[str, Frame]] = []
-        self.removed: set[tuple[bytes, Clock]] = set()
+        self.removed: set[tuple[bytes, VersionVector]] = set()
         for name in names:
             self.start(name)
         while self.on_the_way:

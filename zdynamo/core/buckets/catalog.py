@@ -66,13 +66,13 @@ class Buckets:
         """Return the reason why a bucket refuses all requests for now, or an empty string."""
         return f"bucket {name!r} is being created: retry, or see zdynamo status" if name in self.awaited else ""
 
-    def is_linearizable_key(self, key: bytes) -> bool:
-        """Return True if a storage key belongs to a linearizable bucket, even one that is still being created."""
-        return key[PREFIX_BYTES + 1 : PREFIX_BYTES + 1 + key[PREFIX_BYTES]] in self.register_buckets
+    def is_linearizable_key(self, key: bytes, *, active: bool = False) -> bool:
+        """Return True if a storage key belongs to a linearizable bucket.
 
-    def is_register_key(self, key: bytes) -> bool:
-        """Return True if a storage key's bucket is linearizable and active, and therefore has no ordinary records."""
-        return self.is_linearizable_key(key) and self.of_key(key).name not in self.awaited
+        With `active`, exclude a bucket that is still being created, and may therefore contain ordinary records.
+        """
+        is_linearizable = key[PREFIX_BYTES + 1 : PREFIX_BYTES + 1 + key[PREFIX_BYTES]] in self.register_buckets
+        return is_linearizable and not (active and self.of_key(key).name in self.awaited)
 
     def of(self, name: str) -> Bucket:
         """Return a bucket's settings. `r` and `w` are never 0."""
@@ -86,7 +86,7 @@ class Buckets:
         """Return the type of a storage key's bucket."""
         return self._types.get(split_storage_key(key)[1], SIBLINGS) if self._types else SIBLINGS
 
-    def against(self, name: str, now_ms: int) -> str:
+    def put_refusal(self, name: str, now_ms: int) -> str:
         """Return the reason why a bucket refuses puts, or "" if it accepts them.
 
         If the file configures any buckets, remember an unconfigured name for `notices`, because it may be a typo.

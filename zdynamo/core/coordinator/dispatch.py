@@ -15,7 +15,7 @@ from zdynamo.core.coordinator.convergent import ConvergentWrites
 from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
 from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
-from zdynamo.core.coordinator.plain_writes import Mutations
+from zdynamo.core.coordinator.plain_writes import PlainWrites
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.put import Write, Writes
 from zdynamo.core.coordinator.quorum import quorum_of
@@ -51,7 +51,7 @@ class Dispatcher(Service):
         self.direct_reads = DirectReads(context)
         self.on_peer_stopped, self.on_peer_restarted = self._writes.on_peer_stopped, self._writes.on_peer_restarted
         self.heal = self._reads.heal
-        self._mutations = Mutations(context, self._reads, self._writes)
+        self._plain = PlainWrites(context, self._reads, self._writes)
         self._convergent = ConvergentWrites(context, self._reads, self._writes, dots)
         self._forwards = Forwards(context, self._take_over)
         self.arrivals = Arrivals()
@@ -96,7 +96,7 @@ class Dispatcher(Service):
         if is_convergent or type(message) is Modify:
             assert isinstance(message, Modify | Delete), "other requests have been refused"
             return self._convergent.begin(origin, message, key, due_ms, placement, now)
-        return self._mutations.begin(origin, message, key, due_ms, placement, now)
+        return self._plain.begin(origin, message, key, due_ms, placement, now)
 
     def start_batching(self, count: int, waited_ms: int) -> None:
         """Prepare for `count` client requests. If there are several, batch the eligible ones until `flush_batches`."""
@@ -187,7 +187,7 @@ class Dispatcher(Service):
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
         origin, due_ms, may_be_stored = forward.origin, forward.deadline_at_ms, forward.may_be_stored
         if not isinstance(message, Modify) and message.bucket not in self._buckets.data_types:
-            return self._mutations.begin(origin, message, key, due_ms, placement, now, may_be_stored=may_be_stored)
+            return self._plain.begin(origin, message, key, due_ms, placement, now, may_be_stored=may_be_stored)
         if refusal := self._convergent.refusal(message):  # The bucket was created after the request was admitted.
             return [answer(origin, OutcomeUnknown(message.request, 1, 0) if may_be_stored else refusal)]
         assert isinstance(message, Modify | Delete)

@@ -16,7 +16,7 @@ from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import decode_context, encode_context
 from zdynamo.core.records.hybrid_clock import HybridClock
-from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Clock, Record, Sibling, covers
+from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, VersionVector, covers
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import ConditionFailed, Delete, Done, Modify, OutcomeUnknown, Put, Refused, Touch
@@ -30,7 +30,7 @@ NEW_DATA_TYPE = "the bucket has just become a counter, set or map bucket: retry"
 STALE_READ = "tombstones were reaped while the key was being read: retry"
 
 
-class Mutations(Service):
+class PlainWrites(Service):
     """The puts, deletes and touches that this node coordinates."""
 
     def __init__(self, context: NodeContext, reads: Reads, writes: Writes) -> None:
@@ -65,13 +65,19 @@ class Mutations(Service):
         return self._delete(entry, message, seen, bucket, placement, now)
 
     def _put(
-        self, entry: WriteEntry, message: Put, seen: Clock | None, bucket: Bucket, placement: Placement, now: Now
+        self,
+        entry: WriteEntry,
+        message: Put,
+        seen: VersionVector | None,
+        bucket: Bucket,
+        placement: Placement,
+        now: Now,
     ) -> list[Effect]:
         self._counters["puts"] += 1
         request = message.request
         if self._replica.store.disk_space != "enough":
             return entry.reject(Refused(request, NEARLY_FULL, retry=True))
-        if reason := self._buckets.against(message.bucket, now.monotonic_ms):
+        if reason := self._buckets.put_refusal(message.bucket, now.monotonic_ms):
             return entry.reject(Refused(request, reason))
         gone = (request,) if entry.is_retry else ()  # An earlier attempt may have left an undiscovered twin.
         expires_ms = expiry_of(message, bucket, self._clock)
@@ -87,7 +93,7 @@ class Mutations(Service):
         return self._writes.begin(entry, seen, placement, now)
 
     def _put_if(
-        self, entry: WriteEntry, condition: str, seen: Clock, read: ReadResult, placement: Placement, now: Now
+        self, entry: WriteEntry, condition: str, seen: VersionVector, read: ReadResult, placement: Placement, now: Now
     ) -> list[Effect]:
         """Overwrite the merge of the read result and the current local copy, if it satisfies the condition."""
         record = records.merge(read.record, self._replica.load(entry.key).record)
@@ -103,7 +109,13 @@ class Mutations(Service):
         return [answer(entry.origin, ConditionFailed(entry.request, encode_context(record.clock, entry.key)))]
 
     def _delete(
-        self, entry: WriteEntry, message: Delete, seen: Clock | None, bucket: Bucket, placement: Placement, now: Now
+        self,
+        entry: WriteEntry,
+        message: Delete,
+        seen: VersionVector | None,
+        bucket: Bucket,
+        placement: Placement,
+        now: Now,
     ) -> list[Effect]:
         """Write a tombstone over the versions in the context or, without a context, those read from R replicas."""
         self._counters["deletes"] += 1
@@ -134,7 +146,13 @@ class Mutations(Service):
         return self._writes.begin(entry, record.clock, placement, now)
 
     def _touch(
-        self, entry: WriteEntry, message: Touch, seen: Clock | None, bucket: Bucket, placement: Placement, now: Now
+        self,
+        entry: WriteEntry,
+        message: Touch,
+        seen: VersionVector | None,
+        bucket: Bucket,
+        placement: Placement,
+        now: Now,
     ) -> list[Effect]:
         """Read from R replicas and extend the TTL on W. The siblings keep their dots, so contexts remain valid."""
         self._counters["touches"] += 1
@@ -147,7 +165,13 @@ class Mutations(Service):
         return self._read_first(entry, max(message.r or bucket.r, bucket.pr), continuation, placement, now)
 
     def _extend_ttl(
-        self, entry: WriteEntry, expires_ms: int, seen: Clock | None, read: ReadResult, placement: Placement, now: Now
+        self,
+        entry: WriteEntry,
+        expires_ms: int,
+        seen: VersionVector | None,
+        read: ReadResult,
+        placement: Placement,
+        now: Now,
     ) -> list[Effect]:
         """Extend the TTL of the values read. Skip later writes, and values that may have expired on any node."""
         record, wall_ms = read.record, self._clock.wall_ms + self._clock.skew_ms
@@ -190,7 +214,7 @@ def expiry_of(message: Put | Touch | Modify, bucket: Bucket, clock: HybridClock)
 
 
 def is_satisfied(
-    condition: str, record: Record, seen: Clock, draft: Sibling, wall_ms: int, bucket_type: BucketType
+    condition: str, record: Record, seen: VersionVector, draft: Sibling, wall_ms: int, bucket_type: BucketType
 ) -> bool:
     """Return True if a put's condition holds for the record merged from R replicas.
 

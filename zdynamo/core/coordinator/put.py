@@ -22,7 +22,7 @@ from zdynamo.core.pending import answer
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.dots import Dots
-from zdynamo.core.records.record import NOTHING_SEEN, Clock, Record, Sibling, covers, join, with_dots
+from zdynamo.core.records.record import NOTHING_SEEN, Record, Sibling, VersionVector, covers, join, with_dots
 from zdynamo.core.replica.replica import StoredRecord
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key
@@ -48,14 +48,14 @@ class WriteEntry(Entry):
     is_rewritten: bool = False
     has_conflict: bool = False  # The write has been counted as a last-write-wins conflict.
     siblings: int = 0  # The number of siblings after the write, or 0 if the write created no version.
-    clock: Clock = NOTHING_SEEN  # The clock of the written record.
-    to_overwrite: Clock = NOTHING_SEEN  # Versions on the replicas that the write has yet to supersede.
-    context: Clock = NOTHING_SEEN  # This and the next field are returned to the client.
+    clock: VersionVector = NOTHING_SEEN  # The clock of the written record.
+    to_overwrite: VersionVector = NOTHING_SEEN  # Versions on the replicas that the write has yet to supersede.
+    context: VersionVector = NOTHING_SEEN  # This and the next field are returned to the client.
     changed: bool = True
     response: Modified | None = None  # Replaces `Done`.
     unsent: BatchedRecord | None = None  # The staged record, until it is sent.
 
-    def plan_overwrite(self, versions: Sequence[Version], clock: Clock, *, is_hidden: bool = False) -> None:
+    def plan_overwrite(self, versions: Sequence[Version], clock: VersionVector, *, is_hidden: bool = False) -> None:
         """Record which versions the write has yet to replace, given a copy that has received the write.
 
         A replica of release 0.2 reports its clock without any versions. If `is_hidden` is set, a version with a future
@@ -90,7 +90,7 @@ class Writes(Service):
         self._dots = dots
         self.batcher: Batcher[Write] = Batcher(Write, self, self._pending, self._limits, self._peer_timeouts)
 
-    def begin(self, entry: WriteEntry, seen: Clock | None, placement: Placement, now: Now) -> list[Effect]:
+    def begin(self, entry: WriteEntry, seen: VersionVector | None, placement: Placement, now: Now) -> list[Effect]:
         """Write the entry's value over the versions that `seen` covers, or over all local versions if it is None."""
         write = self.batcher.batch_for(entry, placement)
         effects = [] if write.peers else self.batcher.flush(placement, now)  # Writes leave in order of arrival.
@@ -177,7 +177,7 @@ class Writes(Service):
 
     # Step 2: stage the new version locally.
 
-    def _stage(self, entry: WriteEntry, seen: Clock | None) -> bytes | Refused:
+    def _stage(self, entry: WriteEntry, seen: VersionVector | None) -> bytes | Refused:
         """Apply a write to the local copy, unless an earlier attempt is there. Return the encoded record."""
         local, limits = self._replica.load(entry.key), self._limits
         record = local.record
@@ -206,7 +206,7 @@ class Writes(Service):
                 return Refused(entry.request, f"the key has {len(sizes)} siblings of {sum(sizes)} bytes: {remedy}")
         return self._add_version(entry, local, seen)
 
-    def _add_version(self, entry: WriteEntry, local: StoredRecord, seen: Clock) -> bytes:
+    def _add_version(self, entry: WriteEntry, local: StoredRecord, seen: VersionVector) -> bytes:
         """Stage the new value under a new dot and timestamp, superseding `seen`. Return the encoded record."""
         dot, draft = self._dots.mint(local.birth), entry.draft
         if seen is not local.record.clock and covers(seen, dot):
@@ -275,7 +275,7 @@ class Writes(Service):
             # A sibling with a future timestamp would hide the new sibling unless it is overwritten.
             is_hidden = message.has_future and entry.bucket_type.discards_conflicts and entry.siblings > 0
             if entry.is_blind or is_hidden:
-                entry.plan_overwrite(message.siblings, Clock(message.beyond), is_hidden=is_hidden)
+                entry.plan_overwrite(message.siblings, VersionVector(message.beyond), is_hidden=is_hidden)
             elif entry.is_touch:
                 entry.changed = False
             elif entry.bucket_type.discards_conflicts:
@@ -438,7 +438,7 @@ class Writes(Service):
             self._counters["hints.refused"] += 1
 
 
-def context_after(record: Record, sibling: Sibling, seen: Clock, request: bytes) -> Clock:
+def context_after(record: Record, sibling: Sibling, seen: VersionVector, request: bytes) -> VersionVector:
     """Return the writer's context after a write. It is the record's whole clock if no other sibling remains."""
     if sibling.request != request:
         return seen  # The writer has not seen the request that overwrote its value.

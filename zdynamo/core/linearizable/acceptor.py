@@ -19,7 +19,7 @@ from zdynamo.protocol.peer import ReplicaRefused
 
 
 class Acceptor(Service):
-    """Votes in the rounds of other owners."""
+    """Votes on the proposals of other owners."""
 
     def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
         super().__init__(context)

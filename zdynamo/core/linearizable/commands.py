@@ -65,15 +65,15 @@ Continuation = Callable[[DataAnswer, Placement, Now], list[Effect]]
 
 
 class Command(Struct):
-    """One attempt of a client request, or an internal read or rewrite, waiting for a round."""
+    """One attempt of a client request, or an internal read or rewrite, waiting for a proposal."""
 
     origin: Origin | Continuation | None  # Receives the response. None for a rewrite.
     request: bytes
     deadline_at_ms: int
     mutate: Mutate | None = None  # None for a read or a rewrite. The TTL is resolved and therefore never -1.
     expects_done: bool = False  # The client sent a `Put`, `Delete` or `Touch`.
-    may_be_applied: bool = False  # The command has entered a proposal, on this node or on another.
-    response: DataAnswer | None = None  # Valid once the current round commits.
+    may_be_applied: bool = False  # The command has entered an `Accept`, on this node or on another.
+    response: DataAnswer | None = None  # Valid once the current proposal commits.
 
     @property
     def size(self) -> int:

@@ -1,4 +1,4 @@
-"""The proposer's memory: the term of each partition, and the round of each busy key."""
+"""The proposer's memory: the term of each partition, and the proposal of each busy key."""
 
 from typing import Literal
 
@@ -10,7 +10,9 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVote
 
-SEQUENCE_MAX = 2 ** (SEQUENCE_BITS - 1)  # No round starts beyond this. The other half suffices for those in progress.
+SEQUENCE_MAX = 2 ** (
+    SEQUENCE_BITS - 1
+)  # No proposal starts beyond this. The other half suffices for those in progress.
 
 
 def clock_term(wall_ms: int) -> int:
@@ -27,10 +29,10 @@ class Term:
         self.is_held = False  # A quorum has granted the term.
         self.sequence = 0
         self.highest_seen = 0
-        self.losses = 0  # Consecutive terms that were lost before a round completed.
+        self.losses = 0  # Consecutive terms that were lost before a proposal completed.
         self.latency_ms = 0  # The response time of the latest vote.
         self.retry_at_ms = 0  # No term is claimed before this time.
-        self.rounds: dict[bytes, Round] = {}  # By storage key.
+        self.proposals: dict[bytes, Proposal] = {}  # By storage key.
         self.adopt(placement)
 
     def adopt(self, placement: Placement) -> None:
@@ -53,18 +55,18 @@ class Term:
         return self.number << SEQUENCE_BITS | self.sequence
 
 
-class Round(Operation):
+class Proposal(Operation):
     """The commands for one key. At most one batch of them is in progress, and each phase has a new request number."""
 
     answer_type = RegisterVote
     requests = 0  # Commands count against the admission limits individually, also while they are queued.
     phase: Literal["waiting", "preparing", "accepting"] = "waiting"
     message: Prepare | Accept
-    register: Register  # The highest stamp reported so far, or the proposal.
+    register: Register  # The highest stamp reported so far, or the proposed register.
     votes: set[NodeId]
     holders: set[NodeId]  # The voters that have reported the stamp of `register`.
     horizon_ms = 0  # The highest partition horizon that a voter has reported.
-    reaping_round = 0  # As of the start of the round, so that a delayed proposal cannot restore a reaped key.
+    reaping_round = 0  # As of the start of the proposal, so that a delayed `Accept` cannot restore a reaped key.
     started_ms = 0
     retry_at_ms = 0  # When to resend the message, or to stop waiting.
     resends = 0
@@ -76,5 +78,5 @@ class Round(Operation):
         self.votes = set()
         self.key = key
         self.term = term
-        self.queue: list[Command] = []  # A command never joins a started round, which could return an older value.
+        self.queue: list[Command] = []  # A command never joins a started proposal, which could return an older value.
         self.batch: list[Command] = []

@@ -1,4 +1,4 @@
-"""The proposer: executes the commands of each key in rounds.
+"""The proposer: executes the commands of each key, one proposal at a time.
 
 Any voting owner may claim the next *term* of a partition, with the `Prepare` that also reads the first key. There is no
 election and no lease. The holder of a term needs one round trip for most operations:
@@ -15,7 +15,7 @@ from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Randomness, Send
 from zdynamo.core.linearizable.commands import Command, Continuation, Executor, read
-from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Round, Term, clock_term
+from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Proposal, Term, clock_term
 from zdynamo.core.pending import answer
 from zdynamo.core.records.register import decode_register, encode_register
 from zdynamo.core.ring.majorities import majority_of
@@ -27,7 +27,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVote
 from zdynamo.protocol.peer import DataAnswer, ReplicaRefused
 
-BATCH_COMMANDS_MAX = 128  # Further commands wait for the next round.
+BATCH_COMMANDS_MAX = 128  # Further commands wait for the next proposal.
 BACKOFF_MS_MIN = 2  # The shortest random delay before a claim, after two consecutive terms were lost.
 BACKOFF_LATENCIES_MAX = 10  # The longest, as a multiple of the latency of a vote.
 LATENCY_MS_MIN, LATENCY_MS_MAX = 10, 200  # A measured latency is clamped to this range.
@@ -40,7 +40,7 @@ NO_SPACE = "the disk is full (storage.disk_free_min): free disk space"
 
 
 class Proposer(Service):
-    """Runs the rounds of the keys that this node proposes for. The methods follow the order of a round's steps."""
+    """Runs the proposals of this node. The methods follow the order of a proposal's steps."""
 
     def __init__(self, context: NodeContext, random: Randomness) -> None:
         super().__init__(context)
@@ -64,14 +64,14 @@ class Proposer(Service):
         term = self._terms.get(partition) or self._terms.setdefault(partition, Term(partition, placement))
         self._pending.unanswered += 1
         self._pending.bytes_in_flight += command.size
-        round = term.rounds.get(key)
-        if round is None:
-            round = term.rounds[key] = Round(key, term)
-            round.queue.append(command)
-            return self._start(round, placement, now)
-        round.queue.append(command)
-        if command.deadline_at_ms < round.due_ms:
-            self._pending.reschedule(round, command.deadline_at_ms)
+        proposal = term.proposals.get(key)
+        if proposal is None:
+            proposal = term.proposals[key] = Proposal(key, term)
+            proposal.queue.append(command)
+            return self._start(proposal, placement, now)
+        proposal.queue.append(command)
+        if command.deadline_at_ms < proposal.due_ms:
+            self._pending.reschedule(proposal, command.deadline_at_ms)
         return []
 
     def read(
@@ -102,39 +102,42 @@ class Proposer(Service):
             effects += self._resume(term, placement, now)
         return effects
 
-    # Step 1: start a round, with a claim if this node has no term.
+    # Step 1: start a proposal, with a claim if this node has no term.
 
-    def _start(self, round: Round, placement: Placement, now: Now) -> list[Effect]:
-        """Start the next round of a key that has none in progress, or forget the key if no command is queued."""
-        term, partition = round.term, round.term.partition
-        self._pending.drop(round)
-        if not round.queue:
-            del term.rounds[round.key]
+    def _start(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+        """Start the next proposal of a key that has none in progress, or forget the key if no command is queued."""
+        term, partition = proposal.term, proposal.term.partition
+        self._pending.drop(proposal)
+        if not proposal.queue:
+            del term.proposals[proposal.key]
             return []
         is_outbid = term.number < term.highest_seen or term.number < self._votes.promised(partition)
         if term.number and (is_outbid or term.sequence > SEQUENCE_MAX):
             return self._give_up(term, placement, now)
         if not term.is_held and (term.number or now.monotonic_ms < term.retry_at_ms):
-            round.phase, round.waiting, round.votes, round.size = "waiting", set(), {placement.me}, 0
-            self._track(round, NEVER if term.number else term.retry_at_ms)
+            proposal.phase, proposal.waiting, proposal.votes, proposal.size = "waiting", set(), {placement.me}, 0
+            self._track(proposal, NEVER if term.number else term.retry_at_ms)
             return []
-        round.batch, round.queue = round.queue[:BATCH_COMMANDS_MAX], round.queue[BATCH_COMMANDS_MAX:]
-        round.votes, round.started_ms = {placement.me}, now.monotonic_ms
+        proposal.batch, proposal.queue = proposal.queue[:BATCH_COMMANDS_MAX], proposal.queue[BATCH_COMMANDS_MAX:]
+        proposal.votes, proposal.started_ms = {placement.me}, now.monotonic_ms
         if not self.can_propose(partition, placement):
-            return self._fail(round, placement, now, NOT_VOTING)
+            return self._fail(proposal, placement, now, NOT_VOTING)
         if not term.has_quorum:
-            return self._fail(round, placement, now)
-        encoded = self._replica.fetch(round.key)
-        round.register, round.size = decode_register(encoded), len(encoded)
-        round.horizon_ms, round.reaping_round = self._votes.horizon_ms(partition), self._partitions[partition].round
-        if term.is_held and round.register.term == term.number and _has_writes(round):
-            return self._propose(round, placement, now)
+            return self._fail(proposal, placement, now)
+        encoded = self._replica.fetch(proposal.key)
+        proposal.register, proposal.size = decode_register(encoded), len(encoded)
+        proposal.horizon_ms, proposal.reaping_round = (
+            self._votes.horizon_ms(partition),
+            self._partitions[partition].round,
+        )
+        if term.is_held and proposal.register.term == term.number and _has_writes(proposal):
+            return self._accept(proposal, placement, now)
         if not term.number:
             if self._store.disk_space == "none":
-                return self._fail(round, placement, now, NO_SPACE)
+                return self._fail(proposal, placement, now, NO_SPACE)
             self._claim(term)
-        round.phase, round.holders = "preparing", {placement.me}
-        return self._broadcast(round, b"", placement, now)
+        proposal.phase, proposal.holders = "preparing", {placement.me}
+        return self._broadcast(proposal, b"", placement, now)
 
     def _claim(self, term: Term) -> None:
         highest = max(term.highest_seen, self._votes.promised(term.partition))
@@ -142,105 +145,114 @@ class Proposer(Service):
         self._votes.promise(term.partition, term.number)
         self._counters["linearizable.claims"] += 1
 
-    def _broadcast(self, round: Round, proposal: bytes, placement: Placement, now: Now) -> list[Effect]:
-        """Send an `Accept` with the encoded `proposal` to the other voters, or a `Prepare` if `proposal` is empty."""
-        term = round.term
+    def _broadcast(self, proposal: Proposal, encoded: bytes, placement: Placement, now: Now) -> list[Effect]:
+        """Send an `Accept` with the `encoded` register to the other voters, or a `Prepare` if `encoded` is empty."""
+        term = proposal.term
         peers = term.peers_up
-        round.waiting, round.resends, round.has_other_layout = set(peers), 0, False
-        self._track(round, now.monotonic_ms + 2 * self._timeout_ms(round))
-        header = round.number, placement.layout, round.reaping_round, round.key, term.number
-        round.message = Accept(*header, proposal) if proposal else Prepare(*header, term.is_held, round.register.stamp)
-        effects: list[Effect] = [Send(peer, round.message) for peer in peers]
-        return effects if term.needs_peers else effects + self._advance(round, placement, now)
+        proposal.waiting, proposal.resends, proposal.has_other_layout = set(peers), 0, False
+        self._track(proposal, now.monotonic_ms + 2 * self._timeout_ms(proposal))
+        header = proposal.number, placement.layout, proposal.reaping_round, proposal.key, term.number
+        proposal.message = (
+            Accept(*header, encoded) if encoded else Prepare(*header, term.is_held, proposal.register.stamp)
+        )
+        effects: list[Effect] = [Send(peer, proposal.message) for peer in peers]
+        return effects if term.needs_peers else effects + self._advance(proposal, placement, now)
 
-    def _timeout_ms(self, round: Round) -> int:
+    def _timeout_ms(self, proposal: Proposal) -> int:
         """Return the time in which the awaited voters should respond. A resend would delay a voter of a large value."""
-        storing_ms = max(0, len(round.register.value) - LARGE_BYTES) // STORED_BYTES_PER_MS
-        return self._peer_timeouts.timeout_ms(round.waiting, round.size) + storing_ms
+        storing_ms = max(0, len(proposal.register.value) - LARGE_BYTES) // STORED_BYTES_PER_MS
+        return self._peer_timeouts.timeout_ms(proposal.waiting, proposal.size) + storing_ms
 
-    def _track(self, round: Round, retry_at_ms: int) -> None:
-        round.retry_at_ms, round.answered, round.extended_ms = retry_at_ms, False, 0
-        round.deadline_at_ms = min([command.deadline_at_ms for command in round.batch + round.queue])
-        round.due_ms = min(retry_at_ms, round.deadline_at_ms)
-        self._pending.add(round, self)
+    def _track(self, proposal: Proposal, retry_at_ms: int) -> None:
+        proposal.retry_at_ms, proposal.answered, proposal.extended_ms = retry_at_ms, False, 0
+        proposal.deadline_at_ms = min([command.deadline_at_ms for command in proposal.batch + proposal.queue])
+        proposal.due_ms = min(retry_at_ms, proposal.deadline_at_ms)
+        self._pending.add(proposal, self)
 
     # Step 2: count the votes.
 
     def _on_vote(self, voter: NodeId, vote: RegisterVote, placement: Placement, now: Now) -> list[Effect]:
-        """Note a higher promise even if the round has ended, or the slowest voter could refuse proposals forever."""
+        """Note a higher promise even if the proposal has ended, or the slowest voter could refuse every `Accept`."""
         if vote.result == "outbid" and (term := self._terms.get(vote.partition)):
             term.highest_seen = max(term.highest_seen, vote.promised)
         return self._pending.on_response(voter, vote, placement, now)
 
     def on_response(
-        self, voter: NodeId, vote: RegisterVote, round: Round, placement: Placement, now: Now
+        self, voter: NodeId, vote: RegisterVote, proposal: Proposal, placement: Placement, now: Now
     ) -> list[Effect]:
-        if not self._pending.stop_waiting(round, voter):
+        if not self._pending.stop_waiting(proposal, voter):
             return []
-        latency_ms = round.term.latency_ms = now.monotonic_ms - round.began_ms
+        latency_ms = proposal.term.latency_ms = now.monotonic_ms - proposal.began_ms
         if vote.result == "outbid":
             self._counters["linearizable.outbid"] += 1
-            return self._back_off(round.term, placement, now)
+            return self._back_off(proposal.term, placement, now)
         if latency_ms > self._peer_timeouts.quick_ms:
             self._peer_timeouts.answered(voter, latency_ms)
         if vote.result != "granted":
-            round.has_other_layout |= vote.result == "other layout"
-        elif round.phase == "accepting" or _merge_report(round, voter, vote):
-            round.votes.add(voter)
-        return self._advance(round, placement, now)
+            proposal.has_other_layout |= vote.result == "other layout"
+        elif proposal.phase == "accepting" or _merge_report(proposal, voter, vote):
+            proposal.votes.add(voter)
+        return self._advance(proposal, placement, now)
 
-    def _advance(self, round: Round, placement: Placement, now: Now) -> list[Effect]:
-        term = round.term
-        if not term.is_quorum(round.votes):
-            if term.is_quorum(round.votes | round.waiting):
+    def _advance(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+        term = proposal.term
+        if not term.is_quorum(proposal.votes):
+            if term.is_quorum(proposal.votes | proposal.waiting):
                 return []
-            return self._back_off(term, placement, now) if round.has_other_layout else self._fail(round, placement, now)
+            return (
+                self._back_off(term, placement, now)
+                if proposal.has_other_layout
+                else self._fail(proposal, placement, now)
+            )
         if not self.can_propose(term.partition, placement):  # This node's own vote may have been lost.
-            return self._fail(round, placement, now, NOT_VOTING)
-        if round.phase == "accepting":
-            return self._commit(round, placement, now)
+            return self._fail(proposal, placement, now, NOT_VOTING)
+        if proposal.phase == "accepting":
+            return self._commit(proposal, placement, now)
         is_new_term, term.is_held = not term.is_held, True
-        register = round.register
-        is_committed = not register.stamp or (register.term == term.number and term.is_quorum(round.holders))
-        if is_committed and not _has_writes(round) and not register.has_expired(self._clock.wall_ms):
-            for command in round.batch:
-                command.response = read(register, round.key, command.request)
-            effects = self._commit(round, placement, now)
+        register = proposal.register
+        is_committed = not register.stamp or (register.term == term.number and term.is_quorum(proposal.holders))
+        if is_committed and not _has_writes(proposal) and not register.has_expired(self._clock.wall_ms):
+            for command in proposal.batch:
+                command.response = read(register, proposal.key, command.request)
+            effects = self._commit(proposal, placement, now)
         else:
-            effects = self._propose(round, placement, now)
+            effects = self._accept(proposal, placement, now)
         return effects + self._resume(term, placement, now) if is_new_term else effects
 
     # Step 3: apply the commands, and replicate the result.
 
-    def _propose(self, round: Round, placement: Placement, now: Now) -> list[Effect]:
-        term, register = round.term, round.register
+    def _accept(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+        term, register = proposal.term, proposal.register
         if self._votes.promised(term.partition) > term.number:
             return self._back_off(term, placement, now)
         if not register.stamp:  # The key may have been reaped together with its receipts.
-            register.horizon_ms = round.horizon_ms
-        self._executor.execute(round.batch, register, round.key, term.draw)
+            register.horizon_ms = proposal.horizon_ms
+        self._executor.execute(proposal.batch, register, proposal.key, term.draw)
         register.stamp = term.draw()
-        proposal = encode_register(register)
-        stored = self._replica.merge(0, round.key, proposal, round.reaping_round)
+        encoded = encode_register(register)
+        stored = self._replica.merge(0, proposal.key, encoded, proposal.reaping_round)
         if type(stored) is ReplicaRefused:
             if stored.reason == "disk":
-                return self._fail(round, placement, now, NO_SPACE)
-            round.queue, round.batch = round.batch + round.queue, []  # Tombstone GC has outdated the reports.
-            return self._start(round, placement, now)
-        self._pending.drop(round)
+                return self._fail(proposal, placement, now, NO_SPACE)
+            proposal.queue, proposal.batch = (
+                proposal.batch + proposal.queue,
+                [],
+            )  # Tombstone GC has outdated the reports.
+            return self._start(proposal, placement, now)
+        self._pending.drop(proposal)
         self._counters["linearizable.proposals"] += 1
-        round.phase, round.votes, round.size = "accepting", {placement.me}, len(proposal)
-        return self._broadcast(round, proposal, placement, now)
+        proposal.phase, proposal.votes, proposal.size = "accepting", {placement.me}, len(encoded)
+        return self._broadcast(proposal, encoded, placement, now)
 
-    def _commit(self, round: Round, placement: Placement, now: Now) -> list[Effect]:
-        batch, round.batch, round.term.losses = round.batch, [], 0
-        self._throttle.answered(now.monotonic_ms - round.started_ms, now.monotonic_ms, len(batch))
-        effects = self._start(round, placement, now)
+    def _commit(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+        batch, proposal.batch, proposal.term.losses = proposal.batch, [], 0
+        self._throttle.answered(now.monotonic_ms - proposal.started_ms, now.monotonic_ms, len(batch))
+        effects = self._start(proposal, placement, now)
         for command in batch:
             response = command.response
             assert response is not None
             if type(response) is Stale and command.may_be_applied:
-                response = OutcomeUnknown(command.request, majority_of(round.term.replica_sets[0]), 0)
+                response = OutcomeUnknown(command.request, majority_of(proposal.term.replica_sets[0]), 0)
             effects += self._respond(command, response, placement, now)
         return effects
 
@@ -259,64 +271,64 @@ class Proposer(Service):
             response = Overloaded(command.request, RETRY_READ_MS)
         return [answer(origin, response)]
 
-    # Failures. The register of a failed round stays, so a later round may still commit its commands.
+    # Failures. The register of a failed proposal stays, so a later proposal may still commit its commands.
 
     def on_failure(
-        self, voter: NodeId, round: Round, placement: Placement, now: Now, *, gone: bool = False
+        self, voter: NodeId, proposal: Proposal, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        if self._pending.get(round.number) is not round or not self._pending.stop_waiting(round, voter):
+        if self._pending.get(proposal.number) is not proposal or not self._pending.stop_waiting(proposal, voter):
             return []
-        return self._advance(round, placement, now)
+        return self._advance(proposal, placement, now)
 
-    def on_timeout(self, round: Round, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
         """Fail the commands that have reached their deadlines, and resend the message or end the backoff."""
         now_ms = now.monotonic_ms
-        if self._pending.get(round.number) is not round:
+        if self._pending.get(proposal.number) is not proposal:
             return []
-        late = [command for command in round.batch + round.queue if command.deadline_at_ms <= now_ms]
-        round.batch = [command for command in round.batch if command.deadline_at_ms > now_ms]
-        round.queue = [command for command in round.queue if command.deadline_at_ms > now_ms]
-        failures = [(command, self._failure(command, round, placement)) for command in late]
+        late = [command for command in proposal.batch + proposal.queue if command.deadline_at_ms <= now_ms]
+        proposal.batch = [command for command in proposal.batch if command.deadline_at_ms > now_ms]
+        proposal.queue = [command for command in proposal.queue if command.deadline_at_ms > now_ms]
+        failures = [(command, self._failure(command, proposal, placement)) for command in late]
         effects: list[Effect] = []
-        if round.phase == "waiting":
-            effects = self._start(round, placement, now)
-        elif not round.batch:
-            effects = self._abandon(round, placement, now)
+        if proposal.phase == "waiting":
+            effects = self._start(proposal, placement, now)
+        elif not proposal.batch:
+            effects = self._abandon(proposal, placement, now)
         else:
-            if now_ms >= round.retry_at_ms:
-                round.resends += 1
-                round.retry_at_ms = now_ms + (self._timeout_ms(round) << round.resends)
-                effects = [Send(peer, round.message) for peer in sorted(round.waiting)]
-            round.deadline_at_ms = min(command.deadline_at_ms for command in round.batch + round.queue)
-            self._pending.reschedule(round, min(round.retry_at_ms, round.deadline_at_ms))
+            if now_ms >= proposal.retry_at_ms:
+                proposal.resends += 1
+                proposal.retry_at_ms = now_ms + (self._timeout_ms(proposal) << proposal.resends)
+                effects = [Send(peer, proposal.message) for peer in sorted(proposal.waiting)]
+            proposal.deadline_at_ms = min(command.deadline_at_ms for command in proposal.batch + proposal.queue)
+            self._pending.reschedule(proposal, min(proposal.retry_at_ms, proposal.deadline_at_ms))
         for command, failure in failures:
             effects += self._respond(command, failure, placement, now)
         return effects
 
-    def _fail(self, round: Round, placement: Placement, now: Now, refusal: str = "") -> list[Effect]:
+    def _fail(self, proposal: Proposal, placement: Placement, now: Now, refusal: str = "") -> list[Effect]:
         """Fail the commands of a key, so that their clients try another owner."""
-        commands = round.batch + round.queue
-        failures = [(command, self._failure(command, round, placement, refusal)) for command in commands]
-        round.batch, round.queue = [], []
-        effects = self._abandon(round, placement, now)
+        commands = proposal.batch + proposal.queue
+        failures = [(command, self._failure(command, proposal, placement, refusal)) for command in commands]
+        proposal.batch, proposal.queue = [], []
+        effects = self._abandon(proposal, placement, now)
         for command, failure in failures:
             effects += self._respond(command, failure, placement, now)
         return effects
 
-    def _abandon(self, round: Round, placement: Placement, now: Now) -> list[Effect]:
-        """End a round whose batch is empty, together with the claim that it may carry."""
-        is_claim = round.term.number and not round.term.is_held
-        return self._back_off(round.term, placement, now) if is_claim else self._start(round, placement, now)
+    def _abandon(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+        """End a proposal whose batch is empty, together with the claim that it may carry."""
+        is_claim = proposal.term.number and not proposal.term.is_held
+        return self._back_off(proposal.term, placement, now) if is_claim else self._start(proposal, placement, now)
 
-    def _failure(self, command: Command, round: Round, placement: Placement, refusal: str = "") -> DataAnswer:
-        term = round.term
+    def _failure(self, command: Command, proposal: Proposal, placement: Placement, refusal: str = "") -> DataAnswer:
+        term = proposal.term
         needed = majority_of(term.replica_sets[0])
-        got = min(needed - 1, len(round.votes))
+        got = min(needed - 1, len(proposal.votes))
         if command.may_be_applied:
             return OutcomeUnknown(command.request, needed, got)
         if refusal:
             return Refused(command.request, refusal, retry=True)
-        absent = placement.names(peer for peer in term.peers if peer not in round.votes)
+        absent = placement.names(peer for peer in term.peers if peer not in proposal.votes)
         return QuorumNotMet(command.request, needed, got, f"no vote from: {absent}" if absent else "")
 
     def _back_off(self, term: Term, placement: Placement, now: Now) -> list[Effect]:
@@ -338,35 +350,35 @@ class Proposer(Service):
         return self._resume(term, placement, now)
 
     def _end(self, term: Term) -> None:
-        """End the term and all its rounds, and queue their commands again."""
+        """End the term and all its proposals, and queue their commands again."""
         term.number, term.is_held = 0, False
-        for round in term.rounds.values():
-            self._pending.drop(round)
-            round.phase, round.queue, round.batch = "waiting", round.batch + round.queue, []
+        for proposal in term.proposals.values():
+            self._pending.drop(proposal)
+            proposal.phase, proposal.queue, proposal.batch = "waiting", proposal.batch + proposal.queue, []
 
     def _resume(self, term: Term, placement: Placement, now: Now) -> list[Effect]:
         effects: list[Effect] = []
-        for round in list(term.rounds.values()):
-            if round.phase == "waiting" and term.rounds.get(round.key) is round:
-                effects += self._start(round, placement, now)
+        for proposal in list(term.proposals.values()):
+            if proposal.phase == "waiting" and term.proposals.get(proposal.key) is proposal:
+                effects += self._start(proposal, placement, now)
         return effects
 
 
-def _has_writes(round: Round) -> bool:
-    return any([command.mutate or command.origin is None for command in round.batch])  # noqa: C419 - faster
+def _has_writes(proposal: Proposal) -> bool:
+    return any([command.mutate or command.origin is None for command in proposal.batch])  # noqa: C419 - faster
 
 
-def _merge_report(round: Round, voter: NodeId, vote: RegisterVote) -> bool:
+def _merge_report(proposal: Proposal, voter: NodeId, vote: RegisterVote) -> bool:
     """Merge a voter's response to `Prepare`. Return False if its register is invalid."""
-    if vote.stamp > round.register.stamp:
+    if vote.stamp > proposal.register.stamp:
         try:
             register = decode_register(vote.record)
         except Malformed:
             return False
         if register.stamp != vote.stamp:
             return False
-        round.register, round.holders = register, set()
-    if vote.stamp == round.register.stamp:
-        round.holders.add(voter)
-    round.horizon_ms = max(round.horizon_ms, vote.horizon_ms)
+        proposal.register, proposal.holders = register, set()
+    if vote.stamp == proposal.register.stamp:
+        proposal.holders.add(voter)
+    proposal.horizon_ms = max(proposal.horizon_ms, vote.horizon_ms)
     return True

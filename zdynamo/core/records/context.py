@@ -3,16 +3,16 @@
 import msgspec
 import xxhash
 
-from zdynamo.core.records.record import Clock
+from zdynamo.core.records.record import VersionVector
 from zdynamo.errors import Malformed
 
 VERSION = b"\x01"
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Clock)
+_decoder = msgspec.msgpack.Decoder(VersionVector)
 
 
-def encode_context(clock: Clock, key: bytes) -> bytes:
+def encode_context(clock: VersionVector, key: bytes) -> bytes:
     """Encode a clock as `[version: 1 byte][checksum: 4 bytes][msgpack clock]`.
 
     The checksum is the xxh32 of the encoded clock, seeded with the xxh32 of the storage key.
@@ -21,14 +21,14 @@ def encode_context(clock: Clock, key: bytes) -> bytes:
     return VERSION + xxhash.xxh32_digest(body, xxhash.xxh32_intdigest(key)) + body
 
 
-def decode_context(token: bytes, key: bytes) -> Clock:
+def decode_context(token: bytes, key: bytes) -> VersionVector:
     """Return the clock in a context. Raises: Malformed if the context is damaged or belongs to another storage key."""
     if token[:1] != VERSION or xxhash.xxh32_digest(token[5:], xxhash.xxh32_intdigest(key)) != token[1:5]:
         raise Malformed("the context is not one that a read of this key has given, or part of it is missing")
     return clock_in(token)
 
 
-def clock_in(token: bytes) -> Clock:
+def clock_in(token: bytes) -> VersionVector:
     """Return the clock in a context for inspection, without verifying its key or checksum. Raises: Malformed."""
     try:
         return _decoder.decode(token[5:])

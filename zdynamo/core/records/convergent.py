@@ -22,7 +22,7 @@ import xxhash
 from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, encode
 
-from zdynamo.core.records.record import GONE_MAX, Clock, Record, Sibling, current, has_ended, is_later, join
+from zdynamo.core.records.record import GONE_MAX, Record, Sibling, VersionVector, current, has_ended, is_later, join
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import NAME_BYTES_MAX
 from zdynamo.protocol.cluster import DataType, Dot
@@ -191,7 +191,7 @@ def _apply(record: Record, edit: Edit, dropped: list[Sibling], added: list[Sibli
     if needs_marker or len(kept) + len(dropped) < len(record.siblings):
         kept = [sibling for sibling in kept if sibling.content_type != MARKER]
         added = [*added, _new_marker(record, edit, dots, {sibling.dot for sibling in kept})]
-    return Record(join(record.clock, Clock((added[-1].dot,))), tuple(sorted(kept + added, key=_by_dot)))
+    return Record(join(record.clock, VersionVector((added[-1].dot,))), tuple(sorted(kept + added, key=_by_dot)))
 
 
 def _new_entry(edit: Edit, name: Name, value: Raw) -> Sibling:

@@ -38,7 +38,7 @@ class Sibling(Struct, array_like=True, frozen=True, gc=False):
     gone: tuple[bytes, ...] = ()  # IDs of retried requests, its own or superseded ones, used to hide their twins.
 
 
-class Clock(Struct, array_like=True, frozen=True, gc=False):
+class VersionVector(Struct, array_like=True, frozen=True, gc=False):
     """A set of dots: all dots up to each entry's counter, plus those in the cloud. Both tuples are sorted."""
 
     entries: tuple[Dot, ...] = ()
@@ -48,13 +48,13 @@ class Clock(Struct, array_like=True, frozen=True, gc=False):
 class Record(Struct, array_like=True, frozen=True, gc=False):
     """A clock, and the siblings in it that have not been superseded, sorted by dot."""
 
-    clock: Clock
+    clock: VersionVector
     siblings: tuple[Sibling, ...]
 
 
 CLIENT_BYTES = 8  # Length of the client prefix of a request ID. The rest is a counter.
 GONE_MAX = 16  # Maximum length of `Sibling.gone`. The oldest IDs are dropped first.
-NOTHING_SEEN = Clock()
+NOTHING_SEEN = VersionVector()
 EMPTY = Record(NOTHING_SEEN, ())
 
 _by_dot = attrgetter("dot")
@@ -89,7 +89,7 @@ def digest_of(encoded: bytes) -> int:
     return xxhash.xxh3_64_intdigest(encoded) if encoded else 0
 
 
-def covers(clock: Clock, dot: Dot) -> bool:
+def covers(clock: VersionVector, dot: Dot) -> bool:
     """Return True if the clock contains the dot."""
     for entry in clock.entries:
         if entry >= dot:  # Entries are sorted, so no other entry can cover the dot.
@@ -97,14 +97,14 @@ def covers(clock: Clock, dot: Dot) -> bool:
     return dot in clock.cloud
 
 
-def join(one: Clock, other: Clock) -> Clock:
+def join(one: VersionVector, other: VersionVector) -> VersionVector:
     """Return the union of two clocks. If either contains the other, return that same object."""
     if reaches(one, other):
         return one
     return other if reaches(other, one) else _clock(one.entries + other.entries, one.cloud + other.cloud)
 
 
-def reaches(clock: Clock, other: Clock) -> bool:
+def reaches(clock: VersionVector, other: VersionVector) -> bool:
     """Return True if `clock` contains every dot of `other`. The cost is linear in the sizes of the clocks."""
     entries = iter(clock.entries)  # Both tuples are sorted, so each search resumes where the previous one ended.
     for required in other.entries:
@@ -121,7 +121,7 @@ def reaches(clock: Clock, other: Clock) -> bool:
     return all(counters.get(dot[:2], -1) >= dot[2] for dot in set(other.cloud).difference(clock.cloud))
 
 
-def with_dots(clock: Clock, dots: Iterable[Dot]) -> Clock:
+def with_dots(clock: VersionVector, dots: Iterable[Dot]) -> VersionVector:
     """Return the clock with individual dots added."""
     return _clock(clock.entries, clock.cloud + tuple(dots))
 
@@ -155,7 +155,7 @@ def merge(one: Record, other: Record) -> Record:
     return Record(clock, together)
 
 
-def write(record: Record, seen: Clock, sibling: Sibling) -> Record:
+def write(record: Record, seen: VersionVector, sibling: Sibling) -> Record:
     """Return the coordinator's record with `sibling` added and the siblings that `seen` covers removed.
 
     Later writes by the same client are kept: a request cannot have seen them, so it must be a delayed attempt. The
@@ -164,7 +164,7 @@ def write(record: Record, seen: Clock, sibling: Sibling) -> Record:
     """
     dot, clock = sibling.dot, record.clock
     if not clock.cloud and (seen is clock or seen == clock):  # The common case: the writer saw the whole record.
-        raised = Clock(_raised(clock.entries, dot))
+        raised = VersionVector(_raised(clock.entries, dot))
         if len(record.siblings) == 1 and not record.siblings[0].gone and not is_later(record.siblings[0], sibling):
             return Record(raised, (sibling,))
         kept = [old for old in record.siblings if is_later(old, sibling)]
@@ -286,11 +286,11 @@ def _raised(entries: tuple[Dot, ...], dot: Dot) -> tuple[Dot, ...]:
     return tuple(sorted((*entries, dot))) if entries else (dot,)
 
 
-def _clock(entries: Iterable[Dot], cloud: Iterable[Dot]) -> Clock:
+def _clock(entries: Iterable[Dot], cloud: Iterable[Dot]) -> VersionVector:
     """Return the canonical clock for these dots, folding the individual dots in `cloud` into entries if possible."""
     highest = {(entry[0], entry[1]): entry for entry in sorted(entries)}  # One entry per actor and birth.
     if not cloud:
-        return Clock(tuple(highest.values()))
+        return VersionVector(tuple(highest.values()))
     beyond = []
     for dot in sorted(set(cloud)):
         entry = highest.get((dot[0], dot[1]))
@@ -298,7 +298,7 @@ def _clock(entries: Iterable[Dot], cloud: Iterable[Dot]) -> Clock:
             beyond.append(dot)
         elif entry < dot:  # The dot directly follows the entry.
             highest[dot[0], dot[1]] = dot
-    return Clock(tuple(highest.values()), tuple(beyond))
+    return VersionVector(tuple(highest.values()), tuple(beyond))
 
 
 def _check_canonical(record: Record) -> None:

@@ -13,7 +13,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from zdynamo.core.records.record import Clock, Record, Sibling, decode_stored, encode_record
+from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_stored, encode_record
 from zdynamo.errors import Malformed
 from zdynamo.protocol.linearizable import TERM_MAX, UnixMs
 
@@ -102,4 +102,4 @@ def encode_register(register: Register) -> bytes:
     """Encode a register as a record."""
     dot = (0, 0, register.stamp)
     sibling = Sibling(dot, 0, 0, not register.version, "", _encoder.encode(register), b"")
-    return encode_record(Record(Clock((dot,)), (sibling,)))
+    return encode_record(Record(VersionVector((dot,)), (sibling,)))

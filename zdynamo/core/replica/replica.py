@@ -270,7 +270,7 @@ class Replica:
     def restore(self, key: bytes, stored: bytes) -> None:
         """Merge a quarantined copy, given in its stored form, back into the local copy. Registers never return."""
         record = decode_record(stored[BIRTH_BYTES:])
-        if stamp_of(record) or self.buckets.is_register_key(key):
+        if stamp_of(record) or self.buckets.is_linearizable_key(key, active=True):
             return
         local = self.load(key)
         self.stage(key, local.birth, merge(local.record, record), local)

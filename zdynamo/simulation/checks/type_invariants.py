@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from zdynamo.core.records.record import CLIENT_BYTES, Clock, covers
+from zdynamo.core.records.record import CLIENT_BYTES, VersionVector, covers
 from zdynamo.protocol.cluster import DataType, Dot
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key, OperationOutcome
@@ -26,7 +26,7 @@ class Attempt(Struct, frozen=True):
 
     at_ms: int
     dot: Dot
-    clock: Clock  # The clock of the resulting record, which covers every attempt that this one observed.
+    clock: VersionVector  # The clock of the resulting record, which covers every attempt that this one observed.
 
 
 class Update(Struct, kw_only=True, eq=False):
