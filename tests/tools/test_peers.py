@@ -42,4 +42,4 @@ def test_a_call_to_etcd_without_a_response_body_fails_however_its_bytes_arrive()
 
     results = [calls.parse(received[at : at + 1]) for at in range(len(received))]
 
-    assert [result for result in results if any(result)] == [([7.0], 0), ([], 1)]
+    assert [result for result in results if any(result)] == [([7.0], []), ([], [8.0])]

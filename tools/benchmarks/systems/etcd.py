@@ -34,9 +34,9 @@ class Etcd(Connection):
         self._flush()
 
     def parse(self, received: bytes) -> tuple[list[float], int]:
-        completed = self._calls.parse(received)
+        succeeded, failed = self._calls.parse(received)
         self._flush()
-        return completed
+        return succeeded, len(failed)
 
     def _flush(self) -> None:
         if self._calls.outgoing:

@@ -24,24 +24,26 @@ class Calls:
         self._stream = 1
         self._received = bytearray()
         self._window_used = 0
-        self._open: dict[int, tuple[float, int]] = {}  # Each stream's start time and minimum response size.
+        self._open: dict[int, tuple[float, int]] = {}  # Each stream's label and minimum response size.
         self._answered: set[int] = set()  # Open streams that have received a long enough response.
 
-    def begin(self, head: tuple[bytes, bytes], response_bytes_min: int, message: bytes, now: float) -> None:
+    def begin(self, head: tuple[bytes, bytes], response_bytes_min: int, message: bytes, label: float) -> None:
         """Queue a call in `outgoing`. `head` comes from `head_of` and must match the message length.
 
         The call succeeds if its response has at least `response_bytes_min` bytes. A gRPC failure has only headers.
+        `parse` identifies the call by `label`, such as its start time.
         """
         stream = self._stream.to_bytes(4, "big")
         self.outgoing += (head[0], stream, head[1], stream, message)
-        self._open[self._stream] = now, response_bytes_min
+        self._open[self._stream] = label, response_bytes_min
         self._stream += 2
 
-    def parse(self, received: bytes) -> tuple[list[float], int]:
-        """Return the start times of the calls that have now succeeded, and the number that have failed."""
+    def parse(self, received: bytes) -> tuple[list[float], list[float]]:
+        """Return the labels of the calls that have now succeeded, and of those that have failed."""
         self._received += received
         succeeded: list[float] = []
-        failed = end = 0
+        failed: list[float] = []
+        end = 0
         for kind, flags, stream, begin, end in frames_in(self._received):
             if kind == DATA:
                 self._window_used += end - begin
@@ -50,12 +52,12 @@ class Calls:
                 if end - begin >= self._open[stream][1]:
                     self._answered.add(stream)
             elif (kind == RESET or (kind == HEADERS and flags & END_STREAM)) and stream in self._open:
-                started, _ = self._open.pop(stream)
+                label, _ = self._open.pop(stream)
                 if stream in self._answered:
                     self._answered.remove(stream)
-                    succeeded.append(started)
+                    succeeded.append(label)
                 else:
-                    failed += 1
+                    failed.append(label)
             elif kind in (SETTINGS, PING) and not flags & ACK:
                 self.outgoing.append(frame(kind, ACK, 0, bytes(self._received[begin:end]) if kind == PING else b""))
         del self._received[:end]
