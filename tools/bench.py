@@ -17,6 +17,7 @@ Run a benchmark. Use an otherwise idle machine.
   reclaim       time to free the disk space of deleted values
   balance       load balance of placement strategies
   scale         membership cost by cluster size
+  availability  failed requests and tail latency while a node has failed, compared with etcd
   linearizable  linearizable buckets compared with etcd
   locks         records and memory left behind by locks
   watch         watch latency compared with etcd, and the cost of idle and stopped watches
@@ -38,8 +39,8 @@ from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",
-    "bookkeeping", "memory", "reclaim", "balance", "scale", "consensus.linearizable", "consensus.locks",
-    "watches.watch", "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
+    "bookkeeping", "memory", "reclaim", "balance", "scale", "failures.availability", "consensus.linearizable",
+    "consensus.locks", "watches.watch", "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
     "redis_gateway.failover", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
 ]  # fmt: skip
 

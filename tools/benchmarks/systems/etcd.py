@@ -5,7 +5,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from urllib.request import urlopen
+from urllib.request import ProxyHandler, build_opener
 
 from benchmarks.systems.grpc import Calls, head_of, message_of
 from benchmarks.systems.system import NAMES, VALUE, Baseline, Connection, Server, free_node_ports, running
@@ -46,25 +46,33 @@ class Etcd(Connection):
 
 def read_back(port: int, name: str) -> bytes:
     request = json.dumps({"key": b64encode(name.encode()).decode()}).encode()
-    return b64decode(json.loads(_fetch(port, "v3/kv/range", request))["kvs"][0]["value"])
+    return b64decode(json.loads(_fetch(HOST, port, "v3/kv/range", request))["kvs"][0]["value"])
 
 
-def _fetch(port: int, path: str, body: bytes | None = None) -> str:
+def _fetch(host: str, port: int, path: str, body: bytes | None = None) -> str:
     """Return the body of a member's HTTP response, or an empty string if the request fails."""
     try:
-        with urlopen(f"http://{HOST}:{port}/{path}", body, timeout=5) as response:
+        with build_opener(ProxyHandler({})).open(f"http://{host}:{port}/{path}", body, timeout=5) as response:
             return str(response.read(), "utf-8")
     except OSError:
         return ""
 
 
+def is_healthy(host: str, port: int) -> bool:
+    return '"true"' in _fetch(host, port, "health")
+
+
+def is_leader(host: str, port: int) -> bool:
+    return "etcd_server_is_leader 1" in _fetch(host, port, "metrics")
+
+
 def are_healthy(ports: Iterable[int]) -> bool:
-    return all('"true"' in _fetch(port, "health") for port in ports)
+    return all(is_healthy(HOST, port) for port in ports)
 
 
 def followers_and_leader(ports: Iterable[int]) -> list[int]:
     """Sort the members' client ports so that the leader's port is last."""
-    return sorted(ports, key=lambda port: "etcd_server_is_leader 1" in _fetch(port, "metrics"))
+    return sorted(ports, key=partial(is_leader, HOST))
 
 
 @contextmanager
@@ -79,14 +87,20 @@ def etcd(program: str) -> Iterator[Baseline]:
 def running_members(program: str) -> Iterator[dict[int, Server]]:
     """Start three members and yield them by client port. Raises: ClusterFailed, SystemFailed."""
     ports = free_node_ports()
-    cluster = ",".join(f"{port}=http://{HOST}:{port + 1}" for port in ports)
-    commands = [
-        [
-            program, f"--name={port}", "--data-dir=data", f"--initial-cluster={cluster}",
-            f"--listen-client-urls=http://{HOST}:{port}", f"--advertise-client-urls=http://{HOST}:{port}",
-            f"--listen-peer-urls=http://{HOST}:{port + 1}", f"--initial-advertise-peer-urls=http://{HOST}:{port + 1}",
-        ]
-        for port in ports
-    ]  # fmt: skip
+    commands = member_commands(program, [(HOST, port) for port in ports])
     with running(commands, partial(are_healthy, ports)) as servers:
         yield dict(zip(ports, servers, strict=True))
+
+
+def member_commands(program: str, addresses: Sequence[tuple[str, int]]) -> list[list[str]]:
+    """Return the command line of the member at each client address. Its peer port is the next port."""
+    urls = [(f"http://{host}:{port}", f"http://{host}:{port + 1}") for host, port in addresses]
+    cluster = ",".join(f"{name}={peer}" for name, (_, peer) in enumerate(urls))
+    return [
+        [
+            program, f"--name={name}", "--data-dir=data", f"--initial-cluster={cluster}",
+            f"--listen-client-urls={client}", f"--advertise-client-urls={client}",
+            f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}",
+        ]
+        for name, (client, peer) in enumerate(urls)
+    ]  # fmt: skip

@@ -214,6 +214,6 @@ def running(commands: Sequence[Sequence[str]], ready: Callable[[], bool]) -> Ite
             exited = [server for server in servers if server.process.poll() is not None]
             if exited or time.monotonic() > deadline:
                 lines = (exited or servers)[0].log.read_text(errors="replace").splitlines() or ["no output"]
-                raise SystemFailed(f"{commands[0][0]} failed to start: {lines[-1]}")
+                raise SystemFailed(f"a server failed to start: {lines[-1]}")
             time.sleep(POLL_SECONDS)
         yield servers

@@ -1,0 +1,1 @@
+"""The failure table: failed requests and tail latency of zdynamo and etcd while one node has failed."""
