@@ -45,7 +45,8 @@ class Zdynamo:
         return NAMES[0]
 
     def count_puts(self) -> dict[str, int]:
-        return {child.name: node_status(child).counters.get("puts", 0) for child in self._children}
+        counters = {child.name: node_status(child).counters for child in self._children}
+        return {name: own.get("puts", 0) + own.get("linearizable.writes", 0) for name, own in counters.items()}
 
 
 class Etcd:

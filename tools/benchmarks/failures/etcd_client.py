@@ -3,21 +3,24 @@
 Like etcd's Go client, it spreads requests over all endpoints in turn. It adds what an application needs to survive a
 member that is silent but still connected:
 
-- A request without a response is also sent to the next endpoint after the retry timeout. Earlier attempts stay valid,
-  so a short timeout cannot fail a request that a slow cluster would have served.
-- An endpoint that missed the timeout or returned an error receives no requests until a background read succeeds in
-  time. If all endpoints have failed, all that are connected receive requests.
+- An endpoint that misses the retry timeout or returns an error is avoided until a background read succeeds in time.
+  If all endpoints have failed, all that are connected receive new requests.
+- A request that misses the timeout is repeated as soon as any endpoint is healthy. Retries during an election would
+  only overload the next leader.
+- Earlier attempts stay valid, so a short timeout cannot fail a request that a slow cluster would have served.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
-from functools import cache
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import ExitStack, asynccontextmanager
+from functools import cache, partial
 from itertools import count
-from typing import Self, cast
+from typing import cast
 
 from benchmarks.systems.grpc import Calls, head_of, message_of
 
-BACKOFF_SECONDS = 0.025  # The pause before a retry after an error, as in etcd's Go client.
+BACKOFF_SECONDS = 0.025  # The pause before a probe, and before a retry after an error if no endpoint is healthy.
 PROBE_KEY = b"health"
 
 Done = Callable[[bool], None]  # Receives True if the call has succeeded.
@@ -63,81 +66,105 @@ class Endpoint(asyncio.Protocol):
         self._calls.outgoing.clear()
 
 
+class Request:
+    """A call that may be sent several times. It succeeds with the first successful response to any attempt."""
+
+    def __init__(self, method: str, message: bytes, response_bytes_min: int) -> None:
+        self.has_succeeded = False
+        self.was_refused = False  # The latest attempt has ended with an error.
+        self._call = method, message, response_bytes_min
+        self._attempts = 0
+        self._woken = asyncio.Event()
+
+    def send(self, endpoint: Endpoint) -> None:
+        self._attempts += 1
+        self.was_refused = False
+        endpoint.call(*self._call, partial(self._on_response, self._attempts))
+
+    async def wait(self, seconds: float) -> None:
+        """Wait for a success, an error of the latest attempt or a call of `wake`, for at most `seconds`."""
+        timer = asyncio.get_running_loop().call_later(seconds, self.wake)
+        await self._woken.wait()
+        self._woken.clear()
+        timer.cancel()
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    def _on_response(self, attempt: int, is_success: bool) -> None:
+        if is_success:
+            self.has_succeeded = True
+            self.wake()
+        elif attempt == self._attempts:
+            self.was_refused = True
+            self.wake()
+
+
 class EtcdClient:
     """Puts one value, and reads it with linearizable gets."""
 
-    def __init__(self, addresses: Sequence[str], value: bytes, retry_seconds: float, deadline_seconds: float) -> None:
-        self._endpoints = {address: Endpoint() for address in addresses}
+    def __init__(self, endpoints: list[Endpoint], value: bytes, retry_seconds: float, deadline_seconds: float) -> None:
+        self._endpoints = endpoints
         self._value = value
         self._retry_seconds = retry_seconds
         self._deadline_seconds = deadline_seconds
         self._turns = count()
-
-    async def __aenter__(self) -> Self:
-        for address, endpoint in self._endpoints.items():
-            await _connect(endpoint, address)
-        self._probes = [asyncio.create_task(self._probe(endpoint)) for endpoint in self._endpoints.values()]
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        for probe, endpoint in zip(self._probes, self._endpoints.values(), strict=True):
-            probe.cancel()
-            endpoint.transport.abort()
+        self._parked: dict[Request, None] = {}  # The requests that wait for a healthy endpoint, oldest first.
 
     async def request(self, is_put: bool, key: bytes) -> bool:
         """Put or get a key, and return True if an attempt succeeds before the deadline."""
-        call = ("Put", message_of(key, self._value), 1) if is_put else ("Range", message_of(key), len(self._value))
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._deadline_seconds
-        succeeded: asyncio.Future[None] = loop.create_future()
+        if is_put:
+            request = Request("Put", message_of(key, self._value), 1)
+        else:
+            request = Request("Range", message_of(key), len(self._value))
+        deadline = time.monotonic() + self._deadline_seconds
         endpoint = None
-        while not succeeded.done() and (remaining := deadline - loop.time()) > 0:
-            endpoint = choose(list(self._endpoints.values()), next(self._turns), endpoint)
-            if not await _attempt(endpoint, call, succeeded, min(self._retry_seconds, remaining)):
+        while not request.has_succeeded and time.monotonic() < deadline:
+            request.send(endpoint := self._choose(endpoint))
+            await request.wait(self._retry_seconds)
+            if not request.has_succeeded:
                 endpoint.is_healthy = False
-        return succeeded.done()
+                await self._wait_to_retry(request, deadline)
+        return request.has_succeeded
 
-    async def _probe(self, endpoint: Endpoint) -> None:
+    async def probe(self, endpoint: Endpoint) -> None:
+        """Restore the endpoint whenever it has failed and responds again. Run until cancelled."""
         while True:
             await asyncio.sleep(BACKOFF_SECONDS)
             if endpoint.is_connected and not endpoint.is_healthy:
-                succeeded: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-                probe = ("Range", message_of(PROBE_KEY), 1)
-                endpoint.is_healthy = await _attempt(endpoint, probe, succeeded, self._retry_seconds)
+                request = Request("Range", message_of(PROBE_KEY), 1)
+                request.send(endpoint)
+                await request.wait(self._retry_seconds)
+                endpoint.is_healthy = request.has_succeeded
+                for parked in self._parked if endpoint.is_healthy else ():
+                    parked.wake()
+
+    def _choose(self, previous: Endpoint | None) -> Endpoint:
+        healthy = [each for each in self._endpoints if each.is_healthy]
+        others = [each for each in self._endpoints if each.is_connected and each is not previous]
+        candidates = healthy or others or self._endpoints
+        return candidates[next(self._turns) % len(candidates)]
+
+    async def _wait_to_retry(self, request: Request, deadline: float) -> None:
+        if not any(each.is_healthy for each in self._endpoints):
+            self._parked[request] = None
+            await request.wait(BACKOFF_SECONDS if request.was_refused else deadline - time.monotonic())
+            del self._parked[request]
 
 
-def choose(endpoints: Sequence[Endpoint], turn: int, previous: Endpoint | None) -> Endpoint:
-    """Return the endpoint for an attempt: a healthy one if possible, and otherwise not that of the previous attempt."""
-    healthy = [each for each in endpoints if each.is_healthy]
-    others = [each for each in endpoints if each.is_connected and each is not previous]
-    candidates = healthy or others or endpoints
-    return candidates[turn % len(candidates)]
-
-
-async def _attempt(
-    endpoint: Endpoint, call: tuple[str, bytes, int], succeeded: "asyncio.Future[None]", seconds: float
-) -> bool:
-    """Send a call, and wait until `succeeded` is set or a retry is due. Return whether it is set.
-
-    A successful response sets `succeeded`, even after this function has returned.
-    """
-    loop = asyncio.get_running_loop()
-    retry: asyncio.Future[None] = loop.create_future()
-
-    def on_response(is_success: bool) -> None:
-        if is_success:
-            _set(succeeded)
-        else:
-            loop.call_later(BACKOFF_SECONDS if endpoint.is_connected else 0, _set, retry)
-
-    endpoint.call(*call, on_response)
-    await asyncio.wait([succeeded, retry], timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
-    return succeeded.done()
-
-
-def _set(future: "asyncio.Future[None]") -> None:
-    if not future.done():
-        future.set_result(None)
+@asynccontextmanager
+async def connected(
+    addresses: Sequence[str], value: bytes, retry_seconds: float, deadline_seconds: float
+) -> AsyncIterator[EtcdClient]:
+    """Connect to all members. Raises: OSError."""
+    with ExitStack() as stack:
+        endpoints = [Endpoint() for _ in addresses]
+        client = EtcdClient(endpoints, value, retry_seconds, deadline_seconds)
+        for endpoint, address in zip(endpoints, addresses, strict=True):
+            await _connect(endpoint, address)
+            stack.callback(endpoint.transport.abort)
+            stack.callback(asyncio.create_task(client.probe(endpoint)).cancel)
+        yield client
 
 
 async def _connect(endpoint: Endpoint, address: str) -> None:

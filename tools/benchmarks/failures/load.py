@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager
 import msgspec
 from msgspec import Struct
 
-from benchmarks.failures.etcd_client import EtcdClient
+from benchmarks.failures import etcd_client
 from zdynamo import AsyncClient
 from zdynamo.errors import RequestError
 
@@ -86,7 +86,7 @@ async def _zdynamo(plan: Plan) -> AsyncIterator[Request]:
 
 @asynccontextmanager
 async def _etcd(plan: Plan) -> AsyncIterator[Request]:
-    async with EtcdClient(plan.addresses, VALUE, plan.etcd_retry_ms / 1000, DEADLINE_SECONDS) as client:
+    async with etcd_client.connected(plan.addresses, VALUE, plan.etcd_retry_ms / 1000, DEADLINE_SECONDS) as client:
         yield client.request
 
 
