@@ -17,7 +17,6 @@ from zdynamo.protocol.levels import OLDEST_LEVEL, FeatureLevel
 from zdynamo.protocol.statistics import HintsHeld, Statistics
 
 CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
-OTHER_CLUSTER = "this node is of cluster "  # In every release, this begins the refusal of another cluster's request.
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
 ANY_VERSION = -1
 UNSUBSCRIBE = -1  # As the `wait_ms` of a poll.
@@ -328,8 +327,12 @@ class Overloaded(Struct, array_like=True, tag=5, frozen=True):
     retry_after_ms: int
 
 
-# Joining nodes recognize an empty seed by this reason, also across releases, so its text must not change.
+# Nodes, clients and gateways of any release recognize refusals by these parts of `reason`, so the texts never change.
 NOT_JOINED = "this node has not joined a cluster yet: its seeds do not answer, or it is still looking for one"
+OTHER_CLUSTER = "this node is of cluster "  # The beginning.
+NOT_LINEARIZABLE = "bucket {} is not linearizable"  # The beginning, with the name in single quotes.
+NOT_EMPTY = "must start empty"  # Anywhere in the refusal to create a bucket that has records.
+DISK_FULL = "(storage.disk_free_min)"  # Anywhere.
 
 
 class Refused(Struct, array_like=True, tag=6, frozen=True):

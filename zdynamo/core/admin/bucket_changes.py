@@ -23,7 +23,7 @@ from zdynamo.core.events import Effect, LogEvent, Now, Reply, Send, ToRouter
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.protocol.client import BucketChanged, ChangeBucket, OutcomeUnknown, Overloaded, Refused
+from zdynamo.protocol.client import NOT_EMPTY, BucketChanged, ChangeBucket, OutcomeUnknown, Overloaded, Refused
 from zdynamo.protocol.cluster import BUCKETS_MAX, ClusterBucket, NodeId
 from zdynamo.protocol.internal import AmendLayout
 from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
@@ -296,7 +296,7 @@ def _kind_of(entry: ClusterBucket) -> str:
 def _not_empty(entry: ClusterBucket, survey: Survey, placement: Placement) -> str:
     return (
         f"bucket {survey.request.bucket!r} already has records on {placement.names(survey.occupied)}, and a "
-        f"{_kind_of(entry)} bucket must start empty: choose another name"
+        f"{_kind_of(entry)} bucket {NOT_EMPTY}: choose another name"
     )
 
 

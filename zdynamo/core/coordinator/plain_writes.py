@@ -19,13 +19,23 @@ from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, VersionVector, covers
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
-from zdynamo.protocol.client import ConditionFailed, Delete, Done, Modify, OutcomeUnknown, Put, Refused, Touch
+from zdynamo.protocol.client import (
+    DISK_FULL,
+    ConditionFailed,
+    Delete,
+    Done,
+    Modify,
+    OutcomeUnknown,
+    Put,
+    Refused,
+    Touch,
+)
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.traces import is_sampled
 
 BATCHED_VALUE_BYTES_MAX = 2**14  # Larger values do not benefit from batching.
 NO_EXPIRY = "the bucket has no expiry: specify a TTL, or 0 to never expire"
-NEARLY_FULL = "the disk is nearly full (storage.disk_free_min): free disk space"
+NEARLY_FULL = f"the disk is nearly full {DISK_FULL}: free disk space"
 NEW_DATA_TYPE = "the bucket has just become a counter, set or map bucket: retry"
 STALE_READ = "tombstones were reaped while the key was being read: retry"
 

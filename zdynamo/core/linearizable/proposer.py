@@ -22,7 +22,7 @@ from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
-from zdynamo.protocol.client import Found, OutcomeUnknown, Overloaded, QuorumNotMet, Refused, Stale
+from zdynamo.protocol.client import DISK_FULL, Found, OutcomeUnknown, Overloaded, QuorumNotMet, Refused, Stale
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVote
 from zdynamo.protocol.peer import DataAnswer, ReplicaRefused
@@ -36,7 +36,7 @@ LOSSES_KEPT_MS = 1_000
 REWRITES_MAX = 256  # Concurrent rewrites for tombstone GC. Further ones are left to a later pass.
 REWRITE_DEADLINE_MS = 5_000
 NOT_VOTING = "this node cannot vote on the key: retry, and run zdynamo status to see whether recovery is needed"
-NO_SPACE = "the disk is full (storage.disk_free_min): free disk space"
+NO_SPACE = f"the disk is full {DISK_FULL}: free disk space"
 
 
 class Proposer(Service):

@@ -21,6 +21,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import DEFAULT_BUCKET, storage_key
 from zdynamo.protocol.client import (
     ANY_VERSION,
+    NOT_LINEARIZABLE,
     DataRequest,
     Delete,
     Get,
@@ -117,7 +118,7 @@ class LinearizableRequests(Service):
         if bucket not in self._buckets.linearizable:
             name = "NAME" if self._buckets.definition(bucket) or bucket == DEFAULT_BUCKET else shlex.quote(bucket)
             reason = (
-                f"bucket {bucket!r} is not linearizable, which this operation requires: "
+                f"{NOT_LINEARIZABLE.format(repr(bucket))}, which this operation requires: "
                 f"run zdynamo bucket create {name} --consistency linearizable, and use that bucket"
             )
             if self._buckets.data_types.get(bucket) == "counter":

@@ -7,13 +7,12 @@ from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import Refused
-from zdynamo.protocol.client import BucketChanged, ChangeBucket, Topology
+from zdynamo.protocol.client import NOT_EMPTY, BucketChanged, ChangeBucket, Topology
 
 DATABASES = 16
 META_BUCKET = "redis-meta"  # Stores scripts.
 BUCKETS = (*(f"redis{number}" for number in range(DATABASES)), META_BUCKET)
 CREATION_MS = 10_000
-_NOT_EMPTY = "must start empty"  # In a node's refusal to create a bucket that has records.
 
 
 class BucketConflict(Refused):
@@ -63,7 +62,7 @@ async def create_buckets(client: LoopClient, *, deadline_ms: int = CREATION_MS) 
         try:
             answer_of(outcome, BucketChanged)
         except Refused as refusal:
-            if _NOT_EMPTY not in str(refusal):
+            if NOT_EMPTY not in str(refusal):
                 raise
             conflicts.add(request.bucket)
     if conflicts:

@@ -5,12 +5,11 @@ import re
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import NotAllowed, Overloaded, Refused, RequestError
+from zdynamo.protocol.client import DISK_FULL, NOT_LINEARIZABLE
 from zdynamo.redis.replies import CommandError
 from zdynamo.security.tokens import claimed_grant
 
-# Nodes distinguish these refusals only by their text.
-_NOT_LINEARIZABLE = re.compile(r"bucket '([\w-]+)' is not linearizable")
-_DISK_FULL = "(storage.disk_free_min)"
+_NOT_LINEARIZABLE = re.compile(NOT_LINEARIZABLE.format(r"'([\w-]+)'"))
 
 
 def failure_of(error: RequestError) -> CommandError:
@@ -25,7 +24,7 @@ def read_failure_of(error: RequestError) -> CommandError:
         return CommandError(f"{'WRONGPASS' if error.unknown else 'NOPERM'} {reason}")
     if isinstance(error, Overloaded):  # Its own remedy is for Python programs.
         return CommandError("TRYAGAIN the cluster or this gateway is overloaded: send fewer concurrent commands")
-    if _DISK_FULL in reason:
+    if DISK_FULL in reason:
         return CommandError(f"OOM {reason}")
     if match := _NOT_LINEARIZABLE.match(reason):
         return unusable_bucket(match[1])
