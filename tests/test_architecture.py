@@ -28,10 +28,7 @@ ALLOWED = name_sets({
     "merge": "errors",
     "protocol": "errors",
     "system": "parsing",
-    "merges": "merge",
-    "merging": "merge",
     "core": "errors keyspace protocol",
-    "messages": "protocol",
     "security": "errors parsing system",
     "admin": "client core errors protocol security system",
     "config": "compat errors keyspace merge parsing protocol security system",
@@ -47,12 +44,11 @@ ALLOWED = name_sets({
     "gateway": "client config errors security server system",
     "redis": "admin client config errors gateway protocol security system",
     "http": "admin client compat errors gateway keyspace parsing protocol security system tracing",
-    "compat": "admin client config core errors keyspace protocol simulation system",
-    "testing": "compat simulation",
+    "compat": "admin client config core errors keyspace protocol system",
     "testkit": "client compat config core errors gateway keyspace protocol redis server simulation storage",
     "cli": "admin backup client compat config console devtools errors gateway keyspace merge parsing protocol "
         "redis security server simulation system tracing",
-    "pytest_plugin": "testkit",
+    "released": "merge protocol simulation testkit",
     "__main__": "cli",
 })  # fmt: skip
 ALLOWED_IN_CORE = name_sets({
@@ -107,7 +103,9 @@ FUNCTION_LINES_MAX = 40  # without signature and docstring
 
 
 def layer_of(path: Path) -> str:
-    return path.relative_to(PACKAGE).parts[0].removesuffix(".py")
+    """Return the top-level package or module. The aliases in `compat/released/` form a layer that nothing imports."""
+    parts = path.relative_to(PACKAGE).parts
+    return "released" if parts[:2] == ("compat", "released") else parts[0].removesuffix(".py")
 
 
 def sources_in(package: str) -> list[Path]:

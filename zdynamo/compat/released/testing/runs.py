@@ -1,9 +1,13 @@
-"""Simulator runs with the attributes that they had in 0.1."""
+"""The name of `zdynamo.simulation.runs` in 0.1. Runs have the attributes that they had in that release."""
 
 from msgspec.structs import asdict
 
 from zdynamo.simulation.checks.client_invariants import Violation
-from zdynamo.simulation.runs import RandomRun, RunPlan, RunResult
+from zdynamo.simulation.runs import RandomRun, RunPlan, RunResult, story
+
+__all__ = ["Plan", "Result", "Run", "run", "story"]
+
+Plan = RunPlan
 
 
 class Result(RunResult, kw_only=True):
