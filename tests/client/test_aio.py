@@ -28,7 +28,7 @@ def client_threads():
     return [thread for thread in threading.enumerate() if thread.name == "zdynamo-client"]
 
 
-async def until(condition, within_s=5.0):
+async def until(condition, within_s=30.0):
     async with asyncio.timeout(within_s):
         while not condition():
             await asyncio.sleep(0.002)

@@ -10,6 +10,7 @@ import pytest
 import zmq
 from harness.cluster import wait_until
 from msgspec.structs import replace
+from support.deadlines import growing_deadline
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, errors
@@ -56,12 +57,13 @@ def test_put_get_and_delete(cluster, value):
         assert [client.delete("key"), client.delete("key")] == [True, False]
 
 
-def test_options_reach_the_node_and_defaults_are_left_to_it(cluster):
+@growing_deadline
+def test_options_reach_the_node_and_defaults_are_left_to_it(cluster, deadline_ms=100):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         client.members()
-        client.put("k", b"v", bucket="b", context=b"c", w=1, pw=2, deadline_ms=100)
-        client.get("k", bucket="b", r=1, pr=2, deadline_ms=100)
-        client.delete("k", bucket="b", context=b"c", r=1, w=2, deadline_ms=100)
+        client.put("k", b"v", bucket="b", context=b"c", w=1, pw=2, deadline_ms=deadline_ms)
+        client.get("k", bucket="b", r=1, pr=2, deadline_ms=deadline_ms)
+        client.delete("k", bucket="b", context=b"c", r=1, w=2, deadline_ms=deadline_ms)
         client.get("k")
 
         put, get, delete, plain = node.data_requests()
@@ -71,7 +73,7 @@ def test_options_reach_the_node_and_defaults_are_left_to_it(cluster):
             delete.request, "one", delete.deadline_ms, "b", b"k", 1, b"c", 1, 2
         )
         assert plain == Get(plain.request, "one", plain.deadline_ms, "default", b"k", 0, 0)
-        assert 80 <= min(put.deadline_ms, get.deadline_ms, delete.deadline_ms) <= 90
+        assert 0.8 * deadline_ms <= min(put.deadline_ms, get.deadline_ms, delete.deadline_ms) <= deadline_ms - 10
 
 
 def test_siblings_are_exposed_and_reading_a_single_value_raises(cluster):
@@ -96,21 +98,23 @@ def test_siblings_are_exposed_and_reading_a_single_value_raises(cluster):
         (lambda id: Overloaded(id, 10_000), errors.Overloaded, "retry in 10000 ms"),
         (lambda id: Refused(id, "w is 9"), errors.Refused, "w is 9"),
         (lambda id: Found(id, b"", ()), errors.Malformed, "unexpected Found"),
-        (lambda id: None, errors.DeadlineExceeded, "the request timed out after 300 ms and 1 attempt$"),
+        (lambda id: None, errors.DeadlineExceeded, "the request timed out after {} ms and 1 attempt$"),
         (lambda id: b"\xc1 garbage", errors.DeadlineExceeded, "timed out"),
     ],
 )
-def test_each_failure_has_its_own_exception_type(cluster, answer, error, text):
-    with ScriptedNode(cluster) as node, Client(node.address, deadline_ms=300) as client:
+@growing_deadline
+def test_each_failure_has_its_own_exception_type(cluster, answer, error, text, deadline_ms=300):
+    with ScriptedNode(cluster) as node, Client(node.address, deadline_ms=deadline_ms) as client:
         node.script = lambda request: answer(request.request) if isinstance(request, Put) else cluster.answer(request)
 
-        with pytest.raises(error, match=text):
+        with pytest.raises(error, match=text.format(deadline_ms)):
             client.put("k", b"v")
 
 
 @pytest.mark.parametrize("retry", [True, False])
-def test_a_refusal_indicates_whether_it_is_retryable(cluster, retry):
-    with ScriptedNode(cluster) as node, Client(node.address, deadline_ms=100) as client:
+@growing_deadline
+def test_a_refusal_indicates_whether_it_is_retryable(cluster, retry, deadline_ms=100):
+    with ScriptedNode(cluster) as node, Client(node.address, deadline_ms=deadline_ms) as client:
         node.script = lambda request: (
             Refused(request.request, "no", retry=retry) if isinstance(request, Put) else cluster.answer(request)
         )

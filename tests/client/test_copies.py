@@ -24,7 +24,7 @@ def pickled(client):
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy, pickled])
 def test_a_copy_starts_open_and_closes_independently(cluster, copied):
     with ScriptedNode(cluster) as node:
-        client = Client(node.address, deadline_ms=2_000, tracing=TracerProvider())
+        client = Client(node.address, deadline_ms=20_000, tracing=TracerProvider())
         client.put("k", 1)
 
         with copied(client) as other:

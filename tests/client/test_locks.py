@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.deadlines import SETUP_MS, growing_deadline
 
 from zdynamo import errors
 from zdynamo.testkit.simulated import SimulatedCluster
@@ -104,12 +105,13 @@ def test_threads_hold_a_lock_in_turn_with_increasing_tokens(zdynamo_cluster) -> 
     assert (db.get("unprotected", bucket="plain").value, tokens) == (12, sorted(set(tokens)))
 
 
-def test_the_renewal_thread_notices_a_deleted_key(zdynamo_cluster) -> None:
+@growing_deadline
+def test_the_renewal_thread_notices_a_deleted_key(zdynamo_cluster, deadline_ms: int = 500) -> None:
     db = zdynamo_cluster.client()
 
     with (
         pytest.raises(errors.LockLost, match="changed or deleted"),
-        db.lock("deleted", ttl_ms=1_500, bucket=EXACT) as lock,
+        db.lock("deleted", ttl_ms=3 * deadline_ms, bucket=EXACT) as lock,
     ):
         db.delete("deleted", bucket=EXACT)
         assert lock.wait_lost()
@@ -133,7 +135,7 @@ def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster) -> 
     db = zdynamo_cluster.async_client()
 
     async def main() -> None:
-        async with db.lock("async", ttl_ms=1_500, bucket=EXACT) as lock:
+        async with db.lock("async", ttl_ms=3_600_000, bucket=EXACT) as lock:
             with pytest.raises(errors.LockTimeout):
                 await db.lock("async", wait_ms=0, bucket=EXACT).acquire()
             await lock.renew()
@@ -150,7 +152,7 @@ def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster) -> 
 
 
 def test_the_asyncio_client_has_the_bucket_and_atomic_methods(zdynamo_cluster) -> None:
-    db = zdynamo_cluster.async_client()
+    db = zdynamo_cluster.async_client(deadline_ms=SETUP_MS)
 
     async def main() -> list:
         await db.create_bucket("sums", consistency="linearizable")

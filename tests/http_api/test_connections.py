@@ -4,12 +4,13 @@ import json
 import re
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from typing import Any
 
-import httpx
 import pytest
 from harness.cluster import wait_until
+from support.deadlines import SETUP_MS
 from support.http_server import RunningServer, http_server
 
 from zdynamo.http.app_state import UNSENT_BYTES_MAX
@@ -277,22 +278,25 @@ def test_an_idle_connection_is_closed_eventually(server):
 @pytest.fixture(scope="module")
 def large_read(cluster):
     """Return the body of a bulk read of 10 MB, which is more than the socket buffers hold."""
-    with cluster.client() as client:
+    with cluster.client(deadline_ms=SETUP_MS) as client:
         client.put_many({str(number): "x" * 100_000 for number in range(100)}, bucket="large")
     return json.dumps({"operations": [{"op": "get", "key": str(number)} for number in range(100)]}).encode()
 
 
 def test_a_large_bulk_read_is_streamed_whole(server, large_read):
-    response = httpx.post(f"{server.url}/v1/buckets/large/keys", content=large_read, trust_env=False, timeout=30)
+    with closing(HTTPConnection("127.0.0.1", server.port, timeout=SETUP_MS / 1000)) as connection:
+        connection.request("POST", f"/v1/buckets/large/keys?timeout_ms={SETUP_MS}", large_read)
+        response = connection.getresponse()
 
-    assert response.headers["transfer-encoding"] == "chunked"
-    assert [len(answer["value"]) for answer in response.json()["answers"]] == [100_000] * 100
+        assert response.headers["transfer-encoding"] == "chunked"
+        assert [len(answer["value"]) for answer in json.load(response)["answers"]] == [100_000] * 100
 
 
 def test_a_bulk_read_waits_for_its_client_and_frees_its_memory_when_the_client_leaves(server, large_read):
     with server.connect() as connection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2**16)
-        connection.sendall(b"POST /v1/buckets/large/keys HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(large_read))
+        connection.sendall(b"POST /v1/buckets/large/keys?timeout_ms=%d HTTP/1.1\r\n" % SETUP_MS)
+        connection.sendall(b"Content-Length: %d\r\n\r\n" % len(large_read))
         connection.sendall(large_read)
         wait_until(lambda: any(each.unread_since is not None for each in connections_of(server)))
 

@@ -5,6 +5,7 @@ import json
 import pytest
 from support.asgi import http_app
 from support.cli import zdynamo
+from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 
 from zdynamo.client.values import MSGPACK, REDIS_SET, decode_value, encode_value
@@ -92,7 +93,7 @@ def cluster():
 def db(cluster):
     db = cluster.client()
     for name in ("redis0", "copy"):
-        db.create_bucket(name, consistency="linearizable")
+        db.create_bucket(name, consistency="linearizable", deadline_ms=SETUP_MS)
     with http_app(cluster) as http:
         for key, (command, _, _) in WRITTEN.items():
             (content_type, data), _ = run(command)

@@ -14,6 +14,7 @@ from support.clusters import (
     running,
     standalone_node,
 )
+from support.deadlines import growing_deadline
 
 from zdynamo.protocol.client import (
     Absent,
@@ -188,12 +189,13 @@ def test_quorum_not_met_names_the_nodes_that_are_down() -> None:
         assert (not_read.needed, not_read.got) == (2, 1)
 
 
-def test_a_write_that_misses_its_quorum_by_the_deadline_has_an_unknown_outcome() -> None:
+@growing_deadline
+def test_a_write_that_misses_its_quorum_by_the_deadline_has_an_unknown_outcome(deadline_ms: int = 300) -> None:
     with running() as cluster, raw_client(cluster, "a") as client:
         cluster.stop("b")
         cluster.stop("c")
 
-        answers = [client.ask(put(b"%d" % number, deadline_ms=300)) for number in range(3)]
+        answers = [client.ask(put(b"%d" % number, deadline_ms=deadline_ms)) for number in range(3)]
 
         assert {type(answer) for answer in answers} <= {OutcomeUnknown, QuorumNotMet}
         assert isinstance(answers[0], OutcomeUnknown)

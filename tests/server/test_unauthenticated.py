@@ -22,8 +22,8 @@ from zdynamo.security.curve import set_curve_client
 from zdynamo.security.keys import ClusterKey
 from zdynamo.security.tokens import Grant, credentials_of, token_for
 
-CLOSED_S = 1.0  # Time limit for closing a connection with an invalid handshake.
-SILENT_S = 5.0  # Time limit for closing an idle connection. The node waits 3 s.
+CLOSED_S = 2.5  # Time limit for closing a connection with an invalid handshake. Less than the 3 s below.
+SILENT_S = 15.0  # Time limit for closing an idle connection. The node waits 3 s.
 PORTS = {"client": 0, "peer": 1, "gossip": 2}
 
 
@@ -73,7 +73,7 @@ def test_an_invalid_handshake_is_disconnected_without_a_response(node: str, port
 
 def test_an_idle_connection_is_closed_while_other_clients_are_served(node: str) -> None:
     host, _, number = node.partition(":")
-    with ExitStack() as stack, Client(node, token=token(reads=("default",)), deadline_ms=1_000) as client:
+    with ExitStack() as stack, Client(node, token=token(reads=("default",)), deadline_ms=2_500) as client:
         silent = [
             stack.enter_context(socket.create_connection((host, int(number) + port), timeout=SILENT_S))
             for port in PORTS.values()

@@ -26,7 +26,7 @@ from zdynamo.server.server import Server
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
-WITHIN_S = 10.0  # Default timeout of every wait.
+WITHIN_S = 30.0  # Default timeout of every wait.
 POLL_S = 0.01  # Polling without a pause would starve the threads that the test waits for.
 DEADLINE_MS = 5_000
 

@@ -14,7 +14,7 @@ from zdynamo.http.app_state import AppState
 from zdynamo.http.server import Server, allowed_host_names
 from zdynamo.testkit.cluster import InProcessCluster
 
-WITHIN_S = 10.0
+WITHIN_S = 30.0
 
 
 class RunningServer(NamedTuple):

@@ -79,7 +79,7 @@ def test_an_unsent_write_is_not_applied_when_the_node_returns(
 ) -> None:
     with zdynamo_cluster_factory(nodes=1) as cluster:
         db = cluster.client(deadline_ms=200)
-        db.put("k", "before")
+        db.put("k", "before", deadline_ms=5_000)
         cluster.stop("a")
 
         with pytest.raises(RequestError):

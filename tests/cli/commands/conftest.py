@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
+from support.deadlines import SETUP_MS
 from support.ipc_cluster import IpcCluster, ipc_cluster
 
 
@@ -10,5 +11,5 @@ from support.ipc_cluster import IpcCluster, ipc_cluster
 def linearizable() -> Iterator[IpcCluster]:
     """Yield a single-node cluster with the linearizable bucket `exact`."""
     with ipc_cluster(1) as cluster:
-        cluster.client().create_bucket("exact", consistency="linearizable")
+        cluster.client().create_bucket("exact", consistency="linearizable", deadline_ms=SETUP_MS)
         yield cluster

@@ -4,6 +4,7 @@ import json
 
 import pytest
 from support.cli import as_text, zdynamo
+from support.deadlines import growing_deadline
 from support.failing_node import failing_node, no_majority, no_response, unknown
 
 
@@ -147,10 +148,18 @@ def test_invalid_usage_is_one_line_with_exit_code_2(run, line):
         (unknown, "delete - --bucket ordinary", 1),
     ],
 )
-def test_an_unknown_outcome_exits_with_5_except_in_an_ordinary_bucket(failure, line, code):
+@growing_deadline
+def test_an_unknown_outcome_exits_with_5_except_in_an_ordinary_bucket(failure, line, code, deadline_ms=200):
     own, separator, command = line.partition(" -- ")
     with failing_node(failure) as address:
-        arguments = [*own.split(), "--node", address, "--timeout-ms", "200", *f"{separator}{command}".split()]
+        arguments = [
+            *own.split(),
+            "--node",
+            address,
+            "--timeout-ms",
+            str(deadline_ms),
+            *f"{separator}{command}".split(),
+        ]
         done = as_text(zdynamo(*arguments, stdin=b"k\n"))
 
     assert (done.returncode, done.stderr.count("\n")) == (code, 1), done.stderr

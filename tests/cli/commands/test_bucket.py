@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 from support.cli import as_text, zdynamo
+from support.deadlines import SETUP_MS, growing_deadline
 from support.failing_node import failing_node, unknown
 from support.ipc_cluster import IpcCluster, ipc_cluster
 from support.secured import secured_node, token
@@ -21,8 +22,12 @@ def cluster() -> Iterator[IpcCluster]:
         yield cluster
 
 
+def change(cluster, *arguments):
+    return cluster.run("bucket", *arguments, f"--timeout-ms={SETUP_MS}")
+
+
 def test_a_created_bucket_is_listed_by_every_node(cluster):
-    created = cluster.run("bucket", "create", "locks", "--consistency", "linearizable", "--expiry", "90s")
+    created = change(cluster, "create", "locks", "--consistency", "linearizable", "--expiry", "90s")
 
     assert (created.returncode, created.stdout) == (0, "Created bucket locks.\n")
     for node in cluster.names:
@@ -34,8 +39,8 @@ def test_a_created_bucket_is_listed_by_every_node(cluster):
 
 
 def test_creation_can_be_repeated_only_with_the_same_settings(cluster):
-    first, second = (cluster.run("bucket", "create", "twice", "-w", "3", "--json") for _ in range(2))
-    other = cluster.run("bucket", "create", "twice", "-w", "1")
+    first, second = (change(cluster, "create", "twice", "-w", "3", "--json") for _ in range(2))
+    other = change(cluster, "create", "twice", "-w", "1")
 
     assert json.loads(first.stdout) == {**DEFAULTS, "name": "twice", "w": 3, "created": True}
     assert (second.returncode, json.loads(second.stdout)["created"]) == (0, False)
@@ -44,15 +49,15 @@ def test_creation_can_be_repeated_only_with_the_same_settings(cluster):
 
 
 def test_set_changes_only_the_given_settings(cluster):
-    cluster.run("bucket", "create", "tuned", "-r", "1", "--pr", "1", "--expiry", "1h", "--conflict", "lww")
+    change(cluster, "create", "tuned", "-r", "1", "--pr", "1", "--expiry", "1h", "--conflict", "lww")
 
-    changed = cluster.run("bucket", "set", "tuned", "--pw", "2", "--expiry", "0", "--json")
+    changed = change(cluster, "set", "tuned", "--pw", "2", "--expiry", "0", "--json")
 
     assert json.loads(changed.stdout) == {**DEFAULTS, "name": "tuned", "r": 1, "pr": 1, "pw": 2, "conflict": "lww"}
 
 
 def test_control_characters_in_a_name_are_escaped(cluster):
-    shown = cluster.run("bucket", "create", "red\x1b[31m").stdout + cluster.run("bucket", "list").stdout
+    shown = change(cluster, "create", "red\x1b[31m").stdout + cluster.run("bucket", "list").stdout
 
     assert "\x1b" not in shown
     assert shown.count(r"red\x1b[31m") == 2
@@ -81,9 +86,10 @@ def test_invalid_input_is_one_line_with_a_remedy(cluster, arguments, code, messa
 
 def test_a_change_needs_write_access_to_all_buckets(tmp_path):
     with secured_node(tmp_path) as address:
+        options = "--node", address, f"--timeout-ms={SETUP_MS}"
 
         def create(text):
-            return as_text(zdynamo("bucket", "create", "shop", "--node", address, ZDYNAMO_TOKEN=text))
+            return as_text(zdynamo("bucket", "create", "shop", *options, ZDYNAMO_TOKEN=text))
 
         refused, allowed = create(token(writes=("shop",))), create(token(writes=("*",)))
 
@@ -91,9 +97,10 @@ def test_a_change_needs_write_access_to_all_buckets(tmp_path):
 
 
 @pytest.mark.parametrize("line", ["create carts", "set carts -r 1"])
-def test_an_undecided_change_names_the_bucket_and_no_replicas(line):
+@growing_deadline
+def test_an_undecided_change_names_the_bucket_and_no_replicas(line, deadline_ms=1000):
     with failing_node(unknown) as address:
-        done = as_text(zdynamo("bucket", *line.split(), "--node", address, "--timeout-ms", "1000"))
+        done = as_text(zdynamo("bucket", *line.split(), "--node", address, "--timeout-ms", str(deadline_ms)))
 
     assert (done.returncode, done.stderr.count("may still take effect")) == (5, 1), done.stderr
     assert "the change of bucket 'carts'" in done.stderr

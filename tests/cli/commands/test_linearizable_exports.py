@@ -4,6 +4,7 @@ import json
 
 import pytest
 from support.cli import as_text, zdynamo
+from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 
 
@@ -17,7 +18,7 @@ def cluster():
 def db(cluster):
     db = cluster.client()
     for name in ("locks", "copy"):
-        db.create_bucket(name, consistency="linearizable")
+        db.create_bucket(name, consistency="linearizable", deadline_ms=SETUP_MS)
     return db
 
 

@@ -4,6 +4,7 @@ import json
 
 import pytest
 from harness.cluster import wait_until
+from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 
 from zdynamo.cli.commands.recover import format_ranges
@@ -12,7 +13,7 @@ from zdynamo.cli.commands.recover import format_ranges
 @pytest.fixture
 def cluster():
     with ipc_cluster(3) as cluster:
-        cluster.client().create_bucket("stock", consistency="linearizable")
+        cluster.client().create_bucket("stock", consistency="linearizable", deadline_ms=SETUP_MS)
         yield cluster
 
 

@@ -6,6 +6,7 @@ import msgpack
 import pytest
 from support.asgi import Http
 from support.clusters import running
+from support.deadlines import SETUP_MS
 
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -58,7 +59,7 @@ def test_an_update_of_a_map_changes_its_etag(http: Http) -> None:
 
 def test_a_bucket_created_by_another_client_accepts_a_lone_remove(http: Http, cluster: InProcessCluster) -> None:
     with cluster.client() as db:
-        db.create_bucket("late", conflict="map")
+        db.create_bucket("late", conflict="map", deadline_ms=SETUP_MS)
         db.map_update("user", {"age": 31}, bucket="late")
 
     assert http.ask("PATCH", path("late", "user"), {"remove": ["age"]}).status == 204

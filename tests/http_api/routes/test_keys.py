@@ -305,7 +305,7 @@ def test_with_too_few_nodes_a_get_is_503_with_needed_and_got_and_a_put_too() -> 
                 cluster.kill(name)
                 cluster.wait_until_down(name)
 
-            got, put = http.get(f"{KEYS}/few?timeout_ms=1000"), http.put(f"{KEYS}/few?timeout_ms=1000", b"2")
+            got, put = http.get(f"{KEYS}/few"), http.put(f"{KEYS}/few", b"2")
 
     for answer in (got, put):
         assert answer.status_and_code == (503, "quorum_not_met")

@@ -6,6 +6,7 @@ import json
 import pytest
 from harness.cluster import wait_until
 from support.asgi import Http, ask
+from support.deadlines import SETUP_MS, growing_deadline
 from support.failing_node import failing_node, no_majority, no_response, unknown
 from support.http_server import http_server
 
@@ -26,7 +27,7 @@ WRITES = [
 
 @pytest.fixture(scope="module", autouse=True)
 def exact(cluster):
-    cluster.client().create_bucket("exact", consistency="linearizable")
+    cluster.client().create_bucket("exact", consistency="linearizable", deadline_ms=SETUP_MS)
 
 
 @pytest.fixture
@@ -288,10 +289,11 @@ def test_invalid_input_gets_400_and_writes_nothing(send, method, path, body, hea
         (no_majority, "POST", "/locks/k", 503),
     ],
 )
-def test_503_means_not_applied_and_504_unknown(failure, method, path, status):
+@growing_deadline
+def test_503_means_not_applied_and_504_unknown(failure, method, path, status, deadline_ms=200):
     with failing_node(failure) as address, asyncio.Runner() as runner:
         client = LoopClient(address)
-        response = Http(runner, client, address).ask(method, f"{BUCKET}{path}?timeout_ms=200")
+        response = Http(runner, client, address).ask(method, f"{BUCKET}{path}?timeout_ms={deadline_ms}")
         runner.run(client.close())
 
     assert response.status == status

@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 from support import secured
 from support.clusters import running
+from support.deadlines import SETUP_MS
 from support.redis_database import Caller, Relay, caller_of, operations, reply_of
 from support.redis_peers import in_event_loop
 
@@ -284,7 +285,7 @@ async def test_each_request_carries_the_token_of_its_own_caller(tmp_path: Path) 
 
     with secured.secured_node(tmp_path) as address:
         async with LoopClient(address, token=admin) as client:
-            await client.create_bucket("redis0", consistency="linearizable")
+            await client.create_bucket("redis0", consistency="linearizable", deadline_ms=SETUP_MS)
         async with caller_of(address, admin) as caller:
             await TokenVerifier(caller.client).use(writer)
             assert await caller.pipeline("SET k 1", "APPEND k 2", "INCR k", token=writer) == [OK, 2, 13]

@@ -113,7 +113,7 @@ def test_downstream_threads_are_notified_of_shutdown_even_if_their_channels_are_
         thread.start()
         received = {name: [] for name in ("outbox", "news")}  # type: ignore[var-annotated]
         for name, last in (("outbox", [b""]), ("news", [router.STOP])):
-            while (not received[name] or received[name][-1] != last) and sources[name].poll(1_000):
+            while (not received[name] or received[name][-1] != last) and sources[name].poll(WITHIN_S * 1000):
                 received[name].append(sources[name].recv_multipart())
         thread.join(WITHIN_S)
         channels.close()

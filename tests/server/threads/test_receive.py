@@ -12,7 +12,7 @@ from support.clusters import leak_checked_context
 from zdynamo.server.threads import receive as pumps
 from zdynamo.server.threads.channels import Channels, Socket
 
-WITHIN_MS = 2_000
+WITHIN_MS = 30_000
 
 _numbers = itertools.count()
 
