@@ -4,8 +4,9 @@ PYTHON ?= $(shell for python in python3.11 python3 python3.12 python3.13 python3
 	$$python -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null && echo $$python && break; done)
 VENV := .venv
 BIN := $(VENV)/bin
-PYTEST := $(BIN)/pytest -n auto --dist worksteal
+PYTEST := $(BIN)/pytest --dist worksteal
 RUNTIME_INSTALLED := $(VENV)/.runtime-installed
+TEST_INSTALLED := $(VENV)/.test-installed
 INSTALLED := $(VENV)/.installed
 DOCS_INSTALLED := $(VENV)/.docs-installed
 NODE_INSTALLED := $(VENV)/node/.installed
@@ -17,12 +18,13 @@ unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which mus
 run: $(RUNTIME_INSTALLED)
 	$(BIN)/zdynamo local --nodes 3 --data data
 
-test: $(INSTALLED)
-	$(PYTEST)
+# Each worker collects all tests, so more than four cost more than they save. Fewer leave a core idle while tests wait.
+test: $(TEST_INSTALLED)
+	$(PYTEST) -n 4 $(ARGS)
 
-# Run the tests that `make test` skips: clusters of real processes and long simulations.
+# Run the tests that `make test` leaves out: real processes, browsers, fuzzing and long simulations.
 test-slow: $(INSTALLED) $(NODE_INSTALLED)
-	$(PYTEST) -m slow
+	$(PYTEST) -n auto -m slow $(ARGS)
 
 test-all: test test-slow
 
@@ -64,6 +66,12 @@ $(RUNTIME_INSTALLED): pyproject.toml constraints.txt
 	@echo "installing into $(VENV) with $(PYTHON)"
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e .
+	@touch $@
+
+$(TEST_INSTALLED): $(RUNTIME_INSTALLED)
+	@echo "installing the test runner into $(VENV)"
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[test]'
+	@$(BIN)/pytest --collect-only >/dev/null || true  # Compile the tests once, and not in every worker.
 	@touch $@
 
 $(INSTALLED): $(RUNTIME_INSTALLED)

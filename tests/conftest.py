@@ -1,25 +1,37 @@
-"""Global test setup: selection of slow tests, and a check for leaked threads."""
+"""Global test setup: the split into quick and slow tests, seeded property tests, and a check for leaked threads."""
 
 import gc
 import re
 import signal
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from zmq.utils.garbage import GarbageCollectorThread
+
+from zdynamo.system.machine import BOOT_TIME, DARWIN_BIRTH, LINUX_BIRTH
 
 QUICK = "not slow"
 SLOW_FOLDERS = [Path(__file__).parent / name for name in ("dashboard", "processes", "tools")]
 SLOW_MODULE = re.compile(r"^pytestmark = \[?pytest\.mark\.slow\b", re.MULTILINE)
+SLOW_PACKAGES = {
+    "django", "flask", "httpx", "matplotlib", "opentelemetry.exporter", "playwright", "psutil", "redis", "schemathesis",
+}  # fmt: skip
+NODE_PROGRAMS = {BOOT_TIME[0], DARWIN_BIRTH[0], LINUX_BIRTH[0]}  # Even an in-process node runs these when it starts.
 FIRST_SEEDS = 2  # Tests parametrized with later seeds are marked slow.
 THREAD_EXIT_S = 10  # A thread may still be exiting after it has signalled its result to a test.
 
+started_programs: list[str] = []  # Since the setup of the current test began.
 
-settings.register_profile("busy machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("busy machine")
+settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("seeded", settings.get_profile("random"), derandomize=True)
+settings.load_profile("seeded")
+# Hypothesis also draws literals from all imported modules, so its examples would depend on the tests that ran before.
+providers.is_local_module_file = lambda _: False
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -27,6 +39,23 @@ def pytest_configure(config: pytest.Config) -> None:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)  # Under nohup, subprocesses would inherit an ignored SIGHUP.
     if config.args_source is not pytest.Config.ArgsSource.ARGS and not config.option.markexpr:
         config.option.markexpr = QUICK
+    if config.option.markexpr == QUICK:
+        sys.meta_path.insert(0, SlowPackageGuard())
+    sys.addaudithook(record_program)
+
+
+class SlowPackageGuard:
+    """Makes the packages that `make test` does not install unavailable, even if they are installed."""
+
+    def find_spec(self, name: str, *_: object) -> None:
+        if name in SLOW_PACKAGES:
+            remedy = "set `pytestmark = pytest.mark.slow` in the test module, or import it inside a slow test"
+            raise ModuleNotFoundError(f"`make test` does not install {name}: {remedy}", name=name)
+
+
+def record_program(event: str, arguments: tuple) -> None:
+    if event in ("subprocess.Popen", "os.posix_spawn", "os.system", "os.fork", "os.forkpty"):
+        started_programs.append(str(arguments[0]) if arguments else "a fork")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -44,6 +73,7 @@ def pytest_collection() -> None:
 
 def pytest_collection_finish() -> None:
     gc.freeze()
+    gc.set_threshold(50_000)  # As in a node.
     gc.enable()
 
 
@@ -51,6 +81,20 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     if parameters.get("seed", 0) >= FIRST_SEEDS or any(map(item.path.is_relative_to, SLOW_FOLDERS)):
         item.add_marker("slow")
+
+
+def pytest_runtest_logstart() -> None:
+    started_programs.clear()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    """Fail a quick test that has started a process, itself or in a fixture."""
+    yield
+
+    programs = sorted(set(started_programs) - NODE_PROGRAMS)
+    if programs and not (item.get_closest_marker("slow") or item.get_closest_marker("starts_process")):
+        pytest.fail(f"a quick test started {', '.join(programs)}: mark it with @pytest.mark.slow", pytrace=False)
 
 
 @pytest.fixture(autouse=True)

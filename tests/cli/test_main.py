@@ -227,6 +227,7 @@ def test_help_shows_no_python_types(verb: str) -> None:
     assert not re.search(r"<\w+\[|<class", run(verb, "--help").stdout)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "blamed"),
     [
@@ -296,6 +297,7 @@ def closed(stream: int, *arguments: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["--help"], ["status"], ["put", "k", "v"]], ids=" ".join)
 def test_a_closed_stdout_is_a_one_line_error_before_any_action(arguments: list[str]) -> None:
     done = closed(1, *arguments)
@@ -304,6 +306,7 @@ def test_a_closed_stdout_is_a_one_line_error_before_any_action(arguments: list[s
     assert "standard output is closed" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_closed_stdin_is_not_an_empty_value() -> None:
     done = closed(0, "put", "k", "-", "--node", NOBODY, "--timeout-ms", "200")
 
@@ -311,12 +314,14 @@ def test_a_closed_stdin_is_not_an_empty_value() -> None:
     assert "standard input is closed" in done.stderr
 
 
+@pytest.mark.slow
 def test_with_a_closed_stderr_errors_do_not_go_to_stdout() -> None:
     done = closed(2, "get", "k", "--node", NOBODY, "--timeout-ms", "200")
 
     assert (done.returncode, done.stdout, done.stderr) == (1, "", "")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no /dev/full")
 def test_an_unwritable_output_is_a_one_line_error() -> None:
     with open("/dev/full", "w") as full:
@@ -340,6 +345,7 @@ def test_the_node_address_can_come_from_the_environment() -> None:
     assert "nowhere:" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_broken_pipe_prints_no_traceback() -> None:
     reader, writer = os.pipe()
     os.close(reader)
@@ -353,6 +359,7 @@ def test_a_broken_pipe_prints_no_traceback() -> None:
     assert done.stderr == ""
 
 
+@pytest.mark.slow
 def test_an_interrupt_prints_no_traceback() -> None:
     script = (
         "import sys, zdynamo.cli.main as main\n"
@@ -366,6 +373,7 @@ def test_an_interrupt_prints_no_traceback() -> None:
     assert (done.returncode, done.stderr) == (130, "")
 
 
+@pytest.mark.slow
 def test_get_imports_neither_the_server_nor_rich() -> None:
     script = (
         "import sys\n"
@@ -380,6 +388,7 @@ def test_get_imports_neither_the_server_nor_rich() -> None:
     assert done.stdout == "[]\n", done.stderr
 
 
+@pytest.mark.slow
 def test_the_repository_has_no_other_entry_point() -> None:
     installed = Path(sys.executable).parent / "zdynamo"
 

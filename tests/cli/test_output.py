@@ -75,6 +75,7 @@ def test_a_cell_wider_than_the_terminal_is_not_truncated():
     assert str(format_table(("NAME", "KEYS"), [("n" * 300, 1)], width=80)[1]) == "n" * 300 + "  1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call", ["show_line(t)", "note(t)", "show_value(t)", "show_value(t.encode())", "show_table('A', [[t]])"]
 )

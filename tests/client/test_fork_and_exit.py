@@ -46,6 +46,7 @@ sys.exit(os.waitstatus_to_exitcode(status))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["close", "exit"])
 def test_a_forked_child_reconnects_and_the_calls_of_the_parent_continue(cluster, ending):
     with ScriptedNode(cluster) as node:
@@ -61,6 +62,7 @@ def test_a_forked_child_reconnects_and_the_calls_of_the_parent_continue(cluster,
         assert (len(slow), len(clients)) == (1, 2)
 
 
+@pytest.mark.slow
 def test_a_program_exits_cleanly_without_closing_its_client(cluster):
     program = "import sys; from zdynamo import Client; client = Client(sys.argv[1]); client.put('k', 1)"
     with ScriptedNode(cluster) as node:
@@ -91,6 +93,7 @@ job = Job()
 """
 
 
+@pytest.mark.slow
 def test_exit_handlers_and_finalizers_can_still_store(cluster):
     with ScriptedNode(cluster) as node:
         result = run_python(AT_EXIT, node.address.replace("127.0.0.1", "localhost"))
@@ -106,6 +109,7 @@ def test_exit_handlers_and_finalizers_can_still_store(cluster):
         }
 
 
+@pytest.mark.slow
 def test_calls_in_flight_do_not_delay_the_end_of_a_program(cluster):
     program = """
 import sys
@@ -122,6 +126,7 @@ for address in sys.argv[1], "127.0.0.1:1":
         assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 def test_monkey_patched_threads_are_reported_with_a_remedy(library):
     program = """
@@ -150,6 +155,7 @@ for call in (
     assert lines[0].startswith(f"{library} has monkey-patched threading, but the client needs native threads: call ")
 
 
+@pytest.mark.slow
 def test_importing_the_client_loads_no_slow_modules():
     program = """
 import sys
@@ -173,6 +179,7 @@ with Client(sys.argv[1]) as client, client.lock("job") as lock:
 """
 
 
+@pytest.mark.slow
 def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(cluster):
     operations = []
 

@@ -26,6 +26,7 @@ def cluster():
     return ScriptedCluster()
 
 
+@pytest.mark.slow
 def test_the_client_works_for_all_threads_after_an_interrupt_at_any_step(cluster):
     with ScriptedNode(cluster) as node:
         command = [sys.executable, PROGRAM, node.address]

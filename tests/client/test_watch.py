@@ -104,6 +104,7 @@ with Client(sys.argv[1]) as client, client.watch("k") as watch:
 """
 
 
+@pytest.mark.slow
 def test_a_forked_child_continues_a_watch_with_its_own_connections():
     with ScriptedNode(ScriptedCluster()) as node:
         command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", FORK, node.address]

@@ -10,6 +10,8 @@ from harness.releases import COMMITS
 
 from zdynamo.compat.names import FORMER_LOG_EVENTS
 
+pytestmark = pytest.mark.starts_process
+
 SNAPSHOTS = Path(__file__).with_name("interface")
 GENERATOR = Path(__file__).parents[2] / "tools" / "generate" / "interface.py"
 BOUND = re.compile(r"(.* [<>]=) (\S+)")

@@ -3,11 +3,14 @@
 import subprocess
 import sys
 
+import pytest
+
 from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
 
 DRAWS = "from zdynamo.devtools.local_cluster import free_ports; print([free_ports(3) for _ in range(40)]); input()"
 
 
+@pytest.mark.slow
 def test_concurrently_starting_clusters_get_distinct_ports() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", DRAWS], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

@@ -48,6 +48,7 @@ def test_a_script_is_short_and_uses_only_public_names(script: Path) -> None:
     assert script.read_text().count("\n") <= SCRIPT_LINES_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hash_seed", ["1", "2"])
 def test_a_script_prints_the_same_output_in_another_process_and_directory(hash_seed: str, tmp_path: Path) -> None:
     script = FOLDER / "06-sloppy-quorums.py"  # Its output depends on the choice of owners and fallbacks.

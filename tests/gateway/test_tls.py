@@ -95,6 +95,7 @@ def test_unusable_files_are_a_one_line_error(tmp_path: Path, content: str | None
     )
 
 
+@pytest.mark.slow
 def test_a_missing_certificate_at_worker_start_is_a_one_line_error(tmp_path: Path) -> None:
     """The parent validated the files earlier, and restarts the process when it exits."""
     with socket.create_server(("127.0.0.1", 0)) as listening:

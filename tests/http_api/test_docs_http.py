@@ -22,6 +22,7 @@ def curl_version() -> tuple[int, ...]:
     return tuple(map(int, output.split()[1].split(".")[:2]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", ["http.md", "watch.md"])
 def test_the_examples_produce_the_documented_output(cluster: InProcessCluster, page: str) -> None:
     assert curl_version() >= HEADER_BY_NAME, "install curl 7.84 or later"

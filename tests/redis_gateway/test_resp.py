@@ -107,6 +107,7 @@ def test_a_declared_length_reserves_no_memory() -> None:
     assert parser.buffered_bytes < 100
 
 
+@pytest.mark.slow
 def test_the_parser_agrees_with_a_reference_parser_on_damaged_streams() -> None:
     endings = set()
     for stream, actual, expected in islice(fuzz(seed=1), 3_000):

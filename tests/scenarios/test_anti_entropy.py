@@ -202,6 +202,7 @@ def test_a_tombstone_is_not_sent_to_an_owner_that_reaped_it() -> None:
     assert have_equal_trees(simulation)
 
 
+@pytest.mark.slow
 def test_an_expired_record_is_not_replicated_and_is_eventually_reaped() -> None:
     simulation = cluster(limits=limits(reap_interval_ms=30_000))
     isolate(simulation, "c")
@@ -295,6 +296,7 @@ def test_a_repair_reports_unreachable_owners() -> None:
     assert progress.compared == simulation.partitions
 
 
+@pytest.mark.slow
 def test_differences_are_shown_with_their_age_until_they_are_gone() -> None:
     simulation = cluster(limits=limits(background_bytes_per_s=20_000))
     isolate(simulation, "c")

@@ -63,6 +63,7 @@ def test_deleted_records_are_reaped_from_every_disk_within_a_minute(seed: int) -
     assert all(isinstance(get(simulation, name, key, r=3), Absent) for name in NAMES for key in KEYS[:5])
 
 
+@pytest.mark.slow
 def test_partitions_are_reaped_concurrently() -> None:
     simulation = cluster(partitions=256, limits=SOON)
     client = Client(simulation, NAMES, Random(1))
@@ -80,19 +81,19 @@ def test_partitions_are_reaped_concurrently() -> None:
     assert sum(node.node.counters["reap.passes"] for node in simulation.nodes.values()) > 200
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_nodes_are_idle_after_all_tombstones_are_reaped(name: str) -> None:
+def test_nodes_are_idle_after_all_tombstones_are_reaped() -> None:
     simulation = cluster(limits=NodeLimits(repair_interval_ms=0))
     put(simulation, "a", b"k", b"value")
     delete(simulation, "a", b"k")
     simulation.run(120_000)
 
     assert all_is_gone(simulation)
-    assert simulation.nodes[name].node.timers.next_due_ms == NEVER
+    assert [simulation.nodes[name].node.timers.next_due_ms for name in NAMES] == [NEVER] * len(NAMES)
 
 
 @pytest.mark.parametrize("away", NAMES)
-def test_reaping_waits_until_a_down_node_returns(away: str) -> None:
+@pytest.mark.parametrize("away_ms", [15_000, pytest.param(300_000, marks=pytest.mark.slow)])
+def test_reaping_waits_until_a_down_node_returns(away: str, away_ms: int) -> None:
     simulation = cluster(limits=SOON)
     others = [name for name in NAMES if name != away]
     for key in KEYS:
@@ -101,7 +102,7 @@ def test_reaping_waits_until_a_down_node_returns(away: str) -> None:
     for key in KEYS:
         delete(simulation, others[0], key)
 
-    simulation.run(300_000)
+    simulation.run(away_ms)
     removed_meanwhile = reaped(simulation)
     response = send_request(simulation, others[0], Explain(request_id(), "", 2_000, "default", KEYS[0]))
     restart(simulation, away)
@@ -175,6 +176,7 @@ def test_all_tombstones_are_reaped_despite_crashes_and_lost_or_duplicated_messag
     assert {type(answer) for answer in answers} == {Absent}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_value_written_after_a_delete_is_never_removed_with_it(seed: int) -> None:
     """Each key is repeatedly written and deleted while reaping runs."""

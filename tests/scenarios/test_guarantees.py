@@ -52,6 +52,7 @@ def test_no_acknowledged_write_is_lost_when_nodes_are_killed(seed: int) -> None:
     assert lost == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_merged_set_contains_every_acknowledged_element(seed: int) -> None:
     simulation, random = faulty_cluster(seed)

@@ -78,6 +78,7 @@ def test_peer_garbage_is_counted_and_the_cluster_stays_available() -> None:
         assert [member.record for member in after.members] == [member.record for member in topology.members]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_mutated_peer_frames_crash_no_thread(seed: int) -> None:
     """Forged frames can mislead a cluster, but must not crash it."""
@@ -161,6 +162,7 @@ def test_garbage_that_arrives_while_a_node_stops_does_not_abort_its_process() ->
                     raw.sendall(random.randbytes(200))
 
 
+@pytest.mark.slow
 def test_a_connection_without_a_handshake_is_closed() -> None:
     with leak_checked_context() as context, node_on_tcp(context) as ports:
         silent = [socket.create_connection(("127.0.0.1", port), timeout=15) for port in ports]

@@ -104,6 +104,7 @@ def script_output(script: str) -> list[str]:
     return done.stderr.splitlines()
 
 
+@pytest.mark.slow
 def test_dropped_lines_are_counted_in_the_next_written_line() -> None:
     script = (
         "import os\n"
@@ -124,6 +125,7 @@ def test_dropped_lines_are_counted_in_the_next_written_line() -> None:
     assert [(each["number"], each.get("lost")) for each in logged] == [(0, 3), (1, None)]
 
 
+@pytest.mark.slow
 def test_without_a_terminal_lines_are_json_with_the_node_and_utc_time() -> None:
     (line,) = process_output()
 
@@ -132,6 +134,7 @@ def test_without_a_terminal_lines_are_json_with_the_node_and_utc_time() -> None:
     assert logged == {"event": "member.down", "level": "warning", "node": "a", "member": "b", "phi": 9.5}
 
 
+@pytest.mark.slow
 def test_on_a_terminal_lines_are_human_readable() -> None:
     (line,) = process_output(on_a_terminal=True)
 

@@ -82,6 +82,7 @@ def test_a_failed_start_leaks_no_resources() -> None:
         server.stop()
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_stops_immediately() -> None:
     with running(5) as cluster:
         spans = []
@@ -94,6 +95,7 @@ def test_an_idle_cluster_stops_immediately() -> None:
     assert max(spans) < 1.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_node_under_load_stops_in_time_with_at_most_one_response_per_request(seed: int) -> None:
     with running() as cluster:

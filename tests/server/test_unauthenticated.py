@@ -71,6 +71,7 @@ def test_an_invalid_handshake_is_disconnected_without_a_response(node: str, port
     assert len(captured) <= len(greeting(b"CURVE"))
 
 
+@pytest.mark.slow
 def test_an_idle_connection_is_closed_while_other_clients_are_served(node: str) -> None:
     host, _, number = node.partition(":")
     with ExitStack() as stack, Client(node, token=token(reads=("default",)), deadline_ms=2_500) as client:
@@ -133,6 +134,7 @@ class RecordingProxy(threading.Thread):
                     (node if ready is client else client).sendall(chunk)
 
 
+@pytest.mark.slow
 def test_a_client_with_a_missing_or_foreign_token_cannot_connect(node: str, tmp_path: Path) -> None:
     _, other = key_file(tmp_path)
     for given in ("", "none", token_of(other)):

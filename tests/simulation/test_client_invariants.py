@@ -1,5 +1,6 @@
 """Each invariant checker rejects a violating history and accepts similar valid ones."""
 
+import pytest
 from simulation.histories import broken, delete, get, put
 
 LOST, BACK, NEEDLESS, STALE, ANSWER = (
@@ -252,6 +253,7 @@ def test_reading_a_value_that_was_never_put_is_a_violation() -> None:
 # Large histories
 
 
+@pytest.mark.slow
 def test_the_checkers_scale_to_a_chain_of_thousands_of_writes() -> None:
     letters = [chr(number) for number in range(0x4E00, 0x4E00 + 2_000)]
     chain = [put(letter, at * 10, at * 10 + 5, letters[at - 1] if at else "") for at, letter in enumerate(letters)]

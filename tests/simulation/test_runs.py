@@ -33,6 +33,7 @@ def run_workload(plan: RunPlan) -> RandomRun:
     return done
 
 
+@pytest.mark.slow
 def test_a_seed_is_reproducible_within_and_across_processes() -> None:
     printed = [
         subprocess.run(
@@ -141,6 +142,7 @@ def test_the_trace_of_a_key_shows_operations_versions_and_faults() -> None:
     assert [int(line.split()[0]) for line in lines] == sorted(int(line.split()[0]) for line in lines)
 
 
+@pytest.mark.slow
 def test_limits_are_reached_in_some_run() -> None:
     wanted = {"requests.overloaded", "hints.refused"}
     reached: set[str] = set()
@@ -155,6 +157,7 @@ def test_limits_are_reached_in_some_run() -> None:
     assert reached == wanted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_kind_of_fault_happens(kind: str) -> None:
     done = run_workload(RunPlan(seed=1, nodes=4, faults=(kind,), seconds=2))

@@ -211,6 +211,7 @@ def numbered(count: int) -> list[bytes]:
     return [b"%06d" % number for number in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("durability", ["always", "interval", "never"])
 def test_a_killed_process_loses_nothing_that_it_committed(tmp_path: Path, durability: str) -> None:
     commit_and_be_killed(tmp_path / "store", durability, 0, 300)
@@ -284,6 +285,7 @@ print("end", flush=True)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("strace"), reason="strace shows what is fsynced")
 @pytest.mark.parametrize(
     ("durability", "fsyncs"),
@@ -418,6 +420,7 @@ store.close()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("durability", ["always", "interval"])
 def test_a_full_disk_fails_the_commit_and_keeps_earlier_commits(tmp_path: Path, durability: str) -> None:
     failed = subprocess.run(
@@ -465,6 +468,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_opening_a_damaged_store_fails_with_rebuild_instructions(tmp_path: Path, damage: str) -> None:
     folder = filled(tmp_path / "store")
@@ -478,6 +482,7 @@ def test_opening_a_damaged_store_fails_with_rebuild_instructions(tmp_path: Path,
     assert "\n" not in str(raised.value)
 
 
+@pytest.mark.slow
 def test_a_table_that_cannot_be_read_is_an_error_and_not_an_absent_key(tmp_path: Path) -> None:
     folder = filled(tmp_path / "store")
     overwrite(one(folder, "*.sst"), 500, 500)
@@ -490,6 +495,7 @@ def test_a_table_that_cannot_be_read_is_an_error_and_not_an_absent_key(tmp_path:
     store.close()
 
 
+@pytest.mark.slow
 def test_a_last_write_torn_by_a_kill_is_dropped(tmp_path: Path) -> None:
     commit_and_be_killed(tmp_path / "store", "interval", 0, 1999)
     watermark = (tmp_path / "store" / "WATERMARK").read_bytes()
@@ -504,6 +510,7 @@ def test_a_last_write_torn_by_a_kill_is_dropped(tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 def test_a_log_torn_by_a_machine_crash_is_replayed_up_to_the_tear(tmp_path: Path) -> None:
     folder = filled(tmp_path / "store")
     overwrite(one(folder, "*.log"), -5000, 100)
@@ -530,6 +537,7 @@ def is_marked(folder):
         return store.get(LOST_WRITES_KEY) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("durability", ["never", "always"])
 @pytest.mark.parametrize("loss", LOSSES)
 def test_a_store_that_lost_commits_stays_marked_across_restarts(tmp_path, loss, durability):

@@ -92,6 +92,7 @@ def test_an_unsent_write_is_not_applied_when_the_node_returns(
         assert db.get("k", deadline_ms=5_000).siblings == ["before"]
 
 
+@pytest.mark.slow
 def test_an_added_node_owns_its_share_when_the_cluster_is_ready(
     zdynamo_cluster: InProcessCluster,
 ) -> None:
@@ -108,6 +109,7 @@ def test_an_added_node_owns_its_share_when_the_cluster_is_ready(
     assert [zdynamo_cluster.client("d").get(f"k{number}", r=3).value for number in range(50)] == list(range(50))
 
 
+@pytest.mark.slow
 def test_data_survives_leave_remove_and_replace(
     zdynamo_cluster_factory: Factory,
 ) -> None:

@@ -23,6 +23,7 @@ def idle() -> SimulatedCluster:
     return simulate()
 
 
+@pytest.mark.slow
 def test_the_simulator_runs_without_importing_pytest() -> None:
     script = "import sys; from zdynamo.testkit import *; simulate(nodes=1); print('pytest' in sys.modules)"
 

@@ -37,6 +37,7 @@ def test_disabled_tracing_creates_no_provider() -> None:
     assert open_export(TracingSettings(), instance="a", on_error=unsaid) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("endpoint", "variables", "posted_to"),
     [

@@ -269,6 +269,7 @@ def check_merge(folder: Path, *arguments: str, **environment: str) -> subprocess
     )
 
 
+@pytest.mark.slow
 def test_a_valid_function_in_the_working_directory_exits_with_0_and_leaves_no_files(folder: Path) -> None:
     before = sorted(folder.iterdir())
 
@@ -279,6 +280,7 @@ def test_a_valid_function_in_the_working_directory_exits_with_0_and_leaves_no_fi
     assert sorted(folder.iterdir()) == before
 
 
+@pytest.mark.slow
 def test_a_module_in_the_working_directory_does_not_shadow_the_standard_library(folder: Path) -> None:
     (folder / "random.py").write_text("raise ImportError('not this one')")
 
@@ -355,6 +357,7 @@ def test_an_uncheckable_function_is_a_one_line_error_with_exit_code_2(arguments:
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_missing_hypothesis_is_reported_with_the_install_command(
     folder: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

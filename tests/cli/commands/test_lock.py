@@ -58,6 +58,7 @@ def is_running(pid):
     return os.path.exists(f"/proc/{int(pid)}")
 
 
+@pytest.mark.slow
 def test_the_command_receives_a_rising_token_and_its_arguments_unchanged(lock, client, capfd):
     script = 'echo "$ZDYNAMO_FENCING_TOKEN $*"'
 
@@ -73,6 +74,7 @@ def test_nodes_started_under_a_lock_ignore_the_token():
     assert "ZDYNAMO_FENCING_TOKEN" in CLIENT_ENVIRONMENT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("script", "code"), [("exit 0", 0), ("exit 42", 42), ("kill -9 $$", 137)])
 def test_the_exit_code_is_the_commands_and_the_lock_is_released(lock, client, script, code):
     done = lock("code", "--", "sh", "-c", script)
@@ -91,6 +93,7 @@ def test_a_held_lock_exits_with_75_without_running_the_command(lock, client, tmp
     assert not (tmp_path / "ran").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "mode", "code", "message"),
     [

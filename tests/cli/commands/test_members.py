@@ -3,6 +3,7 @@
 import json
 from typing import Any
 
+import pytest
 from support.clusters import eventually
 from support.ipc_cluster import IpcCluster, ipc_cluster
 
@@ -32,6 +33,7 @@ def test_leave_returns_after_the_data_is_handed_off() -> None:
         assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
 
 
+@pytest.mark.slow
 def test_leaving_below_n_members_requires_a_flag() -> None:
     with ipc_cluster(3) as cluster:
         refused, done = cluster.run("leave", node="c"), cluster.run("leave", "--fewer-copies", node="c")
@@ -42,6 +44,7 @@ def test_leaving_below_n_members_requires_a_flag() -> None:
         assert owned(cluster) == {"a": 16, "b": 16}
 
 
+@pytest.mark.slow
 def test_removing_a_dead_member_restores_its_replicas_elsewhere() -> None:
     with ipc_cluster(4) as cluster:
         client = cluster.client("a")
@@ -61,6 +64,7 @@ def test_removing_a_dead_member_restores_its_replicas_elsewhere() -> None:
         assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
 
 
+@pytest.mark.slow
 def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
     with ipc_cluster(3) as cluster:
         cluster.client("a").put_many(KEYS)

@@ -25,6 +25,7 @@ def wait_until_all_report_the_loss(cluster):
     wait_until(lambda: json.loads(cluster.run("bucket", "recover", "--json").stdout or "{}").get("down") == [])
 
 
+@pytest.mark.slow
 def test_recovery_after_two_lost_disks_needs_consent_and_every_owner(cluster):
     version = cluster.client().compare_and_set("k", 1, version=0, bucket="stock")
     healthy = cluster.run("bucket", "recover", "--accept-data-loss")

@@ -23,6 +23,7 @@ def test_the_first_seed_is_a_number_or_changes_weekly() -> None:
     assert first_seed("from-date", next_monday) == 202649000000
 
 
+@pytest.mark.slow
 def test_a_summary_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     code = main(["simulate", "--seeds", "2", "--nodes", "3", "--seconds", "3", "--jobs", "2"])
 

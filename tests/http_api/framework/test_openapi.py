@@ -41,6 +41,7 @@ def api() -> "schemathesis.BaseSchema":
     return schemathesis.openapi.from_dict(API)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "method", "path"),
     [("positive", *operation) for operation in OPERATIONS]

@@ -210,6 +210,7 @@ def test_a_head_request_for_the_stream_completes(http: Http) -> None:
     assert (answer.status, answer.body) == (200, b"")
 
 
+@pytest.mark.slow
 def test_an_unresponsive_node_and_its_recovery_are_reported() -> None:
     with InProcessCluster(Shape()) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()
@@ -227,6 +228,7 @@ def test_an_unresponsive_node_and_its_recovery_are_reported() -> None:
         assert http.run(watch()) == ["snapshot", "silent", "snapshot"]
 
 
+@pytest.mark.slow
 def test_a_gateway_fails_over_to_another_node() -> None:
     with InProcessCluster(Shape()) as cluster, http_app(cluster, gateway=True) as http:
         cluster.wait_until_ready()

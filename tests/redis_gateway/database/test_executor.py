@@ -210,6 +210,7 @@ async def test_the_default_ttl_of_a_bucket_does_not_apply(cluster: InProcessClus
         assert await caller.pipeline(*(f"PEXPIRETIME {key}" for key in "abcde"), number=4) == [-1] * 4 + [9 * 10**12]
 
 
+@pytest.mark.slow
 @in_event_loop
 async def test_two_gateways_lose_no_write_while_a_node_is_killed() -> None:
     async def push_and_count(caller: Caller) -> list[tuple[int, int]]:

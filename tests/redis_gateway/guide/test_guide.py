@@ -1,4 +1,4 @@
-"""Check the Redis guide's command list, and run its examples against `zdynamo local`, changing only the port."""
+"""Run the examples of the Redis guide against `zdynamo local`, changing only the port."""
 
 import os
 import re
@@ -13,7 +13,8 @@ from redis import Redis
 from support.local import local
 
 from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
-from zdynamo.redis.session.table import ROWS
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
 GUIDE = (ROOT / "docs" / "guide" / "redis.md").read_text()
@@ -103,18 +104,6 @@ def check_sessions(framework: str, visits: str, interpreter: str, program: Path,
         assert redis.ttl(session) > 0
 
 
-def test_the_guide_lists_exactly_the_implemented_commands() -> None:
-    table = "".join(line for line in section("Commands").splitlines() if line.startswith("|"))
-
-    listed = []
-    for entry in re.findall(r"`(.+?)`", table):
-        name, _, subcommands = entry.partition(" ")
-        listed += [f"{name}|{each}" for each in subcommands.split("/")] if subcommands else [name]
-
-    assert sorted(listed) == sorted(row.name.decode().upper() for row in ROWS if not row.name.endswith(b"|help"))
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("framework", "visits"), [("Django", DJANGO_VISITS), ("Flask", FLASK_VISITS)], ids=["django", "flask"]
 )
@@ -124,7 +113,6 @@ def test_the_python_settings_store_sessions_in_the_cluster(
     check_sessions(framework, visits, sys.executable, tmp_path / "example.py", port)
 
 
-@pytest.mark.slow
 def test_the_express_settings_store_sessions_in_the_cluster(port: int, tmp_path: Path) -> None:
     assert NODE_MODULES.is_dir(), "run `make .venv/node/.installed`, as `make test-slow` does"
     (tmp_path / "node_modules").symlink_to(NODE_MODULES)
@@ -132,7 +120,6 @@ def test_the_express_settings_store_sessions_in_the_cluster(port: int, tmp_path:
     check_sessions("Express", EXPRESS_VISITS, "node", tmp_path / "example.mjs", port)
 
 
-@pytest.mark.slow
 def test_redis_cli_prints_the_output_in_the_readme(port: int) -> None:
     examples = re.findall(r"^\$ redis-cli (.*)\n(.*\n)", (ROOT / "README.md").read_text(), re.MULTILINE)
 

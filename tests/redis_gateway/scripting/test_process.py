@@ -5,50 +5,18 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from functools import wraps
 
 import psutil
 import pytest
-import uvloop
 from support.clusters import eventually
+from support.lua import AT_LIMIT, ENDLESS, INCREMENT, call, in_uvloop, lua_process
 
-from zdynamo.gateway.log import ProcessLog
 from zdynamo.redis.commands import Entry
-from zdynamo.redis.replies import CommandError, Error
+from zdynamo.redis.replies import CommandError
 from zdynamo.redis.scripting.__main__ import OVERDUE
-from zdynamo.redis.scripting.messages import Call
-from zdynamo.redis.scripting.process import REQUESTS_MAX, LuaProcess
-from zdynamo.redis.scripting.source import parse_script
+from zdynamo.redis.scripting.process import LuaProcess
 
 pytestmark = pytest.mark.slow
-
-CPU_LIMIT_S = 0.2  # Hundreds of times what the short scripts need. Waiting for a busy CPU does not count.
-AT_LIMIT = Error(b"ERR the script wrote nothing, because it used over 0.2 s of CPU time: do less work per script")
-
-
-def in_uvloop(test):
-    """Run a test in the gateway's event loop, which aborts the process if a descriptor is closed twice."""
-    return wraps(test)(lambda **fixtures: uvloop.run(test(**fixtures)))
-
-
-def call(source: str) -> Call:
-    return Call(parse_script(source.encode()), [b"key"])
-
-
-INCREMENT = call("return redis.call('INCR', KEYS[1])")
-ENDLESS = call("redis.call('SET', KEYS[1], 100) while true do pcall(function() while true do end end) end")
-SLOW_C_FUNCTION = call("redis.call('SET', KEYS[1], 100) string.find(string.rep('a', 200), string.rep('a*', 30) .. 'b')")
-
-
-@asynccontextmanager
-async def lua_process(timeout_ms: int = 200_000, cpu_limit_s: float = CPU_LIMIT_S) -> AsyncIterator[LuaProcess]:
-    process = LuaProcess(ProcessLog("redis"), timeout_ms=timeout_ms, cpu_limit_s=cpu_limit_s)
-    try:
-        yield process
-    finally:
-        await process.close()
 
 
 async def started(process: LuaProcess, other_than: int | None = None) -> int:
@@ -86,18 +54,6 @@ async def test_every_kind_of_entry_returns_unchanged_and_is_a_new_object_only_af
             assert (touched, type(touched.value), replies) == (entry, type(entry.value), [1, 1])
             assert touched is not entry
         assert await process.run(entries[0], [call("redis.call('DEL', KEYS[1])"), read], 0) == (None, [None, 0])
-
-
-@in_uvloop
-async def test_a_script_at_the_time_limit_writes_nothing_and_all_other_scripts_run_once():
-    async with lua_process() as process:
-        batch = process.run(None, [INCREMENT, ENDLESS, INCREMENT, SLOW_C_FUNCTION, INCREMENT], 0)
-        others = [process.run(Entry(number), [INCREMENT], 0) for number in range(2 * REQUESTS_MAX)]
-
-        result, *results = await asyncio.gather(batch, *others)
-
-    assert result == (Entry(3), [1, AT_LIMIT, 2, AT_LIMIT, 3])
-    assert results == [(Entry(number + 1), [number + 1]) for number in range(2 * REQUESTS_MAX)]
 
 
 @in_uvloop

@@ -102,6 +102,7 @@ async def test_commands_are_counted_by_name_and_outcome(cluster: InProcessCluste
     assert counts == {("get", "ok"): 2, ("get", "error"): 1, ("client|id", "ok"): 1, ("unsupported", "error"): 1}
 
 
+@pytest.mark.slow
 @in_event_loop
 async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:

@@ -82,6 +82,7 @@ def test_a_block_has_the_limits_of_a_request(client: RedisClient, key: str, coun
     assert replies == [OK, QUEUED, ABORTED]
 
 
+@pytest.mark.slow
 def test_a_block_can_load_a_script_and_run_it(client: RedisClient, key: str) -> None:
     source = "return redis.call([[incr]], KEYS[1])"
     sha = hashlib.sha1(source.encode()).hexdigest()

@@ -213,6 +213,7 @@ def test_a_live_member_refutes_a_suspicion(seed: int) -> None:
     assert (accusations(simulation), states(simulation)) == ([], {})
 
 
+@pytest.mark.slow
 def test_a_flapping_member_is_readmitted_with_a_backoff_that_expires() -> None:
     simulation = cluster(1, FIVE)
 
@@ -306,6 +307,7 @@ def test_unanswered_requests_mark_a_heartbeating_node_down_sooner_than_pings(see
     assert states(simulation)["a"] == "b down"
 
 
+@pytest.mark.slow
 def test_many_simultaneous_crashes_cause_no_probe_storm() -> None:
     simulation = MessageCountingSimulation(1, min_members=9)
     for name in NINE:

@@ -51,6 +51,7 @@ def steps(simulation: Simulation) -> set[str]:
     return {node.view.layout.step for node in simulation.nodes.values() if node.view and node.view.layout}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_join_completes_without_losing_writes_when_another_joiner_crashes(seed: int) -> None:
     simulation = cluster(seed)

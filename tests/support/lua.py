@@ -1,0 +1,39 @@
+"""A Lua process with a short time limit, and scripts that reach it."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import wraps
+
+import uvloop
+
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.redis.replies import Error
+from zdynamo.redis.scripting.messages import Call
+from zdynamo.redis.scripting.process import LuaProcess
+from zdynamo.redis.scripting.source import parse_script
+
+CPU_LIMIT_S = 0.2  # Hundreds of times what the short scripts need. Waiting for a busy CPU does not count.
+AT_LIMIT = Error(b"ERR the script wrote nothing, because it used over 0.2 s of CPU time: do less work per script")
+
+
+def in_uvloop(test):
+    """Run a test in the gateway's event loop, which aborts the process if a descriptor is closed twice."""
+    return wraps(test)(lambda **fixtures: uvloop.run(test(**fixtures)))
+
+
+def call(source: str) -> Call:
+    return Call(parse_script(source.encode()), [b"key"])
+
+
+INCREMENT = call("return redis.call('INCR', KEYS[1])")
+ENDLESS = call("redis.call('SET', KEYS[1], 100) while true do pcall(function() while true do end end) end")
+SLOW_C_FUNCTION = call("redis.call('SET', KEYS[1], 100) string.find(string.rep('a', 200), string.rep('a*', 30) .. 'b')")
+
+
+@asynccontextmanager
+async def lua_process(timeout_ms: int = 200_000, cpu_limit_s: float = CPU_LIMIT_S) -> AsyncIterator[LuaProcess]:
+    process = LuaProcess(ProcessLog("redis"), timeout_ms=timeout_ms, cpu_limit_s=cpu_limit_s)
+    try:
+        yield process
+    finally:
+        await process.close()
