@@ -113,7 +113,7 @@ def test_a_forged_proposal_is_detected(sender: str, invariant: str) -> None:
 
 
 def test_the_trace_of_a_key_shows_operations_registers_and_faults() -> None:
-    lines = story(plan(1, "kill"), (BUCKET, b"counter"))
+    lines = story(plan(1, "kill", seconds=20), (BUCKET, b"counter"))
 
     assert any("increment(value=" in line for line in lines)
     assert any("stores" in line and "[term " in line for line in lines)

@@ -3,10 +3,12 @@
 The backup sends the same messages in the same order as `zdynamo backup`, with random delays between nodes.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 from random import Random
 from typing import Literal
+
+from msgspec.structs import replace
 
 from zdynamo.core.admin import checkpoints
 from zdynamo.core.buckets.catalog import Buckets
@@ -22,6 +24,7 @@ from zdynamo.core.membership.restored import (
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, ClientAnswer, DescribeCluster, Topology
 from zdynamo.protocol.cluster import Bucket, MemberRecord
 from zdynamo.protocol.internal import View
+from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
@@ -43,6 +46,7 @@ class SimulatedBackup:
         self._cluster: BackedUpCluster | None = None
         self._participants: list[MemberRecord] = []
         self._waiting: set[str] = set()  # Participants that have not completed the current step.
+        self._held: set[tuple[str, str]] = set()  # Node names, each with an attempt that it may not have dropped.
         self._stores: dict[str, SimulatedStore] = {}
         self._checkpoints: dict[str, CheckpointStepped] = {}  # By node name.
         self.began_ms = self.ended_ms = 0  # All checkpoints were created within this interval.
@@ -58,14 +62,22 @@ class SimulatedBackup:
         simulation = self._simulation
         if self.made:
             return
-        for node in self._participants:  # Drop the checkpoints of the failed attempt.
-            simulation.request(node.name, self._request("drop"), lambda response: None)
+        for name, id in sorted(self._held):  # A node that missed this would refuse further attempts for 30 s.
+            simulation.request(name, replace(self._request("drop"), backup=id), partial(self._on_dropped, name, id))
         self._id = f"{self._random.getrandbits(64):016x}"
         self._stores = {}
         self._gap_ms = int(self._random.choice(GAPS_MS) * self._pace)
         simulation.at(simulation.time_ms + 3 * self._gap_ms, self._begin)  # Retry unless this attempt succeeds.
         if simulation.nodes:
             self._describe(self._random.choice(sorted(simulation.nodes)), partial(self._hold, self._id))
+
+    def _on_dropped(self, name: str, id: str, response: ClientAnswer) -> None:
+        self._held.discard((name, id))
+
+    def finished(self, simulation: Simulation) -> Iterator[Violation]:
+        """Check that an attempt has succeeded."""
+        if not self.made:
+            yield Violation("progress", "no backup has succeeded")
 
     def restore(self) -> None:
         """Replace the running cluster with one restored from this backup."""
@@ -93,6 +105,7 @@ class SimulatedBackup:
         simulation = self._simulation
         self._waiting = {node.name for node in self._participants}
         for name in sorted(self._waiting):
+            self._held.add((name, self._id))
             request = self._request(step)
             done = partial(self._on_step, self._id, step, name)
             at_ms = simulation.time_ms + self._random.randrange(self._gap_ms)

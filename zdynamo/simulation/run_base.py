@@ -5,13 +5,17 @@ import traceback
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
+from random import Random
 from typing import Literal
 
 from msgspec import Struct, field
 
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.cluster import FIRST
+from zdynamo.protocol.levels import BUCKETS_LEVEL
+from zdynamo.simulation.backups import SimulatedBackup
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import Audit
@@ -22,6 +26,7 @@ from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.votes import VOTE_KINDS
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
+from zdynamo.simulation.upgrades import SimulatedUpgrade
 
 ALL_KINDS = KINDS | VOTE_KINDS
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
@@ -52,7 +57,7 @@ class RunResult(Struct, kw_only=True):
     operations: Counter[tuple[str, str]]  # kind and outcome
     faults: list[FaultRecord]
     virtual_ms: int
-    coverage: Counter[str] = field(default_factory=Counter)  # Rare events. An eventual run counts none.
+    coverage: Counter[str] = field(default_factory=Counter)  # Rare events, and what the checks verified.
     history: list[Operation] = []  # The operations of a linearizable run.
 
 
@@ -60,33 +65,42 @@ class Run(ABC):
     """A simulated cluster, its faults and the violations found so far. A subclass adds a workload and its checks."""
 
     poll_ms = POLL_MS  # Interval between checks of the whole cluster.
+    pace: float = 1  # Scales the duration of the steps of the upgrade and the backup.
+    oldest_level = BUCKETS_LEVEL  # The lowest feature level that supports the workload.
     durability = "always"  # The `storage.durability` of every node.
 
-    def __init__(self, plan: RunPlan, simulation: Simulation, faults: FaultSchedule, nodes: int) -> None:
+    def __init__(
+        self, plan: RunPlan, random: Random, simulation: Simulation, faults: FaultSchedule, nodes: int
+    ) -> None:
         self.plan = plan
+        self._random = random
         self.simulation = simulation
         self.faults = faults
         self.names = [chr(ord("a") + number) for number in range(nodes)]
         self.violations: list[Violation] = []
-        self.coverage: Counter[str] = Counter()
+        self.coverage: Counter[str] = Counter(runs=1)
+        self.backup = SimulatedBackup(simulation, self._fork(), self.pace)
+        self.upgrade = SimulatedUpgrade(simulation, self._fork(), self.oldest_level, self.pace)
         simulation.make_disk = self._make_disk
 
     def result(self) -> RunResult:
         """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
         simulation = self.simulation
-        try:
-            if self.form():
-                self.exercise()
-            self.violations += self.check()
+        with self._reporting_errors():
+            if self.form() and self.exercise():
+                self._finish_upgrade_and_backup()
+            self.violations += [*self.check(), *self._late_detections()]
             self.violations += [*cluster_invariants.answered_once(simulation), *cluster_invariants.no_crash(simulation)]
-            if not self.violations:
-                self._check_backup()
-        except Exception as error:
-            self.violations.append(Violation("no-crash", _describe_error(error)))
+        operations = Counter(self.outcomes())
+        if self.backup.made and not self.violations:
+            with self._reporting_errors():
+                self.upgrade.abandon()
+                self.begin_from_backup()
+                self.coverage["restores"] += 1
         return RunResult(
             plan=self.plan,
             violations=self.violations,
-            operations=Counter(self.outcomes()),
+            operations=operations,
             faults=self.faults.log,
             virtual_ms=simulation.time_ms,
             coverage=self.coverage,
@@ -102,8 +116,8 @@ class Run(ABC):
         return self._until([cluster_invariants.one_view, cluster_invariants.all_own], FORMING_MS)
 
     @abstractmethod
-    def exercise(self) -> None:
-        """Apply the workload under faults, heal the faults, and wait for the cluster to converge."""
+    def exercise(self) -> bool:
+        """Apply the workload under faults, and heal them. Return True if the cluster then converges."""
 
     @abstractmethod
     def check(self) -> Iterator[Violation]:
@@ -118,12 +132,36 @@ class Run(ABC):
         """Return the faults, and the operations and stored records of a key, in chronological order."""
 
     @abstractmethod
-    def _check_backup(self) -> None:
-        """Restore the run's backup, if any, and check the restored data."""
+    def begin_from_backup(self) -> None:
+        """Restore the backup, and check that writes acknowledged before it are neither lost nor undone."""
 
     @abstractmethod
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         """Observe the changes that a node commits."""
+
+    @contextmanager
+    def _reporting_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self.violations.append(Violation("no-crash", _describe_error(error)))
+
+    def _begin_faults(self, for_ms: int) -> None:
+        """Inject faults for a period, and start the upgrade and the backup during it."""
+        self.faults.begin(for_ms)
+        self.upgrade.begin(for_ms)
+        self.backup.begin_after(for_ms // 3)
+
+    def _finish_upgrade_and_backup(self) -> None:
+        if not self._until([self.upgrade.finished, self.backup.finished], CONVERGENCE_MS):
+            return
+        if (accepted_ms := self.upgrade.accepted_ms) is not None:
+            self.coverage[f"upgrades from level {self.simulation.bootstrap_level.active}"] += 1
+            self.coverage["upgrades during a fault"] += self.faults.was_active(accepted_ms, accepted_ms)
+        self.coverage["backups during a fault"] += self.faults.was_active(self.backup.began_ms, self.backup.ended_ms)
+
+    def _fork(self) -> Random:
+        return Random(self._random.getrandbits(64))
 
     def _make_disk(self, name: str) -> Disk:
         store = SimulatedStore(f"made at {self.simulation.time_ms}")

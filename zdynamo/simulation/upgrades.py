@@ -1,37 +1,56 @@
-"""Starts some runs with only an old release's features enabled, and finalizes their upgrade under faults."""
+"""Starts most runs at an earlier feature level, and finalizes their upgrade under faults."""
 
 from collections.abc import Iterator
 from random import Random
 
-from zdynamo.protocol.client import FinalizeUpgrade
+from zdynamo.protocol.client import ClientAnswer, FinalizeStarted, FinalizeUpgrade
 from zdynamo.protocol.levels import NEWEST, NEWEST_LEVEL, FeatureLevel
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.simulator import Simulation
 
-OLD_CLUSTER_RATIO = 0.2  # The share of runs that start at the oldest level.
 RETRY_MS = 1_000  # Finalizing is refused while a member is down, so the operator repeats it.
 
 
 class SimulatedUpgrade:
     """The operator of a cluster that may have been created by an earlier release."""
 
-    def __init__(self, simulation: Simulation, random: Random) -> None:
+    def __init__(self, simulation: Simulation, random: Random, oldest_level: int, pace: float = 1) -> None:
+        """Choose the level of the new cluster, which is at least `oldest_level`. `pace` scales the retry interval."""
         self._simulation = simulation
         self._random = random
-        if random.random() < OLD_CLUSTER_RATIO:
-            simulation.bootstrap_level = FeatureLevel()
+        self._retry_ms = int(RETRY_MS * pace)
+        level = random.randint(oldest_level, NEWEST_LEVEL)
+        simulation.bootstrap_level = FeatureLevel(level, level)
+        self.accepted_ms: int | None = None  # When a node first accepted the request to finalize.
+        self._is_abandoned = False
 
-    def begin(self, for_ms: int) -> None:
-        """If the cluster needs an upgrade, try to finalize it repeatedly, from a random time until `for_ms` pass."""
+    def begin(self, within_ms: int) -> None:
+        """If the cluster needs an upgrade, start to finalize it at a random time, and retry until that succeeds."""
         simulation = self._simulation
         if simulation.bootstrap_level != NEWEST:
-            for after_ms in range(self._random.randint(0, for_ms), for_ms, RETRY_MS):
-                simulation.at(simulation.time_ms + after_ms, self._finalize)
+            simulation.at(simulation.time_ms + self._random.randint(0, within_ms), self._finalize)
+
+    def finished(self, simulation: Simulation) -> Iterator[Violation]:
+        """Check that every node has stored the newest feature level."""
+        for name, disk in sorted(simulation.disks.items()):
+            if disk.kept.level != NEWEST:
+                yield Violation("progress", f"the upgrade is not finalized: {name} has {disk.kept.level}")
+
+    def abandon(self) -> None:
+        """Send no more requests."""
+        self._is_abandoned = True
 
     def _finalize(self) -> None:
-        node = self._random.choice(sorted(self._simulation.disks))
+        simulation = self._simulation
+        if self._is_abandoned or not any(self.finished(simulation)):
+            return
         request = FinalizeUpgrade(self._random.randbytes(16), "", NEWEST_LEVEL)
-        self._simulation.request(node, request, lambda _: None)
+        simulation.request(self._random.choice(sorted(simulation.disks)), request, self._on_response)
+        simulation.at(simulation.time_ms + self._retry_ms, self._finalize)
+
+    def _on_response(self, response: ClientAnswer) -> None:
+        if isinstance(response, FinalizeStarted) and self.accepted_ms is None:
+            self.accepted_ms = self._simulation.time_ms
 
 
 def one_level(simulation: Simulation) -> Iterator[Violation]:

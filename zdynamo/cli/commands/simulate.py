@@ -32,7 +32,8 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
     "stall-accept, vote-and-lose-disk, blackout, lost-majority"
 )
-CONSISTENCIES = ("mixed", "eventual", "linearizable", "convergent")
+RUN_KINDS = ("eventual", "linearizable", "convergent")
+CONSISTENCIES = ("mixed", *RUN_KINDS)
 MIXED_KINDS = ("linearizable", "eventual", "eventual", "convergent", "eventual")  # Indexed by the seed modulo 5.
 
 
@@ -210,7 +211,7 @@ def _show(done: "list[RunResult]", cpu_s: float) -> None:
         show_table(
             ("FAULTS", "COUNT"), [(name, f"{number:,}") for name, number in faults.most_common()], right=("COUNT",)
         )
-    for kind in ("linearizable", "convergent"):
+    for kind in RUN_KINDS:
         if rows := [(name, f"{number:,}") for name, number in _coverage(done, kind).items()]:
             show_table((kind.upper(), "COUNT"), rows, right=("COUNT",))
     sys.stdout.flush()
@@ -277,8 +278,7 @@ def _document(
         "processor_s": round(cpu_s, 3),
         "operations": {f"{kind} {outcome}": number for (kind, outcome), number in sorted(operations.items())},
         "faults": dict(sorted(faults.items())),
-        "linearizable": _coverage(done, "linearizable"),
-        "convergent": _coverage(done, "convergent"),
+        **{kind: _coverage(done, kind) for kind in RUN_KINDS},
         "failed": [
             {
                 "seed": result.plan.seed,

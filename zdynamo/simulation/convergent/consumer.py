@@ -57,6 +57,11 @@ class Consumer:
         changes = [each for each in self.history.deliveries if each.key]
         return replace(self.history, name=name, deliveries=changes[: max(0, len(changes) - back)])
 
+    def close(self) -> None:
+        """Exit without unsubscribing."""
+        self._is_paused = True
+        self._driver.close()
+
     def check(self) -> Iterator[Violation]:
         yield from self.violations
         yield from ordered(self.history)
@@ -155,10 +160,9 @@ class Consumer:
         return self._driver.unreachable.clear
 
     def _crash(self) -> Callable[[], None]:
-        """Exit without unsubscribing, and later resume from a state that may be a few events old."""
+        """Exit, and later resume from a state that may be a few events old."""
         self.violations = list(self.check())
-        self._is_paused = True
-        self._driver.close()
+        self.close()
         self.counts["resumed consumers"] += 1
         self._note("crashes")
 

@@ -43,6 +43,18 @@ class TypeRecorder:
         for request, dot in {sibling.request[:REQUEST_BYTES]: sibling.dot for sibling in new}.items():
             self.attempts[request].append(Attempt(self._simulation.time_ms, dot, record.clock))
 
+    def rewind(self, began_ms: int, ended_ms: int) -> None:
+        """Keep only the updates that a backup made in this interval may contain, and forget all readings.
+
+        An update that ended before the backup began must be present. One that overlaps the backup may be present.
+        """
+        for history in self.histories.values():
+            history.readings.clear()
+            history.updates = [update for update in history.updates if update.begin_ms <= ended_ms]
+            for update in history.updates:
+                if update.outcome == "ok" and update.end_ms >= began_ms:
+                    update.outcome = "unknown"
+
     def trace(self, place: Key | None) -> list[Line]:
         """Return the start and the end of each update of a key, and its readings."""
         if place is None or place not in self.histories:

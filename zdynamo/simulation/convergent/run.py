@@ -63,6 +63,7 @@ class ConvergentRun(Run):
     """Writers and watches work under faults. All must then agree, both before and after every key is emptied."""
 
     poll_ms = 100
+    pace = WORKLOAD_PACE
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         """Derive the run from the plan's seed. Record every stored version of the key `versions_of`, if given."""
@@ -88,10 +89,9 @@ class ConvergentRun(Run):
         kinds = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
         chosen = {name: ALL_KINDS[name] for name in kinds}
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=w - 1, lanes=LANES, pace=FAULT_PACE)
-        super().__init__(plan, simulation, faults, count)
+        super().__init__(plan, random, simulation, faults, count)
         self.recorder = TypeRecorder(simulation)
         self.consumers: list[Consumer] = []
-        self.coverage["runs"] = 1
         self._scripts, self._dots, self._commits = Scripts(simulation), DotRegistry(), CommitLog()
         self._versions = Versions(versions_of, simulation.partitions) if versions_of else None
         self._values: dict[Key, Value] = {}  # The results of the last final reads.
@@ -99,9 +99,8 @@ class ConvergentRun(Run):
         simulation.buckets = bucket_sections(limits, is_strict=random.random() < STRICT_RATIO)
         simulation.on_answer = self._commits.on_answer
 
-    def exercise(self) -> None:
-        if self.work() and self.work_again():
-            self.empty()
+    def exercise(self) -> bool:
+        return self.work() and self.work_again() and self.empty()
 
     def check(self) -> Iterator[Violation]:
         yield from self._check_types()
@@ -115,16 +114,14 @@ class ConvergentRun(Run):
     def work(self) -> bool:
         """Run writers and consumers under faults. Return True if the replicas and the watches then converge."""
         simulation, random = self.simulation, self._random
-        self._cluster = next(node.view.cluster for node in simulation.nodes.values() if node.view)
-        self._driver = connect(simulation, self._fork(), self._cluster)
-        self._writers = [connect(simulation, self._fork(), self._cluster, is_faulty=True) for _ in range(CLIENTS)]
+        self._connect()
         if not self._until([_buckets_created], FORMING_MS):
             return False
         for_ms = int(self.plan.seconds * 1_000 * WORKLOAD_PACE)
         end_ms = simulation.time_ms + for_ms
         for number, bucket in enumerate((*PLAIN_BUCKETS, random.choice(list(KINDS)))):
             simulation.at(simulation.time_ms + random.choice((0, 0, for_ms // 2)), self._watch, number, bucket, end_ms)
-        self.faults.begin(for_ms)
+        self._begin_faults(for_ms)
         self._write("c", for_ms, think_ms=random.choice((300, 500)))
         self.faults.end_all()
         return not self.violations and self._converge()
@@ -158,9 +155,38 @@ class ConvergentRun(Run):
         self._values.clear()
         return self._until([self._watches_converged], CAUGHT_UP_MS)
 
+    def begin_from_backup(self) -> None:
+        """Restore the backup. Counters, sets and maps must continue from a point during the backup."""
+        for consumer in self.consumers:
+            consumer.close()
+        for driver in (self._driver, *self._writers):
+            driver.close()
+        self.backup.restore()
+        self.recorder.rewind(self.backup.began_ms, self.backup.ended_ms)
+        if not self._until(CONVERGED, CONVERGENCE_MS):
+            return
+        self._connect()
+        self._read_typed_keys()
+        self.violations += self._check_restored()
+        self._write("r", AGAIN_MS, think_ms=200)
+        if self._until([self._scripts.finished, *CONVERGED], CONVERGENCE_MS):
+            self._read_typed_keys()
+            self.violations += (each for checker in self._checkers() for each in checker.violations())
+            self.violations += self._dots.violations
+
     def trace(self, key: Key | None) -> list[str]:
         lines = [*self.recorder.trace(key), *(line for each in self.consumers for line in each.trace(key))]
         return list(format_trace([], self.faults.log, lines + (self._versions.lines if self._versions else [])))
+
+    def _connect(self) -> None:
+        simulation = self.simulation
+        self._cluster = next(node.view.cluster for node in simulation.nodes.values() if node.view)
+        self._driver = connect(simulation, self._fork(), self._cluster)
+        self._writers = [connect(simulation, self._fork(), self._cluster, is_faulty=True) for _ in range(CLIENTS)]
+
+    def _read_typed_keys(self) -> None:
+        session = self._session("final")
+        self._complete(session.read_finally(place, self._values) for place in self.recorder.histories)
 
     def _watch(self, number: int, bucket: str, until_ms: int) -> None:
         key = self._random.choice((b"", b"", b"a/", b"a/", self._random.choice(KEYS)))
@@ -220,14 +246,23 @@ class ConvergentRun(Run):
             yield from consumer.check()
             self.coverage.update(consumer.counts)
 
-    def _check_types(self) -> Iterator[Violation]:
+    def _checkers(self) -> Iterator[TypeChecker]:
+        """Yield a checker for the history of each typed key."""
         is_vouched, clock_errors_ms = self._vouched_predicate(), expiry_tolerance_ms(self.faults)
         for place, history in self.recorder.histories.items():
             for update in history.updates:
                 update.vouched = is_vouched(place, update.begin_ms, update.end_ms)
             for reading in history.readings:
                 reading.strict &= is_vouched(place, reading.begin_ms, reading.end_ms)
-            checker = TypeChecker(history, lambda ms: clock_errors_ms(ms) + self.simulation.limits.clock_skew_ms)
+            yield TypeChecker(history, lambda ms: clock_errors_ms(ms) + self.simulation.limits.clock_skew_ms)
+
+    def _check_restored(self) -> Iterator[Violation]:
+        for checker in self._checkers():
+            yield from checker.violations()
+            self.coverage["restored writes verified"] += len(checker.kept) + len(checker.removed)
+
+    def _check_types(self) -> Iterator[Violation]:
+        for history, checker in zip(self.recorder.histories.values(), self._checkers(), strict=True):
             yield from checker.violations()
             yield from self._durable_at_reply(history)
             self.coverage[f"{history.kind} writes verified as present"] += len(checker.kept)
@@ -260,12 +295,6 @@ class ConvergentRun(Run):
 
     def _session(self, name: str) -> Session:
         return Session(name, self.simulation, self.recorder, self._fork())
-
-    def _fork(self) -> Random:
-        return Random(self._random.getrandbits(64))
-
-    def _check_backup(self) -> None:
-        """Do nothing: a convergent run makes no backup."""
 
     def _make_disk(self, name: str) -> Disk:
         disk = super()._make_disk(name)

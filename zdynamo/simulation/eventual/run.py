@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.background import CompareHashes, Hashes
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
+from zdynamo.protocol.levels import OLDEST_LEVEL
 from zdynamo.protocol.peer import Hello, Ping, Pong, Table
-from zdynamo.simulation.backups import SimulatedBackup
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.acknowledgements import CommitLog, puts_overwrite
 from zdynamo.simulation.checks.client_invariants import Violation, check
@@ -24,7 +24,7 @@ from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.run_base import CONVERGENCE_MS, POLL_MS, REAPED_MS, Run, RunPlan
 from zdynamo.simulation.simulator import Simulation
-from zdynamo.simulation.upgrades import SimulatedUpgrade, one_level
+from zdynamo.simulation.upgrades import one_level
 
 NODES = (3, 9)
 QUORUMS = ((3, 2, 2),) * 8 + ((3, 1, 3), (3, 3, 1), (5, 3, 3))  # N, R, W
@@ -38,6 +38,8 @@ IDLE_MESSAGES = frozenset({Ping, Pong, Table, Hello, CompareHashes, Hashes})  # 
 
 class RandomRun(Run):
     """A seeded run, divided into phases so that tests can inspect it between them."""
+
+    oldest_level = OLDEST_LEVEL
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         """Derive the run from the plan's seed. Record every stored version of the key `versions_of`, if given."""
@@ -56,20 +58,16 @@ class RandomRun(Run):
         self.workload = Workload(simulation, Random(random.getrandbits(64)), load)
         kinds = {name: KINDS[name] for name in plan.faults if name in KINDS}
         faults = FaultSchedule(simulation, Random(random.getrandbits(64)), kinds, losses=w - 1)
-        super().__init__(plan, simulation, faults, count)
-        self.backup = SimulatedBackup(simulation, Random(random.getrandbits(64)))
-        self.upgrade = SimulatedUpgrade(simulation, Random(random.getrandbits(64)))
+        super().__init__(plan, random, simulation, faults, count)
         if random.random() < BOUNDED_MONITORING:
             simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
         self.versions = Versions(versions_of, simulation.partitions) if versions_of else None
 
-    def exercise(self) -> None:
-        if self.work() and self.come_to_rest():
-            self.stay_quiet()
+    def exercise(self) -> bool:
+        return self.work() and self.come_to_rest() and self.stay_quiet()
 
     def check(self) -> Iterator[Violation]:
         history, w = self.history(), self.simulation.limits.w
-        yield from self._late_detections()
         yield from self.dots.violations
         yield from check(history)
         yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions)
@@ -87,9 +85,7 @@ class RandomRun(Run):
         """Run the workload under faults, then heal them. Return True if all sessions finish without a violation."""
         for_ms = int(self.plan.seconds * 1_000)
         self.workload.begin(for_ms)
-        self.faults.begin(for_ms)
-        self.upgrade.begin(for_ms)
-        self.backup.begin_after(for_ms // 3)
+        self._begin_faults(for_ms)
         self._run_for(for_ms)
         self.faults.end_all()
         deadline_ms = max(self.workload.plan.deadlines_ms)
@@ -101,7 +97,7 @@ class RandomRun(Run):
     def come_to_rest(self) -> bool:
         """Wait for the cluster to converge and purge its tombstones. Return True if it does so in time."""
         has_recovered = self._until([cluster_invariants.one_view, cluster_invariants.settled], CONVERGENCE_MS)
-        if not has_recovered or not self._until(CONVERGED, CONVERGENCE_MS):
+        if not has_recovered or not self._until([*CONVERGED, self.upgrade.finished], CONVERGENCE_MS):
             return False
         self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)  # Let all short TTLs expire.
         return self._until([cluster_invariants.reaped], REAPED_MS)
@@ -126,6 +122,7 @@ class RandomRun(Run):
             history = self.history()
             history.operations = history.as_of_backup(self.backup.began_ms, self.backup.ended_ms)
             self.violations += check(history)
+            self.coverage["restored writes verified"] += sum(each.outcome == "ok" for each in history.operations)
 
     def history(self) -> History:
         """Return the history so far, with the values that the replicas store now."""
@@ -146,10 +143,6 @@ class RandomRun(Run):
             clock_errors=undetectable_errors(self.faults),
             answers_late_ms=0,  # Simulated client timers are exact.
         )
-
-    def _check_backup(self) -> None:
-        if self.backup.made:
-            self.begin_from_backup()
 
     def _make_disk(self, name: str) -> Disk:
         disk = super()._make_disk(name)

@@ -201,6 +201,10 @@ class FaultSchedule:
         self._voter_ids = dict(layout.voter_ids) or dict(current.values()) | self._voter_ids
         return {name for name, (node, number) in current.items() if self._voter_ids.get(node, number) != number}
 
+    def was_active(self, begin_ms: int, end_ms: int) -> bool:
+        """Return True if a fault that has ended overlaps the interval."""
+        return any(fault.begin_ms <= end_ms and begin_ms < fault.end_ms for fault in self.log)
+
     def span(self, low_ms: int, high_ms: int) -> int:
         return int(self.random.randint(low_ms, high_ms) * self._pace)
 

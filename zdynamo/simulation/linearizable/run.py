@@ -12,7 +12,6 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import SEQUENCE_BITS, decode_register
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import DataRequest
-from zdynamo.simulation.backups import SimulatedBackup
 from zdynamo.simulation.checks import cluster_invariants, linearizability
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, Audit, place_of
@@ -36,7 +35,6 @@ KINDS_RATIO = 0.35  # Each run uses a random subset of the faults, so that some 
 EARLY_FAULTS_RATIO = 0.15  # The share of runs whose faults begin before the bucket is created.
 SLOW_GOSSIP_RATIO = 0.6  # These runs are cheaper, and their faults usually end before a node is marked down.
 SETTINGS_RATIO = 0.25
-BACKUP_RATIO = 0.15
 UNAVAILABLE_MS = 3_000  # How long a run that has lost a majority keeps trying to read.
 CONVERGED: list[Audit] = [
     cluster_invariants.at_rest,
@@ -50,6 +48,7 @@ class LinearizableRun(Run):
     """Clients contend for a few keys under faults. The cluster must then serve every key and reap all registers."""
 
     poll_ms = 100
+    pace = PACE / 2
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         """Derive the run from the plan's seed. It records the stored versions of every key, not only `versions_of`."""
@@ -73,12 +72,11 @@ class LinearizableRun(Run):
         kinds = [name for name in plan.faults if random.random() < KINDS_RATIO] or plan.faults
         chosen = {name: ALL_KINDS[name] for name in kinds}
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=n // 2, lanes=LANES, pace=PACE)
-        super().__init__(plan, simulation, faults, count)
+        super().__init__(plan, random, simulation, faults, count)
         self.durability = random.choice(("always", "interval", "never"))
         load = LinearizablePlan(think_ms=random.choice((250, 500, 1_000)))
         self.workload = LinearizableWorkload(simulation, self._fork(), load)
         self.administrator = Administrator(simulation, self._fork())
-        self.backup = SimulatedBackup(simulation, self._fork(), pace=PACE / 2)
         self.history: list[Operation] = []
         self.observer = RegisterObserver(simulation, "")
         self._commits: list[tuple[int, str, bytes, bytes | None]] = []  # Time, node, storage key and stored record.
@@ -86,9 +84,8 @@ class LinearizableRun(Run):
     def result(self) -> RunResult:
         return replace(super().result(), history=self.history)
 
-    def exercise(self) -> None:
-        if self.work():
-            self.come_to_rest()
+    def exercise(self) -> bool:
+        return self.work() and self.come_to_rest()
 
     def check(self) -> Iterator[Violation]:
         self.history = self._recorded()
@@ -96,7 +93,6 @@ class LinearizableRun(Run):
         yield from self.observer.violations
         yield from _findings(self.history)
         yield from self._overlapping_leases()
-        yield from self._late_detections()
 
     def outcomes(self) -> Iterator[tuple[str, str]]:
         return ((f"linearizable {each.action}", each.outcome) for each in self.history)
@@ -114,15 +110,13 @@ class LinearizableRun(Run):
         if not self._until([self.workload.scripts.finished], CONVERGENCE_MS):
             return False
         workload.begin(for_ms, cluster)
-        self.faults.begin(for_ms)
+        self._begin_faults(for_ms)
         if random.random() < SETTINGS_RATIO:
             race_ms = 100 + random.random() * for_ms
             workload.start(self.administrator.change_settings(for_ms), operator, "operator")
             workload.start(self.administrator.create_raced_bucket(race_ms), operator, "operator")
             put = self.administrator.put_in_raced_bucket(race_ms + random.randint(-20, 40))
             workload.start(put, workload.connect(cluster, is_faulty=True), "racer")
-        if random.random() < BACKUP_RATIO:
-            self.backup.begin_after(for_ms // 3)
         self._run_for(for_ms)
         self.faults.end_all()
         return self._until([self.workload.scripts.finished], CONVERGENCE_MS) and not self.violations
@@ -157,7 +151,7 @@ class LinearizableRun(Run):
             self._start_on_all_keys(lambda key: [make_get(key, BUCKET), put(key), make_get(key, BUCKET)])
             self._until([self.workload.scripts.finished], CONVERGENCE_MS)
             self.violations += [*self.observer.violations, *_findings(earlier + self._recorded())]
-            self.coverage["restores"] += 1
+            self.coverage["restored writes verified"] += sum(_is_acknowledged_write(each) for each in earlier)
 
     def trace(self, key: Key | None) -> list[str]:
         lines: list[Line] = [
@@ -193,10 +187,6 @@ class LinearizableRun(Run):
         self.observer.check_majorities()
         super()._check_always()
 
-    def _check_backup(self) -> None:
-        if self.backup.made:
-            self.begin_from_backup()
-
     def _recorded(self) -> list[Operation]:
         return self.workload.recorder.history(expiry_tolerance_ms(self.faults))
 
@@ -218,14 +208,10 @@ class LinearizableRun(Run):
                 reaped.remove(key)
                 coverage["keys recreated after reaping"] += 1
         coverage.update(self.observer.counts)
-        coverage["runs"] += 1
         coverage["runs that lost a majority"] += self._has_lost_majority
         coverage["leases"] += len(self.workload.leases)
         coverage["bucket changes"] += self.administrator.changes
         coverage["catch-ups"] += sum(event.name == "linearizable.caught_up" for _, _, event in self.simulation.notes)
-
-    def _fork(self) -> Random:
-        return Random(self._random.getrandbits(64))
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         at_ms = self.simulation.time_ms
@@ -235,6 +221,10 @@ class LinearizableRun(Run):
 def _findings(history: list[Operation]) -> Iterator[Violation]:
     for finding in linearizability.check(history):
         yield Violation("linearizable", str(finding), (BUCKET, finding.key.encode()))
+
+
+def _is_acknowledged_write(operation: Operation) -> bool:
+    return operation.action != "get" and operation.outcome == "ok"
 
 
 def _is_tombstone(stored: bytes) -> bool:

@@ -1,0 +1,40 @@
+"""Every kind of run finalizes an upgrade under faults, restores a backup, and checks the restored data."""
+
+from collections import Counter
+
+import pytest
+
+from zdynamo.simulation.runs import RUNS, RunPlan, run
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", RUNS)
+def test_runs_upgrade_from_every_level_and_restore_a_backup(kind):
+    wanted = {"upgrades from level 2", "upgrades during a fault", "backups during a fault", "restored writes verified"}
+    wanted |= {"upgrades from level 1"} if kind == "eventual" else set()
+    reached = Counter()
+
+    for seed in range(1, 20):  # A few are enough.
+        result = run(RunPlan(seed=seed, nodes=3, faults=("kill", "loss"), seconds=8, kind=kind))
+        assert (result.violations, result.coverage["restores"]) == ([], 1)
+        reached += result.coverage
+        if wanted <= reached.keys():
+            break
+
+    assert wanted <= reached.keys()
+
+
+@pytest.mark.parametrize(
+    ("kind", "seconds", "invariant"),
+    [("eventual", 6, "no-lost-write"), ("linearizable", 6, "linearizable"), ("convergent", 12, "no-lost-update")],
+)
+def test_a_backup_that_lacks_acknowledged_writes_is_a_violation(kind, seconds, invariant):
+    done = RUNS[kind](RunPlan(seed=1, nodes=3, faults=(), seconds=seconds, kind=kind), None)
+    assert done.form() and done.work()
+    done.simulation.run_until(lambda: done.backup.made)
+    assert list(done.check()) == []
+
+    done.backup.began_ms = done.backup.ended_ms = done.simulation.time_ms  # Later than its checkpoints.
+    done.begin_from_backup()
+
+    assert invariant in {violation.promise for violation in done.violations}
