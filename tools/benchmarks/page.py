@@ -11,17 +11,38 @@ from msgspec.structs import astuple
 from peers import Comparison
 
 from benchmarks.consensus import linearizable as consensus
+from benchmarks.failures.availability import SETTLING_SECONDS, FailureTable
+from benchmarks.failures.clusters import SLOW_MS
+from benchmarks.failures.load import DEADLINE_SECONDS
 from benchmarks.redis_gateway.failover import Comparison as FailoverComparison
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
 from benchmarks.watches.watch import Result as WatchResult
-from zdynamo.console import counted
 
 Figures = dict[str, dict[str, float]]  # By row and column.
 
 INTRODUCTION = """`make bench` generates this page. {method} Unless stated otherwise, clusters have three nodes, N=3,
 R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache. Nodes and clients share one machine,
 whose speed varies between runs, so compare figures only within a table."""
+AVAILABILITY = """`tools/bench.py availability` sends {rate:,} requests per second, half gets and half puts, while one
+of three nodes has failed. Latencies are in milliseconds and count from the intended send time. The late p99 covers the
+requests from {settling:g} s after the fault began. A request fails after an error or {deadline:g} s, and counts as
+taking at least that long."""
+AVAILABILITY_METHOD = """Each row uses a new cluster with one network namespace per node, and fsync before every
+acknowledgement. A node is killed with SIGKILL and paused with SIGSTOP. A slow node's packets are delayed by {delay:g}
+ms in each direction. An isolated node's packets to and from its peers are dropped, but the client still reaches it.
+zdynamo uses `AsyncClient` with the default settings. Only its ordinary buckets are not linearizable."""
+AVAILABILITY_ETCD = """etcd has its default settings, including an election timeout of 1 s. Its client uses all
+endpoints in turn, and avoids one that fails or takes {retry_ms} ms until a background read succeeds. It then repeats
+the request on a healthy endpoint, and accepts the first response. This retry timeout sets etcd's p99.9 when a follower
+is paused, slow or isolated."""
+SYSTEMS = {
+    "ordinary": "zdynamo, ordinary bucket",
+    "linearizable": "zdynamo, linearizable bucket",
+    "etcd-leader": "etcd {version}, leader fails",
+    "etcd-follower": "etcd {version}, follower fails",
+}
+FAULTS = {"none": "None", "kill": "Killed", "pause": "Paused", "slow": f"{SLOW_MS} ms slow", "isolate": "Isolated"}
 PEERS = """`tools/peers.py` runs the systems in alternating rounds. Cells show operations per second, with p99 latency
 in milliseconds in parentheses. Each ratio is the median of zdynamo's throughput divided by the other system's: below 1,
 zdynamo is slower. `put:64` means 64 concurrent puts from one minimal pipelining client, and `mixed` is half gets.
@@ -64,6 +85,7 @@ TABLES = {
         "only replicates a dictionary. Its gets return no values.",
     ),
 }
+SECTIONS = ("availability", "peers", "linearizable", "watch", "failover", "redis", *TABLES)  # In the order of the page.
 GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
 PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
 
@@ -81,18 +103,22 @@ class Section(Struct, omit_defaults=True):
     failover: FailoverComparison | None = None
     redis: RateComparison | None = None
     idle_connections: IdleResult | None = None
+    availability: FailureTable | None = None
 
     @property
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.failover or self.idle_connections
-        return comparison.holds if comparison else all(all(row.values()) for row in self.figures.values())
+        result = comparison or self.availability
+        return result.holds if result else all(all(row.values()) for row in self.figures.values())
 
     def method(self, stated_environment: str = "") -> str:
         """Describe the measurement, omitting the environment if the page has already stated the same one."""
         environment = "" if self.environment == stated_environment else f" ({self.environment})"
         if self.watch:
             return f"Figures are from one run{environment}."
-        return f"Figures are medians of {counted(self.rounds, 'round')} of {self.seconds:g} s{environment}."
+        if self.rounds == 1:
+            return f"Figures are from one run of {self.seconds:g} s{environment}."
+        return f"Figures are medians of {self.rounds} rounds of {self.seconds:g} s{environment}."
 
 
 def write_page(sections: dict[str, Section], folder: Path) -> Path:
@@ -102,9 +128,11 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     """
     method, environment = mode([(section.method(), section.environment) for section in sections.values()] or [("", "")])
     blocks = ["# Benchmarks", INTRODUCTION.format(method=method)]
-    for name in filter(sections.__contains__, ["peers", "linearizable", "watch", "failover", "redis", *TABLES]):
+    for name in filter(sections.__contains__, SECTIONS):
         section = sections[name]
-        if section.comparison:
+        if section.availability:
+            blocks += _availability(section.availability)
+        elif section.comparison:
             blocks += _comparison(section.comparison)
         elif section.linearizable:
             blocks += _linearizable(section.linearizable)
@@ -122,6 +150,25 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     wrapped = (block if block.startswith("|") else fill(block, 120, break_on_hyphens=False) for block in blocks)
     page.write_text("\n\n".join(wrapped) + "\n")
     return page
+
+
+def _availability(table: FailureTable) -> Iterator[str]:
+    yield "## Node failures"
+    yield AVAILABILITY.format(rate=table.rate, settling=SETTLING_SECONDS, deadline=DEADLINE_SECONDS)
+    titles = {system: title.format(version=table.etcd_version) for system, title in SYSTEMS.items()}
+    rows = []
+    for system, title in titles.items():
+        for row in (row for row in table.results if row.system == system):
+            figures = map(format_cell, (row.failed, row.p50_ms, row.p99_ms, row.p999_ms, row.late_p99_ms))
+            is_healthy_etcd = system.startswith("etcd") and row.fault == "none"
+            rows.append([title.partition(",")[0] if is_healthy_etcd else title, FAULTS[row.fault], *figures])
+    yield _table(["System", "Fault", "Failed", "p50", "p99", "p99.9", "Late p99"], rows, labels=2)
+    yield AVAILABILITY_METHOD.format(delay=SLOW_MS / 2)
+    yield AVAILABILITY_ETCD.format(retry_ms=table.etcd_retry_ms)
+    slow = (row for row in table.results if row.slow_puts_percent is not None)
+    if shares := " and ".join(f"{row.slow_puts_percent:g}% of the {row.system} puts" for row in slow):
+        yield f"While it was slow, the zdynamo node coordinated {shares}."
+    yield from (f"Error in {problem}." for problem in table.problems)
 
 
 def _comparison(comparison: Comparison) -> Iterator[str]:
@@ -203,6 +250,7 @@ def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
         yield f"![{title}]({GENERATED}/{PLOTS[name]})"
 
 
-def _table(header: list[str], rows: Iterable[list[str]]) -> str:
+def _table(header: list[str], rows: Iterable[list[str]], labels: int = 1) -> str:
+    """Format a Markdown table whose first `labels` columns are aligned left."""
     first, *rest = ("| " + " | ".join(row) + " |" for row in [header, *rows])
-    return "\n".join([first, "|---|" + "--:|" * (len(header) - 1), *rest])
+    return "\n".join([first, "|" + "---|" * labels + "--:|" * (len(header) - labels), *rest])

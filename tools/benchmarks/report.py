@@ -6,8 +6,9 @@ Sections that are not measured keep their saved figures.
     tools/bench.py report
     tools/bench.py report --only peers --rounds 5 --etcd etcd ~/etcd/bin/etcd
     tools/bench.py report --only failover redis --seconds 2
-    tools/bench.py report --render                       measure nothing
-    tools/bench.py report --render --peers-json FILE     use the saved output of tools/peers.py --json
+    tools/bench.py report --only availability --rounds 1  as root; a round takes about five minutes
+    tools/bench.py report --render                        measure nothing
+    tools/bench.py report --render --peers-json FILE      use the saved output of tools/peers.py --json
 """
 
 import os
@@ -26,13 +27,15 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 import peers
 from harness.cluster import running_cluster
+from harness.hosts import why_unavailable
 from harness.measurement import OPERATIONS, Rounds, Seconds, alternate, measure_without_errors
 from harness.output import track
 from msgspec import Struct
 
 from benchmarks import ceiling, throughput
 from benchmarks.consensus import linearizable
-from benchmarks.page import GENERATED, Figures, Section, write_page
+from benchmarks.failures import availability
+from benchmarks.page import GENERATED, SECTIONS, Figures, Section, write_page
 from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
 from benchmarks.watches import watch
 from zdynamo import Client, Value, __version__
@@ -49,10 +52,8 @@ YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # Share of gets, by workload.
 COUNTER_BUCKET = "counters"
 ZIPFIAN = 0.99  # YCSB's exponent.
 SEQUENCE_LENGTH = 200_000  # A workload repeats after this many operations.
-SECTIONS = (
-    "peers", "linearizable", "watch", "failover", "redis", "counters", "engines", "workloads", "nodes", "sizes", "bare",
-)  # fmt: skip
 REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.
+    ("availability", "etcd", "etcd"),
     ("linearizable", "etcd", "etcd"),
     ("watch", "etcd", "etcd"),
     ("failover", "redis", "redis-server"),
@@ -108,6 +109,9 @@ def run(options: Options) -> Report:
         if name in names and options.only == SECTIONS and not (getattr(options, flag) or which(program)):
             note(f"{program} was not found, so the section {name} is not measured: install it, or pass --{flag} PATH")
             names.remove(name)
+    if "availability" in names and options.only == SECTIONS and (reason := why_unavailable()):
+        note(f"{reason}, so the section availability is not measured")
+        names.remove("availability")
     report = _read_json(path, Report) if path.exists() or not names else Report()
     path.parent.mkdir(parents=True, exist_ok=True)
     for name in names:
@@ -133,13 +137,16 @@ def _read_json(path: Path, kind: type[T]) -> T:
 def measure_section(name: str, options: Options) -> Section:
     machine = f"{os.cpu_count()} cores ({platform.machine()}), Python {platform.python_version()}"
     environment = f"zdynamo {__version__}, {machine}, {datetime.now(UTC):%B %Y}"
+    etcd, redis = [*options.etcd, "etcd"][0], [*options.redis, "redis-server"][0]
+    if name == "availability":
+        faults = availability.Options(rounds=options.rounds, etcd=etcd)
+        return Section(environment, faults.rounds, faults.seconds, availability=availability.run(faults))
     if name == "linearizable":
-        chosen = linearizable.Options(seconds=options.seconds, rounds=options.rounds, etcd=[*options.etcd, "etcd"][0])
+        chosen = linearizable.Options(seconds=options.seconds, rounds=options.rounds, etcd=etcd)
         return Section(environment, options.rounds, options.seconds, linearizable=linearizable.run(chosen))
     if name == "watch":
-        watched = watch.run(watch.Options(etcd=[*options.etcd, "etcd"][0]))
+        watched = watch.run(watch.Options(etcd=etcd))
         return Section(environment, options.rounds, options.seconds, watch=watched)
-    redis = [*options.redis, "redis-server"][0]
     if name == "failover":
         failures = failover.Options(rounds=options.rounds, redis=redis)
         return Section(environment, failures.rounds, failures.seconds, failover=failover.run(failures))

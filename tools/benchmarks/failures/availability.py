@@ -19,7 +19,7 @@ Exits with 1 if a request fails without a fault. A missed target is only reporte
     tools/bench.py availability
     tools/bench.py availability --systems ordinary --faults none pause --seconds 6 --json
     tools/bench.py availability --systems ordinary linearizable --release 0.3
-    tools/bench.py report --only availability            write the results to the benchmarks page
+    tools/bench.py report --only availability --rounds 1     write the results to the benchmarks page
 """
 
 import os
