@@ -60,6 +60,10 @@ class Discovery:
         self._seed_clusters: dict[str, str] = {}  # The cluster that each seed last reported; empty if it has none.
         self._listens_until_ms = now_ms + timing.listen_ms
 
+    def shift(self, stalled_ms: int) -> None:
+        """Extend the wait for an existing cluster by the duration of a pause of this node."""
+        self._listens_until_ms += stalled_ms
+
     def on_greeting(self, address: str, own_cluster: str, now_ms: int) -> list[MembershipEffect]:
         """Query the seeds after a handshake from another cluster. Query its sender too if no seed has data."""
         self._listens_until_ms = now_ms + self._timing.listen_ms

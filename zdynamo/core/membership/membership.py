@@ -83,6 +83,8 @@ class Membership:
     def start(self, now: Now) -> list[MembershipEffect]:
         """Resume the saved membership, unless the node has none or was removed or replaced."""
         cluster = self.cluster
+        self._extend_listening(now.monotonic_ms - self._stepped_at_ms)  # Opening the store can take minutes.
+        self._ticked_at_ms = self._stepped_at_ms = now.monotonic_ms
         if not cluster.id:
             return [Persist(cluster.saved)]
         if problem := cluster.fenced or self._discovery.mismatch(cluster.constants):
@@ -348,7 +350,14 @@ class Membership:
         late_ms = now_ms - max(self.next_due_ms, self._stepped_at_ms)
         self._stepped_at_ms = now_ms
         stalled_ms = self.detector.on_wakeup(late_ms, now_ms)
+        self._extend_listening(stalled_ms)
         return [LogEvent("node.paused", {"gap_ms": stalled_ms}, "warning")] if stalled_ms >= PAUSE_MS else []
+
+    def _extend_listening(self, stalled_ms: int) -> None:
+        """Exclude time in which this node could not hear its peers from the periods in which it waits for them."""
+        self._discovery.shift(stalled_ms)
+        if self._listens_until_ms:
+            self._listens_until_ms += stalled_ms
 
     def _tick(self, now_ms: int) -> list[MembershipEffect]:
         self._ticked_at_ms = now_ms

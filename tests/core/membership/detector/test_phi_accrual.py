@@ -1,10 +1,10 @@
 """The phi accrual estimate, computed from heartbeat intervals."""
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
-from zdynamo.core.membership.detector.phi_accrual import WINDOW, ArrivalWindow, deviations_at, phi
+from zdynamo.core.membership.detector.phi_accrual import PHI_MAX, WINDOW, ArrivalWindow, deviations_at, phi
 
 
 def beating(*intervals_ms: int) -> ArrivalWindow:
@@ -67,3 +67,11 @@ def test_a_local_stall_is_not_counted_as_an_interval() -> None:
     window.add(2_000 + 900, learn=True)
 
     assert (window.mean_ms, window.deviation_ms) == (200.0, 100.0)
+
+
+@given(st.integers(-(2**63), 2**63), st.integers(0, 2**63))
+@example(-2_000, 0)
+def test_phi_is_bounded_and_never_falls_as_silence_grows(silence_ms, longer_by_ms):
+    window = beating(200, 200)
+
+    assert 0 <= window.phi(silence_ms) <= window.phi(silence_ms + longer_by_ms) <= PHI_MAX

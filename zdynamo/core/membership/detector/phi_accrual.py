@@ -17,8 +17,8 @@ def phi(silence_ms: float, mean_ms: float, deviation_ms: float) -> float:
     """Return the suspicion level after `silence_ms` without a heartbeat."""
     y = (silence_ms - mean_ms) / deviation_ms
     exponent = y * (LINEAR + CUBIC * y * y)
-    if exponent > PHI_MAX * math.log(10):
-        return PHI_MAX
+    if abs(exponent) > PHI_MAX * math.log(10):  # `exp` would overflow.
+        return PHI_MAX if exponent > 0 else 0.0
     late = math.exp(-exponent)
     return -math.log10(late / (1.0 + late)) if silence_ms > mean_ms else -math.log10(1.0 - 1.0 / (1.0 + late))
 
