@@ -8,9 +8,10 @@ from msgspec.structs import replace
 from support.nodes import PARTITIONS, WALL_MS, layout_of, member
 
 from zdynamo.core.events import Now, Send
+from zdynamo.core.membership.ballot_timer import BACKOFF_MAX_MS
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, Profile, SavedMembership
-from zdynamo.core.membership.layout_paxos import RECALL_MS, LayoutPaxos
+from zdynamo.core.membership.layout_paxos import LayoutPaxos
 from zdynamo.core.ring.layout import NUMBER_MAX, build_layout
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import Topology
@@ -54,7 +55,7 @@ class Voters:
 
     def begin(self, name: NodeId, cluster: ClusterState) -> None:
         cluster.increment_version()
-        self.clusters[name], self.agreements[name], self.told[name] = cluster, LayoutPaxos(cluster), set()
+        self.clusters[name], self.agreements[name], self.told[name] = cluster, LayoutPaxos(cluster, self.random), set()
         self.carry_out(name, [Persist(cluster.saved)])
         self.tell_all(name, answer=True)
 
@@ -95,10 +96,11 @@ class Voters:
         assert layout is not None
         places = tuple(tuple(self.random.sample(owners, len(owners))) for owners in layout.places)
         proposed = build_layout(layout.number + 1, "rest", layout.members, places)
-        self.carry_out(name, self.agreements[name].propose(proposed))
+        self.ms += 2 * BACKOFF_MAX_MS
+        self.carry_out(name, self.agreements[name].propose(proposed, self.ms))
 
     def tick(self, name: NodeId) -> None:
-        self.ms += RECALL_MS
+        self.ms += 2 * BACKOFF_MAX_MS
         self.carry_out(name, self.agreements[name].tick(self.ms))
 
     def talk(self, names: str) -> None:
@@ -128,7 +130,7 @@ class Voters:
     def on_message(self, name: NodeId, sender: NodeId, message: Message) -> None:
         cluster, agreement = self.clusters[name], self.agreements[name]
         if not isinstance(message, Table):
-            self.carry_out(name, agreement.on_message(sender, message))
+            self.carry_out(name, agreement.on_message(sender, message, self.ms))
             return
         for record in message.members:
             if record.id == name and cluster.contradicts(record):
@@ -207,10 +209,10 @@ def test_a_rejection_is_not_applied_to_a_later_proposal() -> None:
     voters = Voters("abc", 1)
     voters.talk("abc")
     a, process = voters.agreements["a"], voters.clusters["b"].me.process_id
-    a.on_message("b", LayoutPrepare(2, Ballot(2, process)))
+    a.on_message("b", LayoutPrepare(2, Ballot(2, process)), 0)
 
     effects = a.on_message(
-        "b", LayoutAccept(Ballot(1, process), build_layout(2, "rest", LAYOUT.members, LAYOUT.places))
+        "b", LayoutAccept(Ballot(1, process), build_layout(2, "rest", LAYOUT.members, LAYOUT.places)), 0
     )
 
     assert effects == []
@@ -242,9 +244,9 @@ def deliver_without_gossip(voters, *groups):
 def test_a_promise_that_was_lost_with_a_disk_does_not_count(forgets):
     voters = Voters("abcde", 1)
     voters.talk("abcde")
-    for _ in range(5):  # The other voters never see these ballots, so theirs stay lower.
-        voters.on_the_way.clear()
-        voters.propose("a")
+    voters.on_message("a", "b", LayoutPrepare(2, Ballot(5, "earlier")))  # The other voters' ballots stay lower.
+    voters.on_the_way.clear()
+    voters.propose("a")
     voters.talk("ab")
     forgets(voters, "b")
     voters.talk("bcde")
@@ -274,3 +276,47 @@ def test_a_replaced_voter_that_still_runs_does_not_count():
         deliver_without_gossip(voters, "abc")
 
     assert (voters.number("a"), len(voters.decided[2])) == (1, 1)
+
+
+def ballots_in_flight(voters):
+    return {message.ballot for _, _, message in voters.on_the_way if isinstance(message, LayoutPrepare)}
+
+
+def test_a_ballot_without_responses_is_repeated_and_not_replaced():
+    voters = Voters("abc", 1)
+    voters.talk("abc")
+
+    for _ in range(5):
+        voters.propose("a")
+
+    assert (len(voters.on_the_way), len(ballots_in_flight(voters))) == (10, 1)
+
+
+def test_a_ballot_that_is_preempted_in_phase_2_is_replaced():
+    voters = Voters("abc", 1)
+    voters.talk("abc")
+    voters.propose("a")
+    for _ in range(3):  # Both requests for a promise, and one promise.
+        sender, to, message = voters.on_the_way.pop(0)
+        voters.on_message(to, sender, message)
+    for name in "bc":
+        voters.on_message(name, "c", LayoutPrepare(2, Ballot(9, "gone")))
+
+    for _ in range(2):
+        voters.propose("a")
+        voters.talk("abc")
+
+    assert {voters.number(name) for name in "abc"} == {2}
+
+
+def test_no_vote_is_requested_unless_the_own_promise_is_saved():
+    """A driver drops the messages that follow a failed save."""
+    voters = Voters("abc", 1)
+    voters.talk("abc")
+    voters.propose("a")
+    (_, _, prepare), _ = voters.on_the_way
+    _, promise = voters.agreements["b"].on_message("a", prepare, voters.ms)
+
+    first, second, *_ = voters.agreements["a"].on_message("b", promise.message, voters.ms)
+
+    assert (first.saved.vote.promised, type(second.message)) == (prepare.ballot, LayoutAccept)

@@ -165,6 +165,19 @@ def test_an_unsaved_vote_is_not_sent_but_new_members_are_still_published() -> No
     assert not any(isinstance(letter, LayoutPromise) for letter in letters)
 
 
+def test_a_repeated_promise_is_saved_once() -> None:
+    disk, promises = FullDisk(), 0
+    with leak_checked_context() as context, routing(context, disk.save) as node:
+        node.receive(Table((record("b"),), node.layout, answer=False))
+        for _ in range(3):
+            node.receive(LayoutPrepare(node.layout.number + 1, Ballot(1, "process-b")))
+        while promises < 3:
+            assert node.mail.poll(int(WITHIN_S * 1000))
+            promises += isinstance(router.decode_mail(node.mail.recv()).message, LayoutPromise)
+
+    assert sum(saved.vote.promised.attempt for saved in disk.saved) == 1
+
+
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_a_change_to_the_own_record_is_not_announced_before_it_is_saved() -> None:
     disk = FullDisk()

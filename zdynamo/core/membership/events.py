@@ -75,7 +75,7 @@ class SeedResponded(Struct, frozen=True):
 
 
 class Persist(Struct, frozen=True):
-    """Save and fsync this state before applying any later effect."""
+    """Save and fsync this state before applying any later effect, unless it is already saved."""
 
     saved: SavedMembership
 

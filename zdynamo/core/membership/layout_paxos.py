@@ -14,7 +14,8 @@ from collections.abc import Iterable, Set
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zdynamo.core.events import Send
+from zdynamo.core.events import Randomness, Send
+from zdynamo.core.membership.ballot_timer import BallotTimer
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, SavedVote
 from zdynamo.core.membership.validation import LEAP_MAX
@@ -31,14 +32,12 @@ from zdynamo.protocol.layouts import (
 )
 
 NO_BALLOT = Ballot()
-RECALL_MS = 1_000  # Interval between recall attempts.
 
 
 class Proposal(Struct):
     """The state of this node's current ballot."""
 
-    number: int
-    ballot: Ballot
+    prepare: LayoutPrepare
     layout: Layout | None  # None during a recall.
     promises: dict[NodeId, LayoutPromise] = {}
     is_voting: bool = False  # A quorum has promised, so the layout is fixed for this ballot.
@@ -48,13 +47,15 @@ class Proposal(Struct):
 class LayoutPaxos:
     """This node's Paxos acceptor and proposer."""
 
-    def __init__(self, cluster: ClusterState) -> None:
+    def __init__(self, cluster: ClusterState, random: Randomness) -> None:
         self._cluster = cluster
+        self._random = random
+        self._now_ms = 0  # The time of the current call.
+        self._timer = BallotTimer(random)
         self._proposal: Proposal | None = None
         self._voters: tuple[Layout | None, set[NodeId]] = None, set()  # A layout and its cached voters.
         self._attempts = 0  # The highest attempt number seen.
         self._recalls: set[Recall] = set()  # All were known before the current ballot began.
-        self._recall_due_ms = 0
         self._may_retry = False  # One immediate retry per recall attempt, so that proposers cannot starve it.
         self._has_peer_table = False
 
@@ -80,20 +81,47 @@ class LayoutPaxos:
         """Record the receipt of a member's table, which would have revealed a stale data directory."""
         self._has_peer_table = True
 
-    def propose(self, layout: Layout) -> list[MembershipEffect]:
-        """Start a ballot for `layout`, unless this node may have lost votes. An accepted layout takes precedence."""
-        return [] if self._may_have_lost_vote else self._prepare(layout)
+    def is_due(self, now_ms: int) -> bool:
+        """Return True if `propose` would send anything."""
+        return not self._may_have_lost_vote and (not self._has_ballot(recalls=False) or now_ms >= self._timer.due_ms)
+
+    def propose(self, layout: Layout, now_ms: int) -> list[MembershipEffect]:
+        """Start or continue a ballot for `layout`, unless this node may have lost votes.
+
+        Call this repeatedly until the next layout is decided. An accepted layout takes precedence.
+        """
+        return self._pursue(layout, now_ms) if self.is_due(now_ms) else []
 
     def tick(self, now_ms: int) -> list[MembershipEffect]:
         """Start or retry recovering this node's lost votes from the other voters, before they can lose them too."""
-        if not self._may_have_lost_vote or now_ms < self._recall_due_ms:
+        if not self._may_have_lost_vote or (self._has_ballot(recalls=True) and now_ms < self._timer.due_ms):
             return []
-        self._recall_due_ms, self._may_retry = now_ms + RECALL_MS, True
-        return self._prepare(None) if self._others else self._complete_recall(self._number, NO_BALLOT, NO_BALLOT, None)
+        if not self._others:
+            return self._complete_recall(self._number, NO_BALLOT, NO_BALLOT, None)
+        self._may_retry = True
+        return self._pursue(None, now_ms)
 
-    def on_message(self, sender: NodeId, message: PaxosMessage) -> list[MembershipEffect]:
+    def _has_ballot(self, *, recalls: bool) -> bool:
+        """Return True if this node has started a proposal, or a recall, that still applies."""
+        prepare = self._proposal.prepare if self._proposal else None
+        current = self._number, recalls, self._cluster.me.generation
+        return prepare is not None and (prepare.number, prepare.recalls, prepare.generation) == current
+
+    def _pursue(self, layout: Layout | None, now_ms: int) -> list[MembershipEffect]:
+        """Repeat the messages of the current ballot, or start a new one if there is none or it was preempted."""
+        self._now_ms, proposal = now_ms, self._proposal
+        if proposal is None or self._timer.is_preempted or not self._has_ballot(recalls=layout is None):
+            return self._prepare(layout)
+        self._timer.on_resend(now_ms)
+        if not proposal.is_voting:
+            proposal.layout = layout
+            return self._send_to_voters(proposal.prepare)
+        # A voter ignores a request to vote in a preempted ballot. Only its promise reveals the higher one.
+        return self._request_votes(proposal) + self._send_to_voters(proposal.prepare)
+
+    def on_message(self, sender: NodeId, message: PaxosMessage, now_ms: int) -> list[MembershipEffect]:
         """Handle a Paxos message. The caller then checks `decided`."""
-        cluster = self._cluster
+        self._now_ms, cluster = now_ms, self._cluster
         number = message.layout.number if isinstance(message, LayoutAccept) else message.number
         ballot = message.promised if isinstance(message, LayoutPromise) else message.ballot
         if ballot.attempt > max(self._attempts, cluster.vote.promised.attempt) + LEAP_MAX:  # Could exhaust the numbers.
@@ -148,23 +176,35 @@ class LayoutPaxos:
         cluster = self._cluster
         self._attempts = max(self._attempts, cluster.vote.promised.attempt) + 1
         number, ballot = self._number, Ballot(self._attempts, cluster.me.process_id)
-        if self._proposal is not None and self._proposal.number != number:
+        if self._proposal is not None and self._proposal.prepare.number != number:
             self._recalls.clear()
+        if not self._has_ballot(recalls=layout is None):
+            self._timer = BallotTimer(self._random)
+        self._timer.on_new_ballot(self._now_ms)
         self._recalls.update(cluster.vote.recalls)
         if layout is None:
             self._recalls.add(Recall(cluster.me.id, cluster.me.generation, cluster.me.process_id))
-        self._proposal = Proposal(number, ballot, layout)
-        return self._send_to_voters(LayoutPrepare(number, ballot, layout is None, cluster.me.generation))
+        self._proposal = Proposal(LayoutPrepare(number, ballot, layout is None, cluster.me.generation), layout)
+        return self._send_to_voters(self._proposal.prepare)
+
+    def _request_votes(self, proposal: Proposal) -> list[MembershipEffect]:
+        """Start phase 2, but only if this node's own promise, which the quorum may include, could be saved."""
+        assert proposal.layout is not None
+        return [
+            Persist(self._cluster.saved),
+            *self._send_to_voters(LayoutAccept(proposal.prepare.ballot, proposal.layout)),
+        ]
 
     def _send_to_voters(self, message: LayoutPrepare | LayoutAccept) -> list[MembershipEffect]:
+        """Send a message to all voters. This node is last, so that the others do not wait for its disk."""
         effects: list[MembershipEffect] = []
-        for voter in sorted(self.voters):
+        for voter in sorted(self.voters, key=lambda voter: (voter == self._cluster.me.id, voter)):
             effects += self._send(voter, message)
         return effects
 
     def _send(self, to: NodeId, message: PaxosMessage) -> list[MembershipEffect]:
         """Send a message, or handle it immediately if this node is the recipient."""
-        return self.on_message(to, message) if to == self._cluster.me.id else [Send(to, message)]
+        return self.on_message(to, message, self._now_ms) if to == self._cluster.me.id else [Send(to, message)]
 
     @property
     def _is_vote_trusted(self) -> bool:
@@ -208,25 +248,32 @@ class LayoutPaxos:
         """Count a promise. With a quorum, request votes for the highest reported vote, or else for the proposal."""
         proposal = self._proposal
         self._attempts = max(self._attempts, message.promised.attempt)
-        if proposal is None or proposal.number != message.number or proposal.is_voting or sender in proposal.promises:
+        if proposal is None or proposal.prepare.number != message.number:
+            return []
+        ballot = proposal.prepare.ballot
+        if message.promised > ballot:
+            self._timer.on_preempted(self._now_ms)
+        if proposal.is_voting:
             return []
         if not self._recalls.issuperset(message.recalls):
             self._recalls.update(message.recalls)
             return self._prepare(proposal.layout)
-        if message.promised != proposal.ballot:  # The voter promised another ballot.
-            retry, self._may_retry = self._may_retry and proposal.layout is None, False
-            return self._prepare(None) if retry else []
+        if message.promised > ballot and proposal.layout is None and self._may_retry:
+            self._may_retry = False
+            return self._prepare(None)
+        if message.promised != ballot:
+            return []
         proposal.promises[sender] = message
         best = max(proposal.promises.values(), key=lambda promise: promise.voted)
         if proposal.layout is None:
             if not self._is_recall_complete(proposal.promises):
                 return []
-            return self._complete_recall(message.number, proposal.ballot, best.voted, best.layout)
+            return self._complete_recall(message.number, ballot, best.voted, best.layout)
         if not self._is_quorum(proposal.promises.keys()):
             return []
         proposal.is_voting = True
         proposal.layout = best.layout or proposal.layout
-        return self._send_to_voters(LayoutAccept(proposal.ballot, proposal.layout))
+        return self._request_votes(proposal)
 
     def _on_accept(self, sender: NodeId, message: LayoutAccept) -> list[MembershipEffect]:
         cluster, number = self._cluster, message.layout.number
@@ -241,7 +288,7 @@ class LayoutPaxos:
         ]
 
     def _on_accepted(self, sender: NodeId, message: LayoutAccepted) -> list[MembershipEffect]:
-        if self._proposal is not None and message.ballot == self._proposal.ballot:
+        if self._proposal is not None and message.ballot == self._proposal.prepare.ballot:
             self._proposal.votes.add(sender)
         return []
 

@@ -69,9 +69,9 @@ class Membership:
         self._discovery = Discovery(profile, timing, now.monotonic_ms)
         self._id_conflict = IdConflict()
         self._listens_until_ms = now.monotonic_ms + timing.listen_ms if saved.cluster else 0
-        self._paxos = LayoutPaxos(self.cluster)
+        self._paxos = LayoutPaxos(self.cluster, random)
         self._rebalancer = Rebalancer(self.cluster, self._paxos, self.detector, now.monotonic_ms)
-        self._amendments = Amendments(self.cluster, self._paxos, random)
+        self._amendments = Amendments(self.cluster, self._paxos)
         self._upgrade = LevelUpgrade(self.cluster)
         self._leaves_at_ms: int | None = None
         self._views = Divergence("views", VIEWS_REMEDY, VIEWS_GRACE_MS)
@@ -115,9 +115,8 @@ class Membership:
         if not self.cluster.id:
             return self._ticked_at_ms + JOINING_MS
         due_ms = min(self._gossiper.heartbeat_due_ms, self.detector.next_due_ms, self._ticked_at_ms + TICK_MAX_MS)
-        for proposal_due_ms in (self._rebalancer.next_due_ms, self._amendments.next_due_ms):
-            due_ms = due_ms if proposal_due_ms is None else min(due_ms, proposal_due_ms)
-        return due_ms
+        query_due_ms = self._rebalancer.next_due_ms
+        return due_ms if query_due_ms is None else min(due_ms, query_due_ms)
 
     def view(self, now_ms: int) -> View:
         cluster = self.cluster
@@ -252,7 +251,7 @@ class Membership:
             case LayoutStatusResponse() if is_local or sender in detector:
                 return self._adopt_decided(self._rebalancer.on_report(sender, message, now_ms), now_ms)
             case LayoutPrepare() | LayoutPromise() | LayoutAccept() | LayoutAccepted() if sender in detector:
-                return self._adopt_decided(self._paxos.on_message(sender, message), now_ms)
+                return self._adopt_decided(self._paxos.on_message(sender, message, now_ms), now_ms)
             case PathLost(member, cause) if is_local and member in detector:
                 return self._with_view(detector.on_path_lost(member, cause, now_ms), now_ms)
             case Pong() if sender in detector:
@@ -304,7 +303,7 @@ class Membership:
         effects = [effect for record in records if record.id == me for effect in self._on_own_record(record, now_ms)]
         newer = cluster.adopt_layout(layout)
         if newer:
-            self._on_layout_change(now_ms)
+            self._rebalancer.on_layout_change(now_ms)
         if newer or updates:
             effects += self._announce(updates, now_ms)
         for record in updates:
@@ -423,7 +422,7 @@ class Membership:
         cluster, decided = self.cluster, self._paxos.decided
         if decided is None or not cluster.adopt_layout(decided):
             return effects
-        self._on_layout_change(now_ms)
+        self._rebalancer.on_layout_change(now_ms)
         fields: dict[str, object] = {"number": decided.number, "step": decided.step, "members": len(decided.members)}
         announcements = [
             LogEvent("layout.decided", fields),
@@ -431,10 +430,6 @@ class Membership:
             *self._gossiper.exchange_with_all(now_ms),
         ]
         return effects + announcements
-
-    def _on_layout_change(self, now_ms: int) -> None:
-        self._rebalancer.on_layout_change(now_ms)
-        self._amendments.on_layout_change(now_ms)
 
     def _new_view(self, now_ms: int) -> NewView:
         cluster = self.cluster

@@ -58,7 +58,6 @@ class Obstacles:
 QUERY_MS = 100  # The interval between progress queries to a member with remaining work.
 POLL_MS = 500  # The interval between queries to a member that is stuck, or whose leave waits.
 STABLE_MS = 1_000  # How long membership must be stable, so that concurrent joins become one change.
-PROPOSE_MS = 1_000  # The interval between proposals of an undecided layout.
 TAKEOVER_MS = 5_000  # Time without progress after which the next owner takes over.
 ROLLBACK_MS = 60_000  # How long a receiving node may be down before its transfers are rolled back.
 
@@ -82,14 +81,14 @@ class Rebalancer:
         self._progress_ms = now_ms  # When the layout or the desired owners last changed.
         self._satisfied: tuple[LayoutMember, ...] = ()  # Desired owners that need no change, though some own nothing.
         self._plan: Layout | None = None  # Computed from `_desired` and the current layout.
-        self._query_due_ms = self._propose_due_ms = now_ms
+        self._query_due_ms = now_ms
         self._due_ms: int | None = None
 
     def on_layout_change(self, now_ms: int) -> None:
         """Discard the progress reports and the plan of the previous layout."""
         self._reports.clear()
         self._plan, self._satisfied = None, ()
-        self._query_due_ms = self._propose_due_ms = now_ms
+        self._query_due_ms = now_ms
         if not self._layout.amendments:
             self._progress_ms = now_ms
 
@@ -126,7 +125,7 @@ class Rebalancer:
 
     @property
     def next_due_ms(self) -> int | None:
-        """The time of the next action, or None if no change is pending or another node drives it."""
+        """The time of the next progress query, or None if this node waits for no member."""
         return self._due_ms
 
     def tick(self, now_ms: int) -> list[MembershipEffect]:
@@ -142,7 +141,7 @@ class Rebalancer:
             return []
         next_layout, pending = self._next_layout(now_ms)
         if next_layout is not None:
-            return self._propose(next_layout, now_ms)
+            return self._paxos.propose(next_layout, now_ms)
         return self._poll(now_ms) + (self._query_progress(pending, now_ms) if pending else [])
 
     def _is_balanced(self) -> bool:
@@ -185,14 +184,7 @@ class Rebalancer:
         members = [record.in_layout for record in self._cluster.table.members if record.status == "member"]
         if len(members) < self._cluster.constants.min_members or self._cluster.me.id not in self._paxos.voters:
             return []
-        return self._propose(first_layout(members, self._cluster.constants, FIRST + 1), now_ms)
-
-    def _propose(self, layout: Layout, now_ms: int) -> list[MembershipEffect]:
-        is_due = now_ms >= self._propose_due_ms
-        if is_due:
-            self._propose_due_ms = now_ms + PROPOSE_MS
-        self._due_ms = self._propose_due_ms
-        return self._paxos.propose(layout) if is_due else []
+        return self._paxos.propose(first_layout(members, self._cluster.constants, FIRST + 1), now_ms)
 
     def _update_plan(self, now_ms: int) -> None:
         """Update the desired owners, and plan the change once they have been stable for `STABLE_MS`."""

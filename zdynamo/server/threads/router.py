@@ -185,6 +185,8 @@ class Router:
         A failed save is retried later if peers can supply the changes again. If only this node knows them, StoreFailed
         is raised.
         """
+        if state == self._saved and self._unsaved is None:  # Proposers repeat their messages to a slow voter.
+            return True
         try:
             self._save(state)
         except StoreFailed as failure:

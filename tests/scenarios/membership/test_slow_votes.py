@@ -1,0 +1,50 @@
+"""Layout votes complete although each of their messages takes seconds."""
+
+import pytest
+from support.scenarios import all_own, cluster, request_id
+
+from zdynamo.protocol.client import BucketChanged, ChangeBucket
+from zdynamo.protocol.layouts import LayoutAccept, PaxosMessage
+
+DELAY_MS = 3_000
+
+
+def slow_cluster():
+    simulation = cluster()
+    simulation.tick_ms = 500
+    simulation.frame_filters.append(
+        lambda sender, messages: DELAY_MS * any(isinstance(each, PaxosMessage) for each in messages)
+    )
+    return simulation
+
+
+@pytest.mark.parametrize("proposers", ["a", "abc"])
+def test_bucket_changes_complete(proposers):
+    simulation, responses = slow_cluster(), []
+
+    for name in proposers:
+        request = ChangeBucket(request_id(), "", 60_000, name, "create", conflict="lww")
+        simulation.request(name, request, responses.append)
+    simulation.run_until(lambda: len(responses) == len(proposers), 61_000)
+
+    assert {type(response) for response in responses} == {BucketChanged}
+
+
+def test_a_join_completes_although_other_owners_try_to_take_over():
+    simulation = slow_cluster()
+
+    simulation.start("d", "a")
+    simulation.run_until(lambda: simulation.all_see("abcd") and all_own(simulation), 120_000)
+
+    assert simulation.nodes["d"].view.layout.step == "rest"
+
+
+def test_a_voter_that_lost_its_disk_recalls_its_votes():
+    simulation = slow_cluster()
+    simulation.kill("c")
+    simulation.lose_disk("c")
+
+    simulation.start("c", "a")
+    simulation.run_until(lambda: simulation.disks["c"].kept.vote.recalled > 0, 20_000)
+
+    assert simulation.messages[LayoutAccept] == 0
