@@ -362,6 +362,7 @@ class Topology(Struct, array_like=True, tag=7, frozen=True):
     limits: ClientLimits | None = None
     removed: tuple[NodeId, ...] = ()  # permanently removed members
     level: FeatureLevel = FeatureLevel()  # The feature level of the responding node.
+    uptime_ms: int | None = None  # how long the responding process has been running; nil before release 0.4
 
     @property
     def owners(self) -> tuple[tuple[NodeId, ...], ...]:

@@ -41,7 +41,7 @@ class MemberRecord(Struct, array_like=True, frozen=True):
     name: str
     generation: int  # raised at every start
     process_id: str  # generated randomly at every start
-    started_ms: int  # Unix time of that start; if two processes share an ID, the later one stops
+    started_ms: int  # Unix time of that start, by the member's own clock
     addresses: Addresses
     zone: str
     weight: int

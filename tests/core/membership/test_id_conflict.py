@@ -1,5 +1,6 @@
 """When two processes share an ID, the later one stops, but only after confirming that the other is alive."""
 
+import pytest
 from msgspec.structs import replace
 from support.memberships import WALL_MS, LoneMembership
 from support.nodes import member
@@ -8,13 +9,14 @@ from zdynamo.core.membership.events import QuerySeed, SeedResponded, StopNode
 from zdynamo.core.membership.id_conflict import RESPONSE_MS
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import MemberView
+from zdynamo.protocol.levels import NEWEST
 
 
-def conflict_seen(a: LoneMembership, process_id: str = "another") -> Topology:
+def conflict_seen(a: LoneMembership, process_id: str = "another", **fields: int) -> Topology:
     """Report twice that another process uses this node's ID, and return that process's own description."""
-    told = [a.rumor(member(a.id, version=version, process_id=process_id)) for version in (2, 4)]
+    told = [a.rumor(member(a.id, version=version, process_id=process_id, **fields)) for version in (2, 4)]
     assert [QuerySeed(f"{a.id}:client") in effects for effects in told] == [False, True]
-    itself = MemberView(member(a.id, version=5, process_id=process_id), "alive", 0.0)
+    itself = MemberView(member(a.id, version=5, process_id=process_id, **fields), "alive", 0.0)
     return Topology(bytes(16), a.cluster, a.id, a.view.constants, (itself,), None, 1, 1)
 
 
@@ -56,10 +58,37 @@ def test_records_of_several_earlier_processes_are_not_a_conflict() -> None:
         assert not any(isinstance(effect, StopNode) for effect in effects)
 
 
-def test_of_two_processes_with_one_id_the_earlier_stays() -> None:
+def stops(a, answer):
+    return any(isinstance(effect, StopNode) for effect in a.step(SeedResponded("x:1", answer)))
+
+
+@pytest.mark.parametrize("started_ms", [0, 2 * WALL_MS])
+@pytest.mark.parametrize("uptime_ms", [5_000, 15_000])
+def test_the_process_with_the_longer_uptime_stays_whatever_the_wall_clocks_say(uptime_ms, started_ms):
     a = LoneMembership()
+    a.ms += 10_000
 
-    for version in (2, 4, 6):
-        effects = a.rumor(member(a.id, version=version, process_id="another", started_ms=WALL_MS + 10_000))
+    answer = replace(conflict_seen(a, started_ms=started_ms), uptime_ms=uptime_ms, level=NEWEST)
 
-        assert not any(isinstance(effect, StopNode) for effect in effects)
+    assert stops(a, answer) == (uptime_ms > 10_000)
+
+
+@pytest.mark.parametrize("process_id", ["!", "z"])
+def test_the_process_ids_decide_between_simultaneous_starts(process_id):
+    a = LoneMembership()
+    a.ms += 10_000
+
+    answer = replace(conflict_seen(a, process_id), uptime_ms=9_990, level=NEWEST)
+
+    assert stops(a, answer) == (process_id == "!")
+
+
+@pytest.mark.parametrize("started_ms", [0, 2 * WALL_MS])
+@pytest.mark.parametrize("other", [{"level": NEWEST}, {"uptime_ms": 5_000}], ids=["older release", "level 1"])
+def test_wall_clocks_decide_if_the_other_process_compares_them(other, started_ms):
+    a = LoneMembership()
+    a.ms += 10_000
+
+    answer = replace(conflict_seen(a, started_ms=started_ms), **other)
+
+    assert stops(a, answer) == (started_ms == 0)

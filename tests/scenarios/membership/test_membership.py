@@ -196,8 +196,10 @@ def test_a_paused_node_suspects_no_peer() -> None:
     assert [noted.name for _, name, noted in simulation.notes if name == "b"] == ["node.paused"]
 
 
-def test_a_node_started_from_a_clone_of_a_running_node_exits_and_names_the_original() -> None:
+@pytest.mark.parametrize("skew_ms", [0, -86_400_000, 86_400_000])
+def test_a_node_started_from_a_clone_of_a_running_node_exits_and_names_the_original(skew_ms: int) -> None:
     simulation = cluster("a", "b", "c")
+    simulation.clock_skew_ms["b2"] = skew_ms
     simulation.run(1_000)
     copied = simulation.disks["b"]
     simulation.disks["b2"] = type(copied)(store=copied.store, kept=copied.kept)

@@ -39,7 +39,7 @@ class Status(Service):
         buckets = tuple(each for each in self._buckets.table if not self._buckets.unavailable(each.name))
         topology = Topology(
             request.request, view.cluster, view.me.id, view.constants, view.members, view.layout, view.number,
-            view.table_digest, buckets, limits, view.removed, view.level,
+            view.table_digest, buckets, limits, view.removed, view.level, now.monotonic_ms - self._started_at_ms,
         )  # fmt: skip
         return [Reply(client, topology)]
 

@@ -1,30 +1,36 @@
 """Detects a second process that runs on a copy of this node's data directory.
 
-Neither copy has replaced the other (see `protocol/cluster.py`), so the later process stops. It stops only after
-the other process has responded directly, never because of gossip alone.
+Neither copy has replaced the other (see `protocol/cluster.py`), so the process with the shorter uptime stops. Uptimes
+come from monotonic clocks, because a machine that starts from an old image often has a wrong wall clock. A process
+stops only after the other one has responded directly, never because of gossip alone.
 """
 
+from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import QuerySeed
 from zdynamo.protocol.client import Refused, Topology
-from zdynamo.protocol.cluster import MemberRecord, NodeId
+from zdynamo.protocol.cluster import MemberRecord
+from zdynamo.protocol.levels import EPOCH_LEVEL
 
 SIGHTINGS = 2  # Conflicting records required from one process. The first may predate this node's restart.
-RESPONSE_MS = 2_000  # How long to wait for the other process to respond.
+RESPONSE_MS = 2_000  # How long to withhold refutations while the other process has not responded.
+TIE_MS = 500  # If two uptimes differ by less, the process IDs decide.
 
 
 class IdConflict:
     """Tracks the other process that was last seen with this node's ID."""
 
-    def __init__(self) -> None:
+    def __init__(self, cluster: ClusterState, now_ms: int) -> None:
+        self._cluster = cluster
+        self._started_at_ms = now_ms
         self._process_id: str | None = None
         self._sightings = 0
         self._queried_at_ms: int | None = None
 
-    def on_record(self, record: MemberRecord, mine: MemberRecord, now_ms: int) -> list[QuerySeed] | None:
+    def on_record(self, record: MemberRecord, now_ms: int) -> list[QuerySeed] | None:
         """Handle a record that another process published under this node's ID.
 
-        Return None if the caller should refute the record. Otherwise return the queries to send: the process that
-        started later probes the other one, and refutes nothing for `RESPONSE_MS`.
+        Return None if the caller should refute the record. Otherwise return the queries to send: this process probes
+        the other one, and refutes nothing until the response, or for `RESPONSE_MS`.
         """
         if record.process_id != self._process_id:
             self._process_id, self._sightings, self._queried_at_ms = record.process_id, 0, None
@@ -32,16 +38,24 @@ class IdConflict:
             return []
         self._sightings = 1 if self._queried_at_ms is not None else self._sightings + 1
         self._queried_at_ms = None
-        later = (record.started_ms, record.process_id) < (mine.started_ms, mine.process_id)
-        if self._sightings < SIGHTINGS or not later:
+        if self._sightings < SIGHTINGS:
             return None
         self._queried_at_ms = now_ms
         return [QuerySeed(record.addresses.client)]
 
-    def is_confirmed(self, response: Topology | Refused, me: NodeId) -> bool:
-        """Return True if `response` comes from the other process and claims this node's ID."""
-        return (
-            isinstance(response, Topology)
-            and response.answered_by == me
-            and any((each.record.id, each.record.process_id) == (me, self._process_id) for each in response.members)
-        )
+    def on_response(self, response: Topology | Refused, now_ms: int) -> bool:
+        """Return True if this process must stop, because `response` comes from the other one, which stays."""
+        me = self._cluster.me
+        if not isinstance(response, Topology) or response.answered_by != me.id:
+            return False
+        records = (each.record for each in response.members)
+        other = next((each for each in records if (each.id, each.process_id) == (me.id, self._process_id)), None)
+        if other is None:
+            return False
+        self._sightings, self._queried_at_ms = 0, None
+        # Older releases compare wall clocks. At level 1, a replacement node relies on that to stop its predecessor.
+        if response.uptime_ms is None or min(response.level.active, self._cluster.level.active) < EPOCH_LEVEL:
+            return (other.started_ms, other.process_id) < (me.started_ms, me.process_id)
+        # The response's delay makes the other process appear younger, so the two never both stop.
+        older_by_ms = response.uptime_ms - (now_ms - self._started_at_ms)
+        return older_by_ms > (-TIE_MS if other.process_id < me.process_id else TIE_MS)

@@ -100,7 +100,7 @@ def _rank(record: MemberRecord) -> tuple[object, ...]:
 def _summary(record: MemberRecord) -> tuple[bool, int, int, int, str, str]:
     """Return the fields that order a member's records. The table digest covers them, so they must not change.
 
-    If two processes announce the same version, the earlier one wins, and the later one learns that it is a stale copy.
+    If two processes announce the same version, one record wins, and the other process learns of the conflict.
     """
     removed, started_ms = record.status == "removed", record.started_ms
     return removed, record.version, record.generation, -started_ms, record.process_id, record.id

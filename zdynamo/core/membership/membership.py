@@ -67,7 +67,7 @@ class Membership:
         self.detector = FailureDetector(timing, random, now.monotonic_ms)
         self._gossiper = Gossiper(self.cluster, self.detector, timing.heartbeat_ms, now.monotonic_ms)
         self._discovery = Discovery(profile, timing, now.monotonic_ms)
-        self._id_conflict = IdConflict()
+        self._id_conflict = IdConflict(self.cluster, now.monotonic_ms)
         self._listens_until_ms = now.monotonic_ms + timing.listen_ms if saved.cluster else 0
         self._paxos = LayoutPaxos(self.cluster, random)
         self._rebalancer = Rebalancer(self.cluster, self._paxos, self.detector, now.monotonic_ms)
@@ -131,7 +131,7 @@ class Membership:
 
     def _on_seed_response(self, address: str, answer: Topology | Refused, now_ms: int) -> list[MembershipEffect]:
         cluster = self.cluster
-        if self._id_conflict.is_confirmed(answer, cluster.me.id):
+        if self._id_conflict.on_response(answer, now_ms):
             return [StopNode(_duplicate_reason(address))]
         self._discovery.on_response(address, answer)
         if isinstance(answer, Refused):
@@ -321,7 +321,7 @@ class Membership:
         if cluster.is_replaced_by(claim):
             return self._stop_permanently(_replaced_reason(claim))
         if claim.process_id != cluster.me.process_id:
-            queries = self._id_conflict.on_record(claim, cluster.me, now_ms)
+            queries = self._id_conflict.on_record(claim, now_ms)
             if queries is not None:
                 return [*queries]
         return [*cluster.refute(claim), *self._announce_self(now_ms)]
