@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 from support.cli import zdynamo
 from support.ipc_cluster import ipc_cluster
 from support.snapshots import description, snapshot
+from zdynamo.testing.runs import Plan, run
 
 from zdynamo.admin.documents import cluster_document
 from zdynamo.compat.answers import RECENT_MAX, AnswerAdapter
@@ -22,7 +23,6 @@ from zdynamo.config.loading import load
 from zdynamo.errors import ConfigError
 from zdynamo.http.routes.metrics import exposition
 from zdynamo.server.log import Log
-from zdynamo.testing.runs import Plan, run
 
 MIB = 2**20
 

@@ -20,7 +20,7 @@ from zdynamo.core.events import (
     ToRouter,
     ViewChanged,
 )
-from zdynamo.core.node import Node
+from zdynamo.core.node import STARTING, Node
 from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
@@ -39,7 +39,16 @@ from zdynamo.protocol.background import (
     RoundsResponse,
     SwapRecords,
 )
-from zdynamo.protocol.client import DataRequest, DescribeCluster, DescribeNode, NodeDescription, Refused, Topology
+from zdynamo.protocol.client import (
+    NOT_JOINED,
+    OWN_QUERY,
+    DataRequest,
+    DescribeCluster,
+    DescribeNode,
+    NodeDescription,
+    Refused,
+    Topology,
+)
 from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.layouts import Ballot, LayoutAccept, LayoutPrepare, LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import (
@@ -287,3 +296,16 @@ def test_every_peer_message_and_client_request_has_a_handler() -> None:
     handled = {*LoneNode().node._handlers, *get_args(DataRequest)}
 
     assert handled == {*get_args(PeerMessage), *REQUEST_TYPES}
+
+
+@pytest.mark.parametrize(
+    ("had_data", "asker", "reason"), [(False, b"o", NOT_JOINED), (False, b"m", OWN_QUERY), (True, b"o", STARTING)]
+)
+def test_before_its_first_view_only_a_node_without_data_reports_that_it_has_not_joined(had_data, asker, reason):
+    now = Now(0, 0)
+    node = Node(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=now, had_data=had_data)
+    node.process_id = b"m" * 16
+
+    (reply,) = node.step(FromClients([(b"client", [DescribeCluster(asker * 16, "")])]), now)
+
+    assert reply.answer.reason == reason

@@ -71,12 +71,13 @@ from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.core.transfer.progress import LayoutProgress
 from zdynamo.protocol import layouts, peer
 from zdynamo.protocol.background import PartitionPage, PassMessage, RecordsSwapped, SwapRecords
-from zdynamo.protocol.client import NOT_JOINED, ClientRequest, DataRequest, DescribeNode, Refused
+from zdynamo.protocol.client import NOT_JOINED, OWN_QUERY, ClientRequest, DataRequest, DescribeNode, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import MembershipMessage
 from zdynamo.protocol.peer import Frame, PeerMessage
 from zdynamo.protocol.request_types import REQUEST_TYPES, REQUESTS_WITH_DEADLINE
 
+STARTING = "this node is starting: try again, or use another node"
 STOPPING = "this node is stopping: use another node"
 TO_ROUTER = (peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
 RESPONSES_TO_ROUTER = (peer.Pong, layouts.LayoutStatusResponse)
@@ -109,6 +110,8 @@ class Node:
         self.store = store
         self.counters: defaultdict[str, int] = defaultdict(int)
         self.stopping = False  # Set by the driver to refuse new requests while those in progress finish.
+        self.process_id = b""  # Set by the driver, so that the node recognizes its own queries to its seeds.
+        self._had_data = had_data
         self.timers = Timers()
         self.congestion = Congestion()
         self._now: Now | None = None
@@ -345,14 +348,23 @@ class Node:
     def _from_clients(self, event: FromClients, now: Now) -> list[Effect]:
         placement, frames = self.placement, event.requests
         if placement is None or self.stopping:
-            reason = NOT_JOINED if placement is None else STOPPING
-            return [Reply(to, Refused(each.request, reason, retry=True)) for to, batch in frames for each in batch]
+            return [Reply(to, self._unavailable(each)) for to, batch in frames for each in batch]
         effects: list[Effect] = []
         self._dispatcher.start_batching(sum([len(batch) for _, batch in frames]), event.waited_ms)
         for client, batch in frames:
             for request in batch:
                 effects += self._from_client(client, request, event.waited_ms, placement, now)
         return effects + self._dispatcher.flush_batches(placement, now)
+
+    def _unavailable(self, request: ClientRequest) -> Refused:
+        """Refuse a request while starting or stopping. Other nodes take `NOT_JOINED` to mean that it has no data."""
+        if self.placement is not None:
+            reason = STOPPING
+        elif self._had_data:
+            reason = STARTING
+        else:
+            reason = OWN_QUERY if request.request == self.process_id else NOT_JOINED
+        return Refused(request.request, reason, retry=True)
 
     def _from_client(
         self, client: bytes, request: ClientRequest, waited_ms: int, placement: Placement, now: Now

@@ -329,6 +329,7 @@ class Overloaded(Struct, array_like=True, tag=5, frozen=True):
 
 # Nodes, clients and gateways of any release recognize refusals by these parts of `reason`, so the texts never change.
 NOT_JOINED = "this node has not joined a cluster yet: its seeds do not answer, or it is still looking for one"
+OWN_QUERY = "this node has sent the request itself"  # A node queries its seeds with its process ID as the request ID.
 OTHER_CLUSTER = "this node is of cluster "  # The beginning.
 NOT_LINEARIZABLE = "bucket {} is not linearizable"  # The beginning, with the name in single quotes.
 NOT_EMPTY = "must start empty"  # Anywhere in the refusal to create a bucket that has records.

@@ -134,7 +134,7 @@ class Server:
             save=directory.save, log=self._create_log(self._name), resolver=self._resolver(),
             credentials=credentials_of(self.visitor_token),
         )  # fmt: skip
-        process_id = membership.cluster.me.process_id.encode()
+        process_id = node.process_id = membership.cluster.me.process_id.encode()
         sender = Sender(channels, process_id=process_id, resolver=self._resolver(), port_keys=self._port_keys)
         inbox = channels.sink("inbox")
         self._threads = [

@@ -11,7 +11,7 @@ from zdynamo.core.membership.events import Profile, QuerySeed, SeedResponded, St
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
-from zdynamo.protocol.client import NOT_JOINED, Refused, Topology
+from zdynamo.protocol.client import NOT_JOINED, OWN_QUERY, Refused, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord, MemberState, MemberView
 
 TIMING = MembershipTiming(listen_ms=2000, seed_retry_max_ms=1600)
@@ -319,7 +319,7 @@ def test_a_node_joins_the_cluster_of_its_seed_even_if_a_copy_responds_first():
 def test_a_greeting_counts_only_if_every_seed_is_empty(seeds, reason, follows):
     node = discovery(*seeds)
 
-    node.on_response("b:1", Refused(bytes(16), reason, retry=True))
+    node.on_response(SeedResponded("b:1", Refused(bytes(16), reason, retry=True)), "process-a", 0)
 
     assert (QuerySeed("x:1") in node.on_greeting("x:1", "", 0)) == follows
     assert node.may_join(topology(("a", "down"), ("b", "down"), ("x", "alive")), "") == follows
@@ -341,3 +341,77 @@ def test_a_replacement_ignores_the_newer_layout_of_another_cluster():
     node.decide(own, 101)
 
     assert node.decide(replace(own, answered_by="d"), 102).topology.cluster == "cluster"
+
+
+ME, EMPTY, DOWN = OWN_QUERY, NOT_JOINED, None
+
+
+def respond(node, address, reasons, now_ms=0):
+    """Deliver the refusal of each endpoint of an address, unless it is `DOWN`. IPv6 endpoints start with a bracket."""
+    families = tuple(filter(None, (tuple(each for each in reasons if (each[0] == "[") == v6) for v6 in (False, True))))
+    for endpoint, reason in reasons.items():
+        if reason is not DOWN:
+            response = SeedResponded(address, Refused(bytes(16), reason, retry=True), endpoint, families)
+            node.on_response(response, "process-a", now_ms)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "found", "founds_at_ms"),
+    [
+        ({"1": ME}, EMPTY, False, 3000),
+        ({"1": ME, "[1]": DOWN}, EMPTY, False, 3000),  # For example, localhost.
+        ({"1": ME, "2": EMPTY, "3": EMPTY}, EMPTY, False, 3000),
+        ({"1": EMPTY, "2": ME, "3": EMPTY}, EMPTY, False, None),
+        ({"1": EMPTY, "2": ME, "3": EMPTY}, EMPTY, True, 1000),
+        ({"1": ME, "2": EMPTY, "3": DOWN}, EMPTY, False, None),  # The third node may have data.
+        ({"1": ME, "2": "this node is starting"}, EMPTY, False, None),
+        ({"1": ME}, DOWN, False, None),
+        ({"1": ME, "2": DOWN}, EMPTY, True, 3000),
+        ({"1": EMPTY}, ME, True, None),
+    ],
+)
+def test_a_node_recognizes_itself_as_the_first_seed_by_its_response(first, second, found, founds_at_ms):
+    node = discovery("first:1", "second:1", found=found)
+
+    respond(node, "first:1", first, 1_000)
+    respond(node, "second:1", {"9": second}, 1_000)
+
+    assert next((ms for ms in range(1_000, 60_000, 500) if node.may_bootstrap(ms)), None) == founds_at_ms
+
+
+def test_an_endpoint_that_a_name_no_longer_has_is_forgotten():
+    node = discovery("all:1")
+
+    respond(node, "all:1", {"1": EMPTY, "2": ME})
+    respond(node, "all:1", {"2": ME})
+
+    assert node.may_bootstrap(60_000)
+
+
+def test_a_greeting_does_not_count_while_an_endpoint_of_a_seed_is_down():
+    node = discovery("all:1")
+
+    respond(node, "all:1", {"1": DOWN, "2": ME})
+
+    assert not node.may_join(topology(("a", "down"), ("x", "alive")), "")
+
+
+def test_an_empty_seed_is_recognized_as_a_member_under_another_spelling():
+    node, greeting = discovery("alias-of-b:1"), topology(("a", "down"), ("b", "down"), ("x", "alive"))
+    respond(node, "alias-of-b:1", {"2": EMPTY})
+    before = node.may_join(greeting, "")
+
+    node.on_rejected(greeting)
+    queries = node.query_seeds(0)
+    respond(node, "b:1", {"2": EMPTY})
+
+    assert (before, QuerySeed("b:1") in queries, node.may_join(greeting, "")) == (False, True, True)
+
+
+def test_the_log_names_the_remedy_if_all_seeds_respond_and_none_has_a_cluster():
+    node = discovery("b:1")
+    respond(node, "b:1", {"2": EMPTY})
+
+    (event,) = [effect for effect in node.query_seeds(5_000) if isinstance(effect, LogEvent)]
+
+    assert (event.name, "--bootstrap" in event.fields["reason"]) == ("seeds.empty", True)

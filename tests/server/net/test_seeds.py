@@ -4,6 +4,7 @@ import zmq
 from support.clusters import WITHIN_S, leak_checked_context
 from support.dns import FakeDns
 
+from zdynamo.core.membership.events import SeedResponded
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import Refused
 from zdynamo.server.log import Log
@@ -19,7 +20,7 @@ def test_a_seed_can_be_evicted_while_its_responses_are_being_read() -> None:
         seed = external_socket(context, zmq.ROUTER)
         seed.bind("inproc://seed")
         poller = zmq.Poller()
-        seeds = Seeds(context, NameResolver(server), poller, Log("a"))
+        seeds = Seeds(context, NameResolver(server), poller, Log("a"), bytes(16))
         seeds.ask("inproc://seed", "")
         asker, _ = seed.recv_multipart()
         for _ in range(2):
@@ -35,4 +36,4 @@ def test_a_seed_can_be_evicted_while_its_responses_are_being_read() -> None:
         seeds.close()
         seed.close(0)
 
-    assert answers == [("inproc://seed", refused)] * 2
+    assert answers == [SeedResponded("inproc://seed", refused, "inproc://seed", (("inproc://seed",),))] * 2

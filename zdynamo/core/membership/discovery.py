@@ -2,6 +2,10 @@
 
 A node joins only the cluster of its seeds. Any cluster may greet the node's address, including a restored copy of the
 right one, so a greeting counts only if the node has no seeds, or if all its seeds report that they have no data either.
+
+A node creates a cluster only if it has no seeds or is the first seed. Unless that seed is its own address as text, the
+name may stand for members with data that are down, so every endpoint of every seed must first report that it is empty.
+If the first seed has several endpoints, the node with the lowest one creates the cluster.
 """
 
 from collections.abc import Sequence
@@ -9,10 +13,11 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from zdynamo.core.events import LogEvent
-from zdynamo.core.membership.events import MembershipEffect, Profile, QuerySeed, StopNode
+from zdynamo.core.membership.events import MembershipEffect, Profile, QuerySeed, SeedResponded, StopNode
+from zdynamo.core.membership.seed_table import SeedTable
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
-from zdynamo.protocol.client import NOT_JOINED, Refused, Topology
+from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Constants, MemberRecord, MemberView, NodeId
 
 RETRY_FIRST_MS = 100
@@ -22,6 +27,10 @@ UNKNOWN_TARGET_MS = (
     3_000  # How long to wait for an unknown replacement target. The seed may have just joined or restarted.
 )
 OCCUPIED_MS = 10_000  # How long to wait for the member being replaced to be marked down, excluding pauses.
+NOBODY_BOOTSTRAPS = (
+    "all seeds respond, but none belongs to a cluster: add a member to cluster.seeds or, for a new cluster, list one "
+    "of its nodes as the first seed on all of them, and start that node with --bootstrap"
+)
 
 
 class Join(Struct, frozen=True):
@@ -45,10 +54,11 @@ class Discovery:
 
     def __init__(self, profile: Profile, timing: MembershipTiming, now_ms: int) -> None:
         mine = profile.addresses.client
-        self.seeds = tuple(seed for seed in profile.seeds if seed != mine)
+        self._seeds = SeedTable(seed for seed in profile.seeds if seed != mine)
         self._profile = profile
         self._timing = timing
-        self._bootstraps = not profile.replaces and (not self.seeds or profile.seeds[0] == mine)
+        self._must_join = bool(profile.replaces)
+        self._is_named_first = not profile.seeds or profile.seeds[0] == mine
         self._since_ms = now_ms
         self._retry_ms = RETRY_FIRST_MS
         self._query_due_ms = now_ms
@@ -57,8 +67,27 @@ class Discovery:
         self._occupied_ms = 0  # Total time waited for that member.
         self._unknown_since_ms: int | None = None  # When the replacement target was first reported as unknown.
         self._surveys: dict[tuple[str, NodeId], Survey] = {}  # By cluster and replaced member.
-        self._seed_clusters: dict[str, str] = {}  # The cluster that each seed last reported; empty if it has none.
+        self._possible_seeds: tuple[str, ...] = ()  # Members of a greeting cluster that may be seeds by other names.
         self._listens_until_ms = now_ms + timing.listen_ms
+
+    @property
+    def seeds(self) -> tuple[str, ...]:
+        return self._seeds.addresses
+
+    @property
+    def _bootstraps(self) -> bool:
+        """True if this node has no seeds or is the first seed, and so may have to create a cluster."""
+        return not self._must_join and (self._is_named_first or self._own_rank is not None)
+
+    @property
+    def _own_rank(self) -> int | None:
+        return self._seeds.own_rank(self._profile.seeds[0]) if self._profile.seeds else None
+
+    @property
+    def _is_chosen(self) -> bool:
+        """True if all seeds are empty, and the operator or its endpoint selects this node among the first seed's."""
+        rank = self._own_rank
+        return (rank == 0 or (rank is not None and self._profile.found)) and self._seeds.are_empty()
 
     def shift(self, stalled_ms: int) -> None:
         """Extend the wait for an existing cluster by the duration of a pause of this node."""
@@ -67,42 +96,42 @@ class Discovery:
     def on_greeting(self, address: str, own_cluster: str, now_ms: int) -> list[MembershipEffect]:
         """Query the seeds after a handshake from another cluster. Query its sender too if no seed has data."""
         self._listens_until_ms = now_ms + self._timing.listen_ms
-        addresses = (*self.seeds, address) if self._are_seeds_empty(own_cluster) else self.seeds
+        addresses = (*self.seeds, address) if self._seeds.are_empty(own_cluster) else self.seeds
         return [QuerySeed(each) for each in dict.fromkeys(addresses)]
 
-    def on_response(self, address: str, response: Topology | Refused) -> None:
-        """Record the cluster of a seed."""
-        if address not in self.seeds:
-            return
-        if isinstance(response, Topology):
-            self._seed_clusters[address] = response.cluster
-        elif response.reason == NOT_JOINED:
-            self._seed_clusters[address] = ""
-        else:
-            self._seed_clusters.pop(address, None)
+    def on_response(self, response: SeedResponded, process_id: str, now_ms: int) -> bool:
+        """Record the cluster of a seed. Return True if this node, whose process is `process_id`, has responded."""
+        before = self._bootstraps, self._is_chosen
+        is_own = self._seeds.on_response(response, process_id)
+        if (self._bootstraps, self._is_chosen) > before:  # Listen from now on, with fresh responses from the seeds.
+            self._listens_until_ms = now_ms + self._timing.listen_ms
+            self._retry_soon(now_ms)
+        return is_own
 
     def may_join(self, topology: Topology, own_cluster: str) -> bool:
         """Return True if a seed is in that cluster, or if all seeds are empty and this node has to choose for them."""
-        if topology.cluster in self._seed_clusters.values():
+        if not self.seeds or self._seeds.has_cluster(topology.cluster):
             return True
-        lists_seed = any(member.record.addresses.client in self.seeds for member in topology.members)
-        return not self.seeds or (self._are_seeds_empty(own_cluster) and (self._bootstraps or lists_seed))
+        lists_seed = any(self._seeds.is_seed(member.record.addresses.client) for member in topology.members)
+        return self._seeds.are_empty(own_cluster) and (self._bootstraps or lists_seed)
 
-    def _are_seeds_empty(self, own_cluster: str) -> bool:
-        """Return True if every seed is in no cluster or in `own_cluster`, which is still forming."""
-        return all(self._seed_clusters.get(seed) in ("", own_cluster) for seed in self.seeds)
+    def on_rejected(self, topology: Topology) -> None:
+        """Also query the unavailable members of a cluster that this node may not join, in case one is an empty seed."""
+        members = topology.members if self._seeds.are_empty() else ()
+        self._possible_seeds = tuple(each.record.addresses.client for each in members if each.state != "alive")
 
     def restart(self, known: str) -> None:
         """Restart discovery after abandoning an empty cluster, with the address `known` as the first seed."""
-        self._bootstraps = False
-        self.seeds = tuple(dict.fromkeys((known, *self.seeds)))
+        self._must_join = True
+        self._seeds.addresses = tuple(dict.fromkeys((known, *self.seeds)))
         self._occupied_at_ms, self._occupied_ms = None, 0
 
     def may_bootstrap(self, now_ms: int) -> bool:
         """Return True if this node may create a cluster: no other contacted it lately, or the operator insists."""
         if not self._bootstraps or self._occupied_at_ms is not None:
             return False
-        return self._profile.found or now_ms >= self._listens_until_ms
+        conditions = self._is_named_first or self._is_chosen, now_ms >= self._listens_until_ms
+        return any(conditions) if self._profile.found else all(conditions)
 
     def query_seeds(self, now_ms: int) -> list[MembershipEffect]:
         """Query every seed if the next attempt is due."""
@@ -110,12 +139,25 @@ class Discovery:
             return []
         self._query_due_ms = now_ms + self._retry_ms
         self._retry_ms = min(self._retry_ms * 2, self._timing.seed_retry_max_ms)
-        effects: list[MembershipEffect] = [QuerySeed(seed) for seed in self.seeds]
-        if self.seeds and now_ms >= self._warn_due_ms:
+        effects: list[MembershipEffect] = [QuerySeed(each) for each in dict.fromkeys(self.seeds + self._possible_seeds)]
+        if now_ms >= self._warn_due_ms and (warning := self._warning(now_ms)):
             self._warn_due_ms = now_ms + self._timing.seed_retry_max_ms
-            fields: dict[str, object] = {"seeds": list(self.seeds), "for_ms": now_ms - self._since_ms}
-            effects.append(LogEvent("seeds.unanswered", fields, "warning"))
+            effects.append(warning)
         return effects
+
+    def _warning(self, now_ms: int) -> LogEvent | None:
+        """Return the event that explains why the seeds have not led to a cluster, if they are the reason."""
+        for_ms = now_ms - self._since_ms
+        if unanswered := self._seeds.unanswered:
+            return LogEvent("seeds.unanswered", {"seeds": unanswered, "for_ms": for_ms}, "warning")
+        if now_ms < self._listens_until_ms or not self._seeds.are_empty():
+            return None
+        fields = {"seeds": list(self.seeds), "for_ms": for_ms, "reason": NOBODY_BOOTSTRAPS}
+        return LogEvent("seeds.empty", fields, "warning") if self.seeds else None
+
+    def _retry_soon(self, now_ms: int) -> None:
+        self._retry_ms = RETRY_FIRST_MS
+        self._query_due_ms = min(self._query_due_ms, now_ms + RETRY_FIRST_MS)
 
     def should_yield(self, mine: str, members: int, theirs: Topology) -> bool:
         """Return True if this node should abandon its empty cluster and join `theirs`.
@@ -159,8 +201,7 @@ class Discovery:
             self._occupied_ms += min(now_ms - self._occupied_at_ms, 2 * RETRY_FIRST_MS)
         self._occupied_at_ms = now_ms
         if self._occupied_ms < OCCUPIED_MS:
-            self._retry_ms = RETRY_FIRST_MS
-            self._query_due_ms = min(self._query_due_ms, now_ms + RETRY_FIRST_MS)
+            self._retry_soon(now_ms)
             return []
         name, address = occupant.record.name, occupant.record.addresses.client
         if address != self._profile.addresses.client:

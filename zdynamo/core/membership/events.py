@@ -72,6 +72,8 @@ class SeedResponded(Struct, frozen=True):
 
     address: str
     answer: Topology | Refused
+    endpoint: str = ""  # The responding endpoint. If empty, the address has only one.
+    families: tuple[tuple[str, ...], ...] = ()  # All endpoints of the address, grouped by IP version.
 
 
 class Persist(Struct, frozen=True):

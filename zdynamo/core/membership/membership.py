@@ -106,7 +106,8 @@ class Membership:
                 else:
                     effects += self._on_foreign_message(message, now_ms)
             case SeedResponded(address, answer):
-                effects += self._on_seed_response(address, answer, now_ms)
+                if not self._discovery.on_response(event, self.cluster.me.process_id, now_ms):
+                    effects += self._on_seed_response(address, answer, now_ms)
         return effects
 
     @property
@@ -133,7 +134,6 @@ class Membership:
         cluster = self.cluster
         if self._id_conflict.on_response(answer, now_ms):
             return [StopNode(_duplicate_reason(address))]
-        self._discovery.on_response(address, answer)
         if isinstance(answer, Refused):
             fields: dict[str, object] = {"seed": address, "reason": answer.reason}
             if cluster.id and not answer.retry:
@@ -142,6 +142,7 @@ class Membership:
         if answer.cluster == cluster.id:
             return self._merge_topology(answer, now_ms)
         if not self._discovery.may_join(answer, cluster.id):
+            self._discovery.on_rejected(answer)
             reason = f"no seed of this node belongs to cluster {answer.cluster}"
             return [LogEvent("cluster.refused", {"seed": address, "reason": reason}, "warning")]
         if cluster.id:

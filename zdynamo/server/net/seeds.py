@@ -1,11 +1,12 @@
 """Connections for requesting the topology from seeds, and from known members when the node is isolated."""
 
-import os
 from collections.abc import Iterator
 from itertools import product
+from typing import NamedTuple
 
 import zmq
 
+from zdynamo.core.membership.events import SeedResponded
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import DescribeCluster, Refused, Topology
@@ -21,6 +22,14 @@ SEED_HWM = 2  # Requests queued per seed. If the queue is full, the connection i
 MESSAGES_MAX = 512  # Consecutive messages read from one socket.
 
 
+class Target(NamedTuple):
+    """One connection. Two addresses with the same endpoint have separate ones, so that both receive responses."""
+
+    address: str
+    endpoint: str
+    credential: Credential
+
+
 class Seeds:
     """Queries each seed over a dedicated DEALER. Belongs to the thread that polls `poller`."""
 
@@ -30,6 +39,7 @@ class Seeds:
         resolver: NameResolver,
         poller: zmq.Poller,
         log: Log,
+        process_id: bytes,
         credentials: tuple[Credential, ...] = (OPEN,),
     ) -> None:
         """Prepare to query each seed with all `credentials`, because the seed may accept only one of them."""
@@ -38,8 +48,9 @@ class Seeds:
         self._resolver = resolver
         self._poller = poller
         self._log = log
-        self._dealers: dict[tuple[str, Credential], Socket] = {}  # by endpoint
-        self._addresses: dict[Socket, str] = {}  # The seed address of each DEALER.
+        self._process_id = process_id  # The ID of every request, by which this node recognizes its own.
+        self._dealers: dict[Target, Socket] = {}
+        self._targets: dict[Socket, Target] = {}
         self._deferred: dict[str, str] = {}  # Maps an unresolved address to the cluster ID to request.
 
     def ask(self, address: str, cluster: str) -> None:
@@ -49,9 +60,10 @@ class Seeds:
             self._deferred[address] = cluster
             if len(self._deferred) > SEEDS_MAX:
                 del self._deferred[next(iter(self._deferred))]
-        for target in product(endpoints, self._credentials):
-            dealer = self._dealers.get(target) or self._connect(target, address)
-            request = DescribeCluster(os.urandom(16), cluster, target[1].token)
+        for endpoint, credential in product(endpoints, self._credentials):
+            target = Target(address, endpoint, credential)
+            dealer = self._dealers.get(target) or self._connect(target)
+            request = DescribeCluster(self._process_id, cluster, credential.token)
             if dealer is not None and not offer(dealer, [codec.encode([request])]):
                 self._disconnect(target)  # ZeroMQ has stopped reconnecting, or the seed is not reading.
 
@@ -61,30 +73,33 @@ class Seeds:
         for address, cluster in deferred.items():
             self.ask(address, cluster)
 
-    def answers(self, dealer: Socket) -> Iterator[tuple[str, Topology | Refused]]:
+    def answers(self, dealer: Socket) -> Iterator[SeedResponded]:
         """Yield each response waiting on `dealer`, with the seed address that was passed to `ask`."""
-        address = self._addresses.get(dealer)
-        if address is None:  # The connection has just been evicted.
+        if dealer not in self._targets:  # The connection has just been evicted.
             return
+        address, endpoint, _ = self._targets[dealer]
+        families = _by_ip_version(self._resolver.endpoints(address, reached=True))
         for parts in list(waiting(dealer, MESSAGES_MAX)):  # Read first: the socket may be evicted between yields.
             try:
                 answers = codec.decode_answers(parts[-1])
             except Malformed:
                 self._log.throttled("warning", "seed.malformed", {"seed": address, "bytes": len(parts[-1])})
                 continue
-            yield from ((address, answer) for answer in answers if isinstance(answer, Topology | Refused))
+            for answer in answers:
+                if isinstance(answer, Topology | Refused):
+                    yield SeedResponded(address, answer, endpoint, families)
 
     def close(self) -> None:
-        for dealer in self._addresses:
+        for dealer in self._targets:
             dealer.close(0)
 
-    def _disconnect(self, target: tuple[str, Credential]) -> None:
+    def _disconnect(self, target: Target) -> None:
         dealer = self._dealers.pop(target)
-        del self._addresses[dealer]
+        del self._targets[dealer]
         self._poller.unregister(dealer)
         dealer.close(0)
 
-    def _connect(self, target: tuple[str, Credential], address: str) -> Socket | None:
+    def _connect(self, target: Target) -> Socket | None:
         """Open a DEALER to a seed. Return None if no descriptor is available; a later request retries."""
         while len(self._dealers) >= SEEDS_MAX:
             self._disconnect(next(iter(self._dealers)))
@@ -92,12 +107,17 @@ class Seeds:
             dealer = self._dealers[target] = external_socket(self._context, zmq.DEALER)
         except zmq.ZMQError:
             return None
-        endpoint, credential = target
+        _, endpoint, credential = target
         dealer.hwm = SEED_HWM
         if len(self._credentials) > 1:  # All credentials but one are rejected repeatedly.
             dealer.setsockopt(zmq.RECONNECT_IVL, KEY_RETRY_MS)
         set_curve_client(dealer, credential.port_key)
         connect(dealer, endpoint)
-        self._addresses[dealer] = address
+        self._targets[dealer] = target
         self._poller.register(dealer, zmq.POLLIN)
         return dealer
+
+
+def _by_ip_version(endpoints: tuple[str, ...]) -> tuple[tuple[str, ...], ...]:
+    families = (tuple(each for each in endpoints if ("[" in each) == is_ipv6) for is_ipv6 in (False, True))
+    return tuple(filter(None, families))

@@ -14,7 +14,6 @@ from zdynamo.core.membership.events import (
     Publish,
     QuerySeed,
     SavedMembership,
-    SeedResponded,
     StopNode,
 )
 from zdynamo.core.membership.membership import Membership
@@ -90,7 +89,8 @@ class Router:
         self._poller = zmq.Poller()
         for source in (*subs, self._news, resolver.fd):
             self._poller.register(source, zmq.POLLIN)
-        self._seeds = Seeds(channels.context, resolver, self._poller, log, credentials)
+        process_id = membership.cluster.me.process_id.encode()
+        self._seeds = Seeds(channels.context, resolver, self._poller, log, process_id, credentials)
 
     def run(self) -> None:
         """Run until the process thread sends `STOP`. Raises NodeFailed."""
@@ -114,8 +114,8 @@ class Router:
             elif ready == self._resolver.fd:
                 self._read_dns_results()
             else:
-                for address, response in self._seeds.answers(ready):
-                    self._step(SeedResponded(address, response))
+                for response in self._seeds.answers(ready):
+                    self._step(response)
         moment = now()
         if self._resolver.in_use and moment.monotonic_ms >= self._dns_check_at_ms:
             self._apply_dns_changes()
