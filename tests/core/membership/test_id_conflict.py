@@ -73,14 +73,14 @@ def test_the_process_with_the_longer_uptime_stays_whatever_the_wall_clocks_say(u
     assert stops(a, answer) == (uptime_ms > 10_000)
 
 
-@pytest.mark.parametrize("process_id", ["!", "z"])
-def test_the_process_ids_decide_between_simultaneous_starts(process_id):
+@pytest.mark.parametrize("started_ms", [0, 2 * WALL_MS])
+def test_wall_clocks_decide_between_simultaneous_starts(started_ms):
     a = LoneMembership()
     a.ms += 10_000
 
-    answer = replace(conflict_seen(a, process_id), uptime_ms=9_990, level=NEWEST)
+    answer = replace(conflict_seen(a, started_ms=started_ms), uptime_ms=9_990, level=NEWEST)
 
-    assert stops(a, answer) == (process_id == "!")
+    assert stops(a, answer) == (started_ms == 0)
 
 
 @pytest.mark.parametrize("started_ms", [0, 2 * WALL_MS])

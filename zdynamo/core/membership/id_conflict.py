@@ -13,7 +13,7 @@ from zdynamo.protocol.levels import EPOCH_LEVEL
 
 SIGHTINGS = 2  # Conflicting records required from one process. The first may predate this node's restart.
 RESPONSE_MS = 2_000  # How long to withhold refutations while the other process has not responded.
-TIE_MS = 500  # If two uptimes differ by less, the process IDs decide.
+TIE_MS = 500  # If two uptimes differ by less, the wall clocks decide.
 
 
 class IdConflict:
@@ -53,9 +53,10 @@ class IdConflict:
         if other is None:
             return False
         self._sightings, self._queried_at_ms = 0, None
+        claims_earlier_start = (other.started_ms, other.process_id) < (me.started_ms, me.process_id)
         # Older releases compare wall clocks. At level 1, a replacement node relies on that to stop its predecessor.
         if response.uptime_ms is None or min(response.level.active, self._cluster.level.active) < EPOCH_LEVEL:
-            return (other.started_ms, other.process_id) < (me.started_ms, me.process_id)
+            return claims_earlier_start
         # The response's delay makes the other process appear younger, so the two never both stop.
         older_by_ms = response.uptime_ms - (now_ms - self._started_at_ms)
-        return older_by_ms > (-TIE_MS if other.process_id < me.process_id else TIE_MS)
+        return older_by_ms > (-TIE_MS if claims_earlier_start else TIE_MS)
