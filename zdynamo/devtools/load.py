@@ -269,7 +269,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         routes = Routes(())
         routes.learn(topology)
         routes.last_read_bytes = len(self._value)
-        for link in routes.unopened():
+        for link in [link for link in routes.unopened() if link.member != "down"]:
             dealer = self._dealers[link] = self._context.socket(zmq.DEALER)
             dealer.sndhwm = dealer.rcvhwm = 0  # The number of requests in flight bounds the queues.
             connect(dealer, link.address, DEADLINE_MS, self._credential)

@@ -18,6 +18,7 @@ from zdynamo.client.engine.events import (
     Send,
     Tick,
 )
+from zdynamo.client.engine.health import PROBE_MARK
 from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
 from zdynamo.client.engine.routing import RUN_BYTES_MAX, RUN_REQUESTS_MAX
 from zdynamo.protocol.client import (
@@ -51,6 +52,19 @@ STATUS = DescribeNode(bytes(16), "")
 def question(number: int) -> bytes:
     """Return the ID of the core's internal request with this number."""
     return CLIENT + (2**63 + number).to_bytes(8, "big")
+
+
+def probe_id(at_ms: int) -> bytes:
+    """Return the ID of the probes that the core sends at this time."""
+    return CLIENT + PROBE_MARK + at_ms.to_bytes(7, "big")
+
+
+def pinged(address: str, at_ms: int) -> Send:
+    return Send(address, DescribeNode(probe_id(at_ms), "one"))
+
+
+def asked_for_view(address: str, at_ms: int) -> Send:
+    return Send(address, DescribeCluster(probe_id(at_ms), "one"))
 
 
 def call(request: ClientRequest, deadline_ms: int, *, at_ms: int = 0, only_at: str = "") -> Call:
@@ -122,12 +136,12 @@ def test_the_first_call_connects_to_every_seed_and_uses_the_first_that_is_up():
     ]
 
 
-def test_a_topology_connects_live_members_and_disconnects_departed_ones():
+def test_a_topology_connects_all_members_and_disconnects_departed_ones():
     core = core_that_knows(A, B)
 
     effects = core.step(Answered(A, topology(question(2), A, C, D, d="down")), 10)
 
-    assert effects == [Disconnect(B), Connect(C)]
+    assert effects == [Disconnect(B), Connect(C), Connect(D)]
 
 
 def test_a_topology_of_another_cluster_is_ignored():
@@ -373,10 +387,7 @@ def test_an_unresponsive_node_is_probed_and_the_call_also_sent_to_another():
     put = submitted(core, PUT, 5_000)
 
     assert core.timers.next_due_ms == 500
-    assert core.step(Tick(), 500) == [
-        Send(A, DescribeNode(question(2), "one")),
-        sent(B, put, left_ms=4_450, attempt=2),
-    ]
+    assert core.step(Tick(), 500) == [sent(B, put, left_ms=4_450, attempt=2), pinged(A, 500)]
 
 
 def test_the_first_answer_of_two_attempts_counts():
@@ -394,7 +405,7 @@ def test_an_unresponsive_node_is_avoided_until_it_responds():
     core.step(Tick(), 500)
 
     avoided = core.step(second := call(PUT, 5_000, at_ms=600), 600)
-    core.step(Answered(A, replace(description(), request=question(2))), 700)
+    core.step(Answered(A, replace(description(), request=probe_id(500))), 700)
     trusted = core.step(third := call(PUT, 5_000, at_ms=800), 800)
 
     assert [avoided, trusted] == [[sent(B, second, left_ms=4_950)], [sent(A, third, left_ms=4_950)]]
@@ -447,13 +458,13 @@ def test_the_hedge_delay_does_not_postpone_failover():
 
 
 def test_a_tenth_of_the_gets_is_hedged_at_most():
-    core = core_that_knows(A, B, hedge_after_ms=10)
+    core = core_that_knows(A, B, hedge_after_ms=5)
 
     hedged = 0
     for now_ms in range(0, 100_000, 100):
         get = submitted(core, GET, 1_000, at_ms=now_ms)
-        hedged += len(core.step(Tick(), now_ms + 10))
-        core.step(Answered(A, Absent(get.id, b"")), now_ms + 20)
+        hedged += len(core.step(Tick(), now_ms + 5))
+        core.step(Answered(A, Absent(get.id, b"")), now_ms + 10)
 
     assert 100 <= hedged <= 110
 
@@ -465,39 +476,46 @@ def test_the_only_node_is_awaited_until_the_deadline():
     effects = [core.step(Tick(), now_ms) for now_ms in (250, 500, 750, 1_000)]
 
     assert effects == [
-        [Send(A, DescribeNode(question(2), "one"))],
+        [pinged(A, 250)],
         [],
         [],
         [Complete(put, DeadlinePassed(deadline_ms=1_000, attempts=1, last=""))],
     ]
 
 
-def test_a_missed_quorum_is_retried_on_one_other_node():
-    core = core_that_knows(A, B, C)
+def test_a_missed_quorum_is_retried_on_every_other_owner_and_then_on_a_non_owner():
+    core = core_that_knows(A, B, C, D, owners=(A, C, D))
     put = submitted(core, PUT, 1_000)
     missed = QuorumNotMet(put.id, needed=3, got=2)
 
-    # Nothing was written, so this is still a first attempt.
-    assert core.step(Answered(A, missed), 10) == [sent(B, put, left_ms=940)]
-    assert core.step(Answered(B, missed), 20) == [Complete(put, missed)]
+    effects = [core.step(Answered(address, missed), 10) for address in (A, C, D, B)]
+
+    # Nothing was written, so each retry is still a first attempt.
+    assert effects == [
+        [sent(C, put, left_ms=940), asked_for_view(A, 10)],
+        [sent(D, put, left_ms=940), asked_for_view(C, 10)],
+        [sent(B, put, left_ms=940), asked_for_view(D, 10)],
+        [Complete(put, missed), asked_for_view(B, 10)],
+    ]
 
 
-def test_a_missed_quorum_is_returned_immediately_without_another_live_node():
+def test_a_missed_quorum_is_returned_immediately_if_no_other_node_can_be_reached():
     core = core_that_knows(A, B, b="down")
+    core.step(Disconnected(B), 0)
     put = submitted(core, PUT, 1_000)
     missed = QuorumNotMet(put.id, needed=2, got=1)
 
-    assert core.step(Answered(A, missed), 10) == [Complete(put, missed)]
+    assert Complete(put, missed) in core.step(Answered(A, missed), 10)
 
 
-def test_an_unknown_outcome_is_retried_once_with_the_same_id_and_can_succeed():
+def test_an_unknown_outcome_is_retried_with_the_same_id_and_can_succeed():
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 1_000)
 
     again = core.step(Answered(A, OutcomeUnknown(put.id, 2, 1)), 200)
     ended = core.step(Answered(B, Done(put.id, b"")), 210)
 
-    assert again == [asked(B, 2), sent(B, put, left_ms=750, attempt=2)]
+    assert again == [asked(B, 2), sent(B, put, left_ms=750, attempt=2), asked_for_view(A, 200)]
     assert ended == [Complete(put, Done(put.id, b""))]
 
 
@@ -508,7 +526,7 @@ def test_an_unknown_outcome_stays_unknown_if_the_retry_fails():
 
     effects = core.step(Answered(B, QuorumNotMet(put.id, needed=2, got=0)), 20)
 
-    assert effects == [Complete(put, OutcomeUnknown(put.id, 2, 0))]
+    assert effects == [Complete(put, OutcomeUnknown(put.id, 2, 0)), asked_for_view(B, 20)]
 
 
 def test_a_write_sent_to_a_lost_node_never_ends_as_a_definite_failure():
@@ -527,7 +545,7 @@ def test_a_write_sent_to_a_lost_node_never_ends_as_a_definite_failure():
     assert ends == [
         [Complete(first, DeadlinePassed(deadline_ms=1_000, attempts=2, last="too large"))],
         [Complete(get, Refused(get.id, "too large"))],
-        [Complete(third, OutcomeUnknown(third.id, 2, 1))],
+        [Complete(third, OutcomeUnknown(third.id, 2, 1)), asked_for_view(B, 20)],
     ]
 
 

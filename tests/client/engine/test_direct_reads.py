@@ -104,7 +104,7 @@ def test_a_primary_that_coordinates_the_get_suspends_direct_reads():
 def test_a_get_fails_over_from_its_primary_and_ignores_a_late_vote(event):
     read = Read()
 
-    retry = read.core.step(event, 250)[-1]
+    [retry] = [send for send in read.core.step(event, 250) if type(send.message) is Get]
 
     assert (retry.address, retry.message.layout) == (B, 0)
     assert read.primary_votes(251) == read.witness_refuses() == []

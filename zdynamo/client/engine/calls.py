@@ -23,6 +23,7 @@ from zdynamo.protocol.client import (
     QuorumNotMet,
     Refused,
     Stale,
+    Topology,
     WriteRequest,
     WrongType,
 )
@@ -68,15 +69,19 @@ class Call(Submission[T], Generic[T], eq=False):
     bound_to: Link | None = None  # The link for `only_at`.
     link: Link | None = None  # The target of the latest attempt. None while waiting for a node or a retry.
     tried: list[Link] = []  # The distinct targets of earlier attempts, most recent last.
+    stalled_at: list[Link] = []  # The nodes that have delayed the call or missed its quorum, earliest first.
     direct: DirectRead | None = None  # Set while the first attempt of a get is a direct read.
     issued_ms: int = 0  # The Unix time of a write's first attempt. It changes only together with `id`.
     attempts: int = 0
     attempts_open: int = 0
     timeout_ms: int = 0
-    hedge_after_ms: int = 0  # The delay before the single hedged request. Zero if disabled or already used.
+    may_hedge: bool = False  # True until the call's single hedge, if it is cheap and harmless to repeat.
+    hedge_after_ms: int = 0  # The caller's delay before the hedge of a get. Zero if disabled or passed.
     backoffs: int = 0
-    has_retried_immediately: bool = False  # Only one retry after a missed quorum or `Stale` has no delay.
+    has_retried_immediately: bool = False  # Only the first retry of a failed linearizable request has no delay.
     last: Failure | None = None
+    failed_at_ms: int = 0  # When `last` arrived.
+    isolated_view: Topology | None = None  # The result of a topology request if no node reports a majority.
 
     @property
     def is_write(self) -> bool:
@@ -92,6 +97,11 @@ class Call(Submission[T], Generic[T], eq=False):
         assert self.link, "the call must have been sent to a node"
         self.tried = [*(link for link in self.tried if link is not self.link), self.link]
         self.link = self.direct = None
+
+    def stall_at(self, link: Link) -> None:
+        """Record that a node has delayed the call or missed its quorum."""
+        if link not in self.stalled_at:
+            self.stalled_at = [*self.stalled_at, link]
 
     def message(self, cluster: str, now_ms: int, wall_ms: Callable[[], int] | None, attempt: int) -> ClientRequest:
         """Return the message for the next attempt. A write reports `attempt` as its attempt number."""

@@ -2,28 +2,29 @@
 
 `step` converts an event to effects. A driver owns the sockets and the clock, and applies the effects in order.
 
-`Overloaded` and retryable `Refused` responses are retried on another node after a delay, until the deadline.
-`QuorumNotMet` and `OutcomeUnknown` are retried once, immediately, on another node. `ConditionFailed` is not retried. A
-write with an unanswered earlier attempt is never reported as a definite failure. An increment without an ID is
-sent again only if every earlier attempt is known to have stored nothing.
+`Overloaded` and retryable `Refused` responses are retried on another node after a delay, until the deadline. `Failover`
+decides what follows a late response, `QuorumNotMet` or `OutcomeUnknown`. `ConditionFailed` is not retried. A write with
+an unanswered earlier attempt is never reported as a definite failure. An increment without an ID is sent again only if
+every earlier attempt is known to have stored nothing.
 
 A linearizable bucket applies each request ID at most once, so there `QuorumNotMet` and `OutcomeUnknown` are retried
 until the deadline, and a failed condition is the outcome of every attempt.
 """
 
 from collections.abc import Callable, Iterable
-from itertools import count
+from itertools import count, takewhile
 from typing import Any, cast
+
+from msgspec.structs import replace
 
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Batch, Call, Failure
 from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read, paired_id
+from zdynamo.client.engine.discovery import Discovery
 from zdynamo.client.engine.events import (
     Answered,
     Cancelled,
     Complete,
-    Connect,
     Connected,
-    Disconnect,
     Disconnected,
     Effect,
     Event,
@@ -31,10 +32,12 @@ from zdynamo.client.engine.events import (
     Send,
     Tick,
 )
+from zdynamo.client.engine.failover import Failover
+from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, SILENCE_MS_MIN, HealthMonitor
 from zdynamo.client.engine.limits import Limits, ValueRequest
 from zdynamo.client.engine.outcomes import FULL, NOT_STARTED, NoNodeReached, Outcome
 from zdynamo.client.engine.polls import Poll, Polls
-from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
 from zdynamo.client.engine.timers import Timers
 from zdynamo.client.engine.window import Window, collect
 from zdynamo.protocol.client import (
@@ -44,47 +47,41 @@ from zdynamo.protocol.client import (
     ClientRequest,
     ConditionFailed,
     DataRequest,
-    DescribeCluster,
-    DescribeNode,
+    Delete,
     Done,
     Found,
     Get,
     OutcomeUnknown,
     Overloaded,
+    Put,
     QuorumNotMet,
     Refused,
     Stale,
     Topology,
+    Touch,
     Vote,
     WriteRequest,
     WrongType,
 )
 from zdynamo.protocol.levels import PIECES_LEVEL
 from zdynamo.protocol.linearizable import FORMAT, version_in
-from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.protocol.request_types import REQUEST_TYPES, SUCCESS_RESPONSES
 from zdynamo.system.addresses import endpoint
 
 IN_FLIGHT_MAX = 10_000  # Above this many calls, or IN_FLIGHT_BYTES_MAX of values, new calls fail as overloaded.
 IN_FLIGHT_BYTES_MAX = 256 * 2**20
-REFRESH_MS = 5_000  # Interval between topology refreshes while the client is in use.
-REFRESH_RETRY_MS = 1_000  # Retry interval for an unanswered refresh.
-REFRESH_SOON_MS = 100  # Minimum interval between refreshes when the topology appears to have changed.
 BACKOFF_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
 BACKOFF_MAX_MS = 200
 OTHER_CLUSTER_RETRIES = 6  # About half a second, in which the client checks whether its cluster was restored.
 CONNECT_WAIT_MS = 1_000  # How long a call waits for the first connection while every bootstrap node is unreachable.
-RESPONSE_TIMEOUT_MS = 250  # A node is unresponsive after this long, or after a tenth of its deadline if that is longer.
-TIMEOUTS_PER_DEADLINE = 10
-SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
-HEDGED_SHARE = 0.1  # Maximum fraction of gets that are hedged, to limit the extra load on an overloaded cluster.
-HEDGE_BUDGET_MAX = 10.0
+TIMEOUTS_PER_DEADLINE = 10  # A silent node is left after this fraction of the deadline, unless distances require more.
 RETRY_MS_MIN = 5  # Minimum remaining time for a retry.
 # A linearizable request that every node has refused is not retried in the last tenth of its deadline, up to this long.
 # A retry that cannot be answered in time would turn a definite failure into an unknown outcome.
 REFUSED_RETRY_MS_MIN = 250
 
 WITH_CONTEXT = Found | Absent | Done | ConditionFailed
+HEDGED = frozenset((Get, Put, Delete, Touch))  # If small, unconditional and not linearizable.
 FIRST_INTERNAL_REQUEST = (1 << 63) + 1  # The first request counter for the core's internal requests.
 
 
@@ -115,14 +112,13 @@ class ClientCore:
         self._client = client
         self._wall_ms = wall_ms
         self._clock_offset_ms = 0  # Added to the wall clock for `issued_ms`. Learned from `Stale` responses.
-        self._cluster = cluster
-        self._is_pinned = bool(cluster)
-        self._identified_at_ms = -REFRESH_SOON_MS
         self._hedge_after_ms = hedge_after_ms
-        self._hedge_budget = HEDGE_BUDGET_MAX  # The remaining budget of hedged requests.
         self._in_flight_max = in_flight_max
         self._in_flight_bytes_max = in_flight_bytes_max
         self._routes = routes(bootstrap)
+        self._health = HealthMonitor(self._routes.links, client)
+        self._failover = Failover(self._routes, self._health)
+        self._discovery = Discovery(self._routes, self._health, self._internal_request_id, cluster)
         self._limits = Limits(in_flight_bytes_max)
         self.timers = Timers()
         self.may_send_pieces = False  # True if the last topology reported the required feature level.
@@ -131,10 +127,7 @@ class ClientCore:
         self._calls: dict[bytes, Call[Any]] = {}
         self._bytes_in_flight = 0
         self._parked: dict[bytes, Call[Any]] = {}  # Calls waiting for a connection or for the cluster's limits.
-        self._number = 1  # The request counter of the next call.
         self._internal_counter = count(FIRST_INTERNAL_REQUEST)
-        self._refreshed_at_ms = -REFRESH_MS
-        self._refresh_at_ms = -1  # A call submitted after this time triggers a topology refresh.
         self._handlers: dict[type, Any] = {
             Call: self._on_call,
             Batch: self._on_batch,
@@ -152,6 +145,9 @@ class ClientCore:
         if self._window.batches:
             for call in self._window.calls(self._has_capacity):
                 effects += self._begin(call, now_ms)
+        if self._health.outbox:
+            probes, self._health.outbox = self._health.outbox, []
+            effects += [Send(to, replace(probe, cluster=self._discovery.cluster)) for to, probe in probes]
         return effects
 
     @property
@@ -167,7 +163,7 @@ class ClientCore:
     @property
     def next_request(self) -> bytes:
         """The request id of the next call."""
-        return self._client + self._number.to_bytes(8, "big")
+        return self._client + (self._failover.calls + 1).to_bytes(8, "big")
 
     @property
     def in_flight(self) -> int:
@@ -179,21 +175,27 @@ class ClientCore:
         effects: list[Effect] = []
         if call.only_at:
             call.bound_to = self._routes.at(endpoint(call.only_at))
-            effects += self._open([call.bound_to])
-        if now_ms >= self._refresh_at_ms:
-            effects += self._refresh(now_ms)
+            effects += self._discovery.open([call.bound_to])
+        if now_ms >= self._health.check_at_ms or now_ms >= self._discovery.refresh_at_ms:
+            effects += self._maintain(now_ms)
         return effects + self._begin(call, now_ms)
 
     def _on_batch(self, batch: Batch[Any], now_ms: int) -> list[Effect]:
         if not batch.requests:
             return [Complete(batch, [])]
         self._window.add(batch)
-        return self._refresh(now_ms) if now_ms >= self._refresh_at_ms else []
+        return self._maintain(now_ms)
 
     def _on_poll(self, poll: Poll, now_ms: int) -> list[Effect]:
         link = self._routes.at(endpoint(poll.only_at))
-        effects = self._open([link]) + (self._refresh(now_ms) if now_ms >= self._refresh_at_ms else [])
-        return effects + self._polls.begin(poll, self._internal_request_id(), link, self._cluster, now_ms)
+        effects = self._discovery.open([link]) + self._maintain(now_ms)
+        return effects + self._polls.begin(poll, self._internal_request_id(), link, self._discovery.cluster, now_ms)
+
+    def _maintain(self, now_ms: int) -> list[Effect]:
+        """Send the probes and the topology request that are due. An idle client sends none."""
+        if now_ms >= self._health.check_at_ms:
+            self._health.check(self._failover.calls, now_ms)
+        return self._discovery.refresh(now_ms) if now_ms >= self._discovery.refresh_at_ms else []
 
     def _has_capacity(self, request: ClientRequest, in_flight_max: int) -> bool:
         """Return True if the request can start. A value that can never fit is admitted, to be refused promptly."""
@@ -202,17 +204,23 @@ class ClientCore:
 
     def _begin(self, call: Call[Any], now_ms: int) -> list[Effect]:
         request = call.request
-        call.id, self._number = self.next_request, self._number + 1
-        call.timeout_ms = max(RESPONSE_TIMEOUT_MS, min(call.deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE)
-        may_hedge = type(request) is Get and not call.bound_to and request.bucket not in self._routes.linearizable
-        if may_hedge and 0 < self._hedge_after_ms < call.timeout_ms:
+        call.id = self.next_request
+        self._failover.calls += 1
+        call.timeout_ms = max(SILENCE_MS_MIN, min(call.deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE)
+        if self._health.silence_ms > call.timeout_ms:
+            call.timeout_ms = max(call.timeout_ms, min(self._health.silence_ms, call.deadline_ms * 3 // 4))
+        size = len(request.value) if isinstance(request, ValueRequest) else 0
+        if type(request) in HEDGED and size <= SMALL_BYTES_MAX and not call.bound_to:
+            is_conditional = type(request) is Put and request.condition
+            call.may_hedge = not is_conditional and cast("Get", request).bucket not in self._routes.linearizable
+        if self._hedge_after_ms and call.may_hedge and type(request) is Get:
             call.hedge_after_ms = self._hedge_after_ms
-            self._hedge_budget = min(HEDGE_BUDGET_MAX, self._hedge_budget + HEDGED_SHARE)
+            self._failover.hedgeable_gets += 1
         self._calls[call.id] = call
-        self._bytes_in_flight += len(request.value) if isinstance(request, ValueRequest) else 0
+        self._bytes_in_flight += size
         if REQUEST_TYPES[type(request)].level > self._limits.level and self._limits.known:
             self._limits.known = False  # The upgrade may have been finalized since the last topology.
-            return self._refresh(now_ms) + self._route(call, now_ms)
+            return self._discovery.refresh(now_ms) + self._route(call, now_ms)
         return self._route(call, now_ms)
 
     def _on_cancelled(self, event: Cancelled, _: int) -> list[Effect]:
@@ -237,6 +245,9 @@ class ClientCore:
         call = self._calls.get(answer.request)
         if call is None and answer.request in self._polls.by_id:
             return [self._polls.finish(self._polls.by_id[answer.request], answer, now_ms)]
+        if call is None and self._health.is_probe(answer.request):
+            self._health.on_probe_response(link, answer, now_ms)
+            return self._on_topology(link, answer, None, now_ms) if isinstance(answer, Topology) else []
         get = call or self._calls.get(paired_id(answer.request))
         if get and get.direct and link is (get.direct.primary if call else get.direct.witness):
             return self._advance_direct(get, get.direct, get.direct.on_response(answer), now_ms)
@@ -245,24 +256,50 @@ class ClientCore:
                 link.outstanding.pop(call.id, None)
             return []
         if isinstance(answer, Topology):
-            link.cluster = answer.cluster
-            return self._on_topology(answer, call, now_ms)
+            return self._on_topology(link, answer, call, now_ms)
         if type(answer) is Found and answer.siblings:
             self._routes.last_read_bytes = len(answer.siblings[0].value)
         if call and isinstance(answer, WITH_CONTEXT) and answer.context[:1] == FORMAT:
             self._on_versioned_response(call)
         if type(answer) in SUCCESS_RESPONSES:
-            return self._finish(call, answer) if call else []
+            return self._on_success(call, link, answer, now_ms) if call else []
         if get is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:
             self._limits.learn(None)  # The topology was refused. Send the calls that wait for it, to report the reason.
             return self._route_parked(now_ms)
         return self._on_failure(call, link, cast("Failure", answer), now_ms) if call else []
 
+    def _on_success(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
+        if call.id in link.outstanding and (call.may_hedge or isinstance(call.request, DataRequest)):
+            self._health.on_success(link, type(call.request), now_ms - link.outstanding[call.id])
+        if call.stalled_at and (probe := self._routes.quorum_probe(call.request)):
+            for overtaken in takewhile(lambda stalled: stalled is not link, call.stalled_at):
+                self._health.on_overtaken(overtaken, probe, now_ms)
+        return self._finish(call, answer)
+
+    def _on_topology(self, link: Link, topology: Topology, call: Call[Any] | None, now_ms: int) -> list[Effect]:
+        changes = self._discovery.on_topology(link, topology, now_ms)
+        effects = self._on_described(call, link, topology, now_ms) if call else []
+        if changes is None:
+            return effects
+        self._limits.learn(topology)
+        self.may_send_pieces = topology.level.active >= PIECES_LEVEL
+        return effects + changes + self._route_parked(now_ms)  # The limits are now known.
+
+    def _on_described(self, call: Call[Any], link: Link, topology: Topology, now_ms: int) -> list[Effect]:
+        """Complete a topology request, unless its node is isolated and another bootstrap node may not be."""
+        seeds = [each for each in self._routes.links.values() if each.bootstrap]
+        has_hope = any(not (seed.failed or seed.is_isolated or seed.is_unresponsive) for seed in seeds)
+        if call.bound_to or not (link.is_isolated and has_hope):
+            return self._finish(call, topology)
+        call.isolated_view, call.due_ms = topology, min(call.due_ms, now_ms + call.timeout_ms)
+        link.outstanding.pop(call.id, None)
+        return self._back_off(call, now_ms) if call.link is link else []
+
     def _on_versioned_response(self, call: Call[Any]) -> None:
         """Learn from a response that the call's bucket is linearizable, before any topology reports the bucket."""
         if isinstance(call.request, DataRequest) and call.request.bucket not in self._routes.linearizable:
             self._routes.linearizable.add(call.request.bucket)
-            self._refresh_at_ms = -1
+            self._discovery.refresh_at_ms = -1
 
     def _advance_direct(
         self, call: Call[Any], read: DirectRead, result: ClientAnswer | Get | None, now_ms: int
@@ -294,9 +331,10 @@ class ClientCore:
         link = self._routes.links.get(event.address)
         if link is None:
             return []
-        link.up, link.failed, link.is_unresponsive, link.cluster = True, False, False, ""
-        effects = self._refresh(now_ms) if self.topology is None and self._calls else []
-        return effects + self._route_parked(now_ms) + self._polls.on_connected(link, self._cluster, now_ms)
+        link.on_connected()
+        link.failed, link.cluster = False, ""
+        effects = self._discovery.refresh(now_ms) if self.topology is None and self._calls else []
+        return effects + self._route_parked(now_ms) + self._polls.on_connected(link, self._discovery.cluster, now_ms)
 
     def _on_disconnected(self, event: Disconnected, now_ms: int) -> list[Effect]:
         link = self._routes.links.get(event.address)
@@ -306,7 +344,7 @@ class ClientCore:
         outstanding, link.outstanding = link.outstanding, {}
         effects = self._polls.on_disconnected(link, now_ms)
         if was_up:
-            effects += self._refresh(now_ms)
+            effects += self._discovery.refresh(now_ms)
         for call in [self._calls[id] for id in outstanding]:
             if call.bound_to:
                 effects += self._finish(call, None if call.is_write else NoNodeReached((link.address,), link.problem))
@@ -328,20 +366,23 @@ class ClientCore:
     def _on_timer(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Handle a call's timer: its deadline, a response timeout, or the end of a retry delay."""
         if now_ms >= call.due_ms:
+            if call.link:  # With short deadlines, only a probe can find that the node is unresponsive or far.
+                self._health.ping(call.link, now_ms)
             return self._finish(call)
         if call.direct and call.direct.primary_vote:
             return self._advance_direct(call, call.direct, call.direct.decide(), now_ms)
-        if call.link and call.hedge_after_ms:
-            return self._hedge(call, call.link, now_ms)
         if call.link:
-            return self._on_response_timeout(call, call.link, now_ms)
+            return self._on_unanswered(call, call.link, now_ms)
         if call.id not in self._parked:
+            is_missed = isinstance(call.last, QuorumNotMet | OutcomeUnknown) and call.tried
+            if is_missed and not self._routes.is_linearizable(call.request):
+                return self._retry_elsewhere(call, now_ms)
             return self._route(call, now_ms)
         if self.topology is None and not call.attempts and self._routes.unreached:
             return self._finish(call)
         self.timers.wake(call, min(call.due_ms, now_ms + CONNECT_WAIT_MS))
         needs_topology = self.topology is None or not self._limits.known
-        return self._refresh(now_ms) if needs_topology and now_ms >= self._refresh_at_ms else []
+        return self._discovery.refresh(now_ms) if needs_topology and now_ms >= self._discovery.refresh_at_ms else []
 
     def _route(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Send the call to the best node, or park it until a node is available. Never send after the deadline.
@@ -380,7 +421,10 @@ class ClientCore:
 
     def _send(self, call: Call[Any], link: Link, now_ms: int) -> Send:
         call.link = link
-        self.timers.wake(call, min(call.due_ms, now_ms + (call.hedge_after_ms or call.timeout_ms)))
+        wait_ms = call.timeout_ms
+        if call.may_hedge and type(call.request) in link.peaks_ms:  # The earliest time at which the response is late.
+            wait_ms = LATE_MS_MIN + LATE_PEAKS * link.peaks_ms[type(call.request)]
+        self.timers.wake(call, min(call.due_ms, now_ms + min(wait_ms, call.timeout_ms, call.hedge_after_ms or wait_ms)))
         return self._attempt(call, link, now_ms)
 
     def _attempt(self, call: Call[Any], link: Link, now_ms: int) -> Send:
@@ -392,46 +436,28 @@ class ClientCore:
         # Refused attempts count in a linearizable bucket. Otherwise the next owner would forward the retry back.
         is_counted = call.attempts > 1 and self._routes.is_linearizable(call.request)
         attempt = call.attempts if is_counted else call.attempts_open
-        return Send(link.address, call.message(self._cluster, now_ms, self._wall_ms, attempt))
+        return Send(link.address, call.message(self._discovery.cluster, now_ms, self._wall_ms, attempt))
 
-    def _hedge(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
-        """Send the get to a second node. The first success wins, and an error from the second node is ignored."""
-        call.hedge_after_ms = 0
-        self.timers.wake(call, min(call.due_ms, link.outstanding[call.id] + call.timeout_ms))
-        other = self._routes.pick(call.request, [*call.tried, link])
-        if self._hedge_budget < 1 or other is None or not other.is_healthy or call.id in other.outstanding:
-            return []
-        self._hedge_budget -= 1
-        call.tried = [*call.tried, other]
-        return [self._attempt(call, other, now_ms)]
+    def _on_unanswered(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
+        """Hedge the call, move it to another node, or keep waiting. The first success wins.
 
-    def _on_response_timeout(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
-        """Send the call to another node as well if its node is unresponsive, or much later if the node is only slow.
-
-        A large put is expensive to repeat, so it moves only after its node has also ignored a probe.
+        After a hedge, the first node still decides how the call fails.
         """
-        effects: list[Effect] = []
-        sent_at_ms = link.outstanding[call.id]
-        quiet_since_ms = max(sent_at_ms, link.received_at_ms)
-        is_unresponsive = now_ms - quiet_since_ms >= call.timeout_ms
-        if is_unresponsive and not link.is_unresponsive:
-            link.is_unresponsive = True
-            # A liveness probe.
-            effects.append(Send(link.address, DescribeNode(self._internal_request_id(), self._cluster)))
-        if isinstance(call.request, ValueRequest) and len(call.request.value) > DIRECT_BYTES_MAX:
-            should_move = now_ms - quiet_since_ms >= 2 * call.timeout_ms
+        timeout_at_ms = link.outstanding[call.id] + call.timeout_ms
+        is_early = now_ms < timeout_at_ms
+        if is_early:
+            decision = self._failover.on_late(call, link, now_ms) if call.may_hedge else timeout_at_ms
         else:
-            should_move = (
-                is_unresponsive
-                or now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_NODE_TIMEOUTS * call.timeout_ms
-            )
-        other = None if call.bound_to else self._routes.pick(call.request, [*call.tried, link])
-        if should_move and call.can_resend and other and call.id not in other.outstanding:
+            decision = self._failover.on_timeout(call, link, now_ms)
+        if not isinstance(decision, Link):
+            self.timers.wake(call, min(call.due_ms, decision))
+            return []
+        if not is_early:
             call.detach()
-            return [*effects, self._send(call, other, now_ms)]
-        restart_at_ms = now_ms if is_unresponsive else quiet_since_ms
-        self.timers.wake(call, min(call.due_ms, restart_at_ms + call.timeout_ms))
-        return effects
+            return [self._send(call, decision, now_ms)]
+        call.may_hedge, call.hedge_after_ms, call.tried = False, 0, [*call.tried, decision]
+        self.timers.wake(call, min(call.due_ms, timeout_at_ms))
+        return [self._attempt(call, decision, now_ms)]
 
     def _on_failure(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
         if type(answer) is WrongType or (type(answer) is ConditionFailed and version_in(answer.context) is not None):
@@ -441,11 +467,14 @@ class ClientCore:
         sent_at_ms = link.outstanding.get(call.id, now_ms)
         if not call.bound_to:
             link.outstanding.pop(call.id, None)
-        call.last = answer
+        call.last, call.failed_at_ms = answer, now_ms
         if not isinstance(answer, OutcomeUnknown):
             call.attempts_open -= 1
         if type(answer) is Stale and self._wall_ms:
             self._clock_offset_ms = answer.issued_ms + (now_ms - sent_at_ms) // 2 - self._wall_ms()
+        if isinstance(answer, QuorumNotMet | OutcomeUnknown):
+            call.stall_at(link)
+            self._health.request_view(link, now_ms)  # The node may be isolated.
         if call.link is not link:
             return []  # An earlier attempt failed. The latest attempt decides the outcome.
         return self._retry_or_finish(call, link, answer, now_ms)
@@ -454,19 +483,20 @@ class ClientCore:
         is_linearizable = self._routes.is_linearizable(call.request)
         match answer:
             case Refused(retry=True):
-                return self._refresh_soon(now_ms) + self._back_off(call, now_ms)
-            case Refused(reason=reason) if reason.startswith(OTHER_CLUSTER) and not self._is_pinned:
+                return self._discovery.refresh_soon(now_ms) + self._back_off(call, now_ms)
+            case Refused(reason=reason) if reason.startswith(OTHER_CLUSTER) and not self._discovery.is_pinned:
                 if call.backoffs < OTHER_CLUSTER_RETRIES:
-                    return self._identify_nodes(now_ms) + self._back_off(call, now_ms)
+                    return self._discovery.identify_nodes(now_ms) + self._back_off(call, now_ms)
             case Overloaded(retry_after_ms=retry_after_ms):
                 effects = self._retry_later(call, max(BACKOFF_MS, retry_after_ms), now_ms)
                 if is_linearizable:  # Return to the same owner, because a second proposer would add to the load.
                     call.tried = [other for other in call.tried if other is not link]
                 return effects
             case QuorumNotMet() | OutcomeUnknown() if is_linearizable:
-                return self._refresh_soon(now_ms) + self._retry_promptly(call, now_ms)
-            case QuorumNotMet() | OutcomeUnknown():
-                return self._retry_elsewhere(call, link, now_ms)
+                return self._discovery.refresh_soon(now_ms) + self._retry_promptly(call, now_ms)
+            case QuorumNotMet() | OutcomeUnknown() if not call.bound_to:
+                call.detach()
+                return self._discovery.refresh_soon(now_ms) + self._retry_elsewhere(call, now_ms)
             case Stale() if not call.attempts_open:
                 return self._reissue(call, now_ms)
         return self._finish(call)
@@ -496,29 +526,22 @@ class ClientCore:
             needed_ms = max(needed_ms, min(REFUSED_RETRY_MS_MIN, call.deadline_ms // 10))
         return call.due_ms - retry_at_ms >= needed_ms
 
-    def _retry_elsewhere(self, call: Call[Any], failed: Link, now_ms: int) -> list[Effect]:
-        """Retry once on another node, which may reach replicas that `failed` could not."""
-        if call.has_retried_immediately or not self._has_time(call, now_ms):
-            return self._finish(call)
-        call.detach()
-        other = self._routes.pick(call.request, call.tried)
-        if other is None or other is failed or not other.is_healthy:
-            return self._finish(call)
-        call.has_retried_immediately = True
-        return self._refresh_soon(now_ms) + self._route(call, now_ms)
+    def _retry_elsewhere(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Continue a call whose node has missed the quorum on another node, or wait for an attempt in progress."""
+        may_retry = call.can_resend and self._has_time(call, now_ms)
+        decision = self._failover.on_missed_quorum(call, now_ms) if may_retry else None
+        if isinstance(decision, Link):
+            return [self._send(call, decision, now_ms)]
+        call.link = next((link for link in call.tried if call.id in link.outstanding and link.is_healthy), None)
+        if call.link:
+            self.timers.wake(call, min(call.due_ms, now_ms + call.timeout_ms))
+            return []
+        return self._finish(call) if decision is None else self._retry_later(call, decision - now_ms, now_ms)
 
     def _back_off(self, call: Call[Any], now_ms: int) -> list[Effect]:
         delay_ms = min(BACKOFF_MS << min(call.backoffs, 10), BACKOFF_MAX_MS)
         call.backoffs += 1
         return self._retry_later(call, delay_ms, now_ms)
-
-    def _identify_nodes(self, now_ms: int) -> list[Effect]:
-        """Request the topology from every connected node that may belong to another cluster."""
-        if now_ms - self._identified_at_ms < REFRESH_SOON_MS:
-            return []
-        self._identified_at_ms = now_ms
-        links = [link for link in self._routes.links.values() if link.up and link.cluster != self._cluster]
-        return [Send(link.address, DescribeCluster(self._internal_request_id(), "")) for link in links]
 
     def _retry_later(self, call: Call[Any], delay_ms: int, now_ms: int) -> list[Effect]:
         if not self._has_time(call, now_ms + delay_ms):
@@ -537,39 +560,8 @@ class ClientCore:
         for link in (*call.tried, call.link, call.bound_to):  # An unsent call may be registered on `bound_to`.
             if link is not None:
                 link.outstanding.pop(call.id, None)
-        outcome = outcome or call.failure_outcome(self._routes.unreached)
+        outcome = outcome or call.isolated_view or call.failure_outcome(self._routes.unreached)
         return collect(call.batch, call.position, outcome) if call.batch else [Complete(call, outcome)]
-
-    def _refresh(self, now_ms: int) -> list[Effect]:
-        """Request the topology, rotating through the nodes."""
-        self._refreshed_at_ms = now_ms
-        self._refresh_at_ms = now_ms + REFRESH_RETRY_MS
-        effects = self._open(self._routes.unopened())
-        topology_source = self._routes.topology_source()
-        if topology_source:
-            effects.append(Send(topology_source.address, DescribeCluster(self._internal_request_id(), self._cluster)))
-        return effects
-
-    def _refresh_soon(self, now_ms: int) -> list[Effect]:
-        return self._refresh(now_ms) if now_ms - self._refreshed_at_ms >= REFRESH_SOON_MS else []
-
-    def _on_topology(self, topology: Topology, call: Call[Any] | None, now_ms: int) -> list[Effect]:
-        effects = self._finish(call, topology) if call else []
-        if self._cluster in ("", topology.cluster) or (not self._is_pinned and self._routes.is_successor(topology)):
-            self._cluster = topology.cluster
-            self._refresh_at_ms = now_ms + REFRESH_MS
-            self._limits.learn(topology)
-            self.may_send_pieces = topology.level.active >= PIECES_LEVEL
-            effects += [Disconnect(link.address) for link in self._routes.learn(topology) if link.opened]
-            effects += self._open(self._routes.unopened())
-            effects += self._route_parked(now_ms)  # The limits are now known.
-        return effects
-
-    def _open(self, links: list[Link]) -> list[Effect]:
-        unopened = [link for link in links if not link.opened]
-        for link in unopened:
-            link.opened = True
-        return [Connect(link.address) for link in unopened]
 
     def _internal_request_id(self) -> bytes:
         return self._client + next(self._internal_counter).to_bytes(8, "big")

@@ -13,6 +13,7 @@ from zlib import crc32
 from msgspec import Struct
 from msgspec.structs import replace
 
+from zdynamo.client.engine.health import NEAR_MS, nearest
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.protocol.client import Absent, ClientAnswer, ClientRequest, Found, Get, GetDigest, Vote, WriteRequest
 from zdynamo.protocol.levels import DIRECT_READS_LEVEL
@@ -90,6 +91,11 @@ def begin_direct_read(routes: Routes, get: Get, primary: Link, in_flight: Collec
     if not others or len(others) + 1 != len(owners) or primary not in owners:
         return None
     witness = others[crc32(get.request) % len(others)]  # Varies, so that repeated gets find any stale replica.
+    if witness.distance_ms > NEAR_MS:
+        others = [link for link in nearest(owners) if link is not primary]
+        if not others:  # A coordinator reaches a distant replica as quickly, and can wait longer for it.
+            return None
+        witness = others[crc32(get.request) % len(others)]
     layout = topology.layout.number
     get_digest = GetDigest(paired_id(get.request), get.cluster, get.bucket, get.key, layout, get.token)
     return DirectRead(routes, primary, replace(get, layout=layout), witness, get_digest)

@@ -1,6 +1,4 @@
-"""Client-driven routing: prefer a responsive owner of the key, and otherwise use any node (paper 4.5).
-
-The observed state of a connection takes precedence over the member state in the topology.
+"""Client-driven routing: prefer a near, healthy owner of the key, and otherwise use any node (paper 4.5).
 
 Routing is sticky: a *run* of concurrent requests goes to one owner, which replicates them as one batch. An idle client
 always chooses the key's first owner, so that the blind puts of different clients rarely become siblings.
@@ -8,43 +6,32 @@ always chooses the key's first owner, so that the blind puts of different client
 In a linearizable bucket, every request goes to the first healthy owner, because competing proposers delay each other.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
-from msgspec import Struct
+from msgspec.structs import replace
 
+from zdynamo.client.engine.health import NEAR_MS, NodeHealth, Rank, nearest
 from zdynamo.client.engine.outcomes import NoNodeReached
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Modify, Mutate, Put, Topology
-from zdynamo.protocol.cluster import MemberState
 from zdynamo.system.addresses import endpoint
 
 # At either limit, a new run starts at the least busy owner, so a slow node cannot attract all requests.
 RUN_REQUESTS_MAX = 128
 RUN_BYTES_MAX = 256 * 2**10
+SMALL_BYTES_MAX = 2**14  # The transfer time of a larger value makes its latency unpredictable.
 SUSPENDED_GETS = 128  # The number of ordinary gets after a direct read has proved too slow or impossible.
 
 
-class Link(Struct, eq=False):
-    """The client's view of one node: its connection state, its health and its unanswered requests."""
+class Link(NodeHealth, eq=False):
+    """The client's view of one node: its health, the state of its connection, and its run."""
 
-    address: str
-    bootstrap: bool = False
-    member: MemberState | None = None  # From the topology. None if the node is not a known member.
     opened: bool = False  # A Connect effect has been issued.
-    up: bool = False
     failed: bool = False  # The last connection broke or could not be opened.
     problem: str = ""  # The cause, if more specific than an unreachable address.
-    is_unresponsive: bool = False  # The node is unresponsive, and is avoided until its next message.
     cluster: str = ""  # The cluster ID that the node has reported on the current connection.
-    received_at_ms: int = -1
-    progressed_at_ms: int = -1  # When a piece was last transferred.
     run_requests_left: int = 0
     run_bytes_left: int = 0
-    outstanding: dict[bytes, int] = {}  # Start times of unanswered requests, including unsent ones bound to this node.
-
-    @property
-    def is_healthy(self) -> bool:
-        return self.up and not self.is_unresponsive and self.member == "alive"
 
 
 class Routes:
@@ -59,6 +46,10 @@ class Routes:
         self.linearizable: set[str] = set()  # The known linearizable buckets. A bucket never changes its consistency.
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
         self.suspended_gets = 0  # The number of gets before direct reads resume.
+
+    @property
+    def reads_large_values(self) -> bool:
+        return self.last_read_bytes > SMALL_BYTES_MAX
 
     def suspend_direct_reads(self) -> None:
         self.suspended_gets = SUSPENDED_GETS
@@ -84,32 +75,51 @@ class Routes:
         return NoNodeReached(tuple(self.links), "; ".join(problems))
 
     def unopened(self) -> list[Link]:
-        """Return the nodes that the client has yet to connect to: bootstrap nodes, and members that are not down."""
-        return [
-            link
-            for link in self.links.values()
-            if not link.opened and (link.bootstrap or link.member in ("alive", "suspect", "unreachable"))
-        ]
+        """Return the bootstrap nodes and members that the client has yet to connect to, even those reported as down."""
+        return [link for link in self.links.values() if not link.opened and (link.bootstrap or link.member)]
 
     def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
         """Return a healthy owner not yet tried, else the best other node, or None if none is connected.
 
-        Every client sends conditional puts to the first healthy owner, so that one node serializes them. The same
-        goes for `Modify`, to avoid merging large records. Increments without an ID have small records and gain more
-        from batching, so they are routed like puts. A caller that has looked up the `owners` can pass them.
+        Every client sends conditional puts to the first healthy owner, however far, so that one node serializes them.
+        `Modify` goes to the first near owner, to avoid merging large records. Increments without an ID have small
+        records and gain more from batching, so they are routed like puts. A caller that has looked up the `owners` can
+        pass them.
         """
         owners = owners or self.owners(request)
-        if self.is_linearizable(request):
-            best = _first_healthy(owners, list(tried))
-        elif (type(request) is Put and request.condition) or (type(request) is Modify and request.is_repeatable):
-            best = next((link for link in owners if link.is_healthy and link not in tried), None)
-        elif tried or type(request) is ListKeys:
-            best = _least_busy(owners, tried)
-        elif type(request) is Modify:
-            best = _extend_run(owners, 0)
-        else:
-            best = _extend_run(owners, len(request.value) if type(request) is Put else self.last_read_bytes)
-        return best or self._pick_any(owners, list(tried))
+        healthy: list[Link] = []
+        has_far = False
+        for link in owners:
+            if link.is_healthy and link not in tried:
+                healthy += (link,)
+                has_far = has_far or link.distance_ms > NEAR_MS
+        if not healthy:
+            return self._pick_any(request, owners, list(tried))
+        if self._needs_first_owner(request):
+            return healthy[0]
+        near = nearest(healthy) if has_far else healthy
+        if type(request) is Modify and request.is_repeatable:
+            return near[0]
+        if tried or type(request) is ListKeys:
+            return _least_busy(near)
+        if type(request) is Modify:
+            return _extend_run(near, 0)
+        return _extend_run(near, len(request.value) if type(request) is Put else self.last_read_bytes)
+
+    def candidates(self, request: ClientRequest) -> list[Link]:
+        """Return all members and bootstrap nodes, by health, and with the owners first among equals."""
+        owners = self.owners(request)
+        links = [link for link in self.links.values() if link.member or link.bootstrap]
+        return sorted(links, key=lambda link: (link.rank, link not in owners))
+
+    def quorum_probe(self, request: ClientRequest) -> ListKeys | None:
+        """Return a read that needs the same replicas as the request, and transfers no value."""
+        if isinstance(request, ListKeys):
+            return replace(request, limit=1)
+        if not (self.partitions and isinstance(request, DataRequest)):
+            return None
+        partition = partition_of(request.bucket.encode(), request.key, len(self.partitions))
+        return ListKeys(b"", "", 0, request.bucket, partition, request.key, limit=1, token=request.token)
 
     def owners(self, request: ClientRequest) -> tuple[Link, ...]:
         """Return the owners of the request's key or partition, or an empty tuple if they are unknown."""
@@ -125,10 +135,10 @@ class Routes:
 
     def topology_source(self) -> Link | None:
         """Choose the node for the next topology request, round-robin, preferring healthy nodes."""
-        up = [link for link in self.up() if not link.is_unresponsive]
-        is_healthy = [link for link in up if link.member == "alive"] or up
+        responsive = [link for link in self.up() if not link.is_unresponsive]
+        sources = [link for link in responsive if link.is_healthy] or responsive
         self._topology_requests += 1
-        return is_healthy[self._topology_requests % len(is_healthy)] if is_healthy else None
+        return sources[self._topology_requests % len(sources)] if sources else None
 
     def is_successor(self, topology: Topology) -> bool:
         """Return True if the known cluster is gone and this one, restored from its backup, has taken its place.
@@ -170,46 +180,48 @@ class Routes:
             if bucket.consistency == "linearizable" and bucket.state == "active":
                 self.linearizable.add(bucket.settings.name)
 
-    def _pick_any(self, owners: Collection[Link], tried: list[Link]) -> Link | None:
-        def preference(link: Link) -> tuple[bool, int, bool, bool, int]:
-            tried_at = tried.index(link) if link in tried else -1  # Prefer the least recently tried node.
-            return link.is_unresponsive, tried_at, link.member != "alive", link not in owners, len(link.outstanding)
+    def _needs_first_owner(self, request: ClientRequest) -> bool:
+        if type(request) is Mutate or (type(request) is Put and request.condition):
+            return True
+        return isinstance(request, DataRequest) and request.bucket in self.linearizable
+
+    def _pick_any(self, request: ClientRequest, owners: Sequence[Link], tried: list[Link]) -> Link | None:
+        """Return the best node that is responsive, or else any, preferring the least recently tried."""
+        is_ordered = self._needs_first_owner(request)
+
+        def preference(link: Link) -> tuple[bool, int, Rank, bool, int]:
+            tried_at = tried.index(link) if link in tried else -1
+            is_owner = link in owners
+            cost = (
+                owners.index(link) if is_ordered and is_owner else len(link.outstanding) + link.distance_ms // NEAR_MS
+            )
+            return link.is_unresponsive, tried_at, link.rank, not is_owner, cost
 
         return min(self.up(), key=preference, default=None)
 
 
-def _extend_run(owners: tuple[Link, ...], size: int) -> Link | None:
-    """Choose a healthy owner for a request of `size` bytes, or return None if there is none.
+def _extend_run(owners: Sequence[Link], size: int) -> Link:
+    """Choose one of `owners` for a request of `size` bytes.
 
     Concurrent requests go to the same owner, as a *run*, so that it can batch them. The longest run with capacity left
     is extended. Otherwise a new run starts at the least busy owner.
     """
     best = None
     for link in owners:
-        is_open = link.outstanding and link.run_requests_left and link.run_bytes_left >= size and link.is_healthy
+        is_open = link.outstanding and link.run_requests_left and link.run_bytes_left >= size
         if is_open and (best is None or link.run_requests_left < best.run_requests_left):
             best = link
     if best is None:
-        best = _least_busy(owners, ())
-        if best is None:
-            return None
+        best = _least_busy(owners)
         best.run_requests_left, best.run_bytes_left = RUN_REQUESTS_MAX, RUN_BYTES_MAX
     best.run_requests_left -= 1
     best.run_bytes_left -= size
     return best
 
 
-def _first_healthy(owners: tuple[Link, ...], tried: list[Link]) -> Link | None:
-    """Return the first healthy owner that has not been tried, else the least recently tried one, else None."""
+def _least_busy(owners: Sequence[Link]) -> Link:
+    best = owners[0]
     for link in owners:
-        if link.is_healthy and link not in tried:
-            return link
-    return next((link for link in tried if link in owners and link.is_healthy), None)
-
-
-def _least_busy(owners: tuple[Link, ...], tried: Collection[Link]) -> Link | None:
-    best = None
-    for link in owners:
-        if (best is None or len(link.outstanding) < len(best.outstanding)) and link not in tried and link.is_healthy:
+        if best.outstanding and len(link.outstanding) < len(best.outstanding):
             best = link
     return best

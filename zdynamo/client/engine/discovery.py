@@ -1,0 +1,75 @@
+"""Discovery of the cluster: which nodes to connect to, when to request a topology, and which topology to adopt."""
+
+from collections.abc import Callable
+
+from zdynamo.client.engine.events import Connect, Disconnect, Effect, Send
+from zdynamo.client.engine.health import HealthMonitor
+from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.protocol.client import DescribeCluster, Topology
+
+REFRESH_MS = 5_000  # Interval between topology refreshes while the client is in use.
+REFRESH_RETRY_MS = 1_000  # Retry interval for an unanswered refresh.
+REFRESH_SOON_MS = 100  # Minimum interval between refreshes when the topology appears to have changed.
+
+
+class Discovery:
+    """Keeps the routes up to date, and the client connected to every member."""
+
+    def __init__(self, routes: Routes, health: HealthMonitor, new_id: Callable[[], bytes], cluster: str) -> None:
+        """Follow the cluster with the ID `cluster`, or if that is empty, the first one found and its successors."""
+        self.cluster = cluster
+        self.is_pinned = bool(cluster)
+        self.refresh_at_ms = -1  # A call submitted after this time triggers a refresh.
+        self._routes = routes
+        self._health = health
+        self._new_id = new_id
+        self._refreshed_at_ms = -REFRESH_MS
+        self._identified_at_ms = -REFRESH_SOON_MS
+
+    def open(self, links: list[Link]) -> list[Effect]:
+        unopened = [link for link in links if not link.opened]
+        for link in unopened:
+            link.opened = True
+        return [Connect(link.address) for link in unopened]
+
+    def refresh(self, now_ms: int) -> list[Effect]:
+        """Request the topology, rotating through the nodes."""
+        self._refreshed_at_ms = now_ms
+        self.refresh_at_ms = now_ms + REFRESH_RETRY_MS
+        effects = self.open(self._routes.unopened())
+        if source := self._routes.topology_source():
+            effects.append(Send(source.address, DescribeCluster(self._new_id(), self.cluster)))
+        return effects
+
+    def refresh_soon(self, now_ms: int) -> list[Effect]:
+        return self.refresh(now_ms) if now_ms - self._refreshed_at_ms >= REFRESH_SOON_MS else []
+
+    def identify_nodes(self, now_ms: int) -> list[Effect]:
+        """Request the topology from every connected node that may belong to another cluster."""
+        if now_ms - self._identified_at_ms < REFRESH_SOON_MS:
+            return []
+        self._identified_at_ms = now_ms
+        links = [link for link in self._routes.links.values() if link.up and link.cluster != self.cluster]
+        return [Send(link.address, DescribeCluster(self._new_id(), "")) for link in links]
+
+    def on_topology(self, link: Link, topology: Topology, now_ms: int) -> list[Effect] | None:
+        """Adopt a topology that `link` has sent, or return None if it is ignored.
+
+        An isolated node reports healthy members as down, and its layout may be outdated. Its topology is therefore
+        ignored while another node reports a majority, unless it has a newer layout.
+        """
+        routes, link.cluster = self._routes, topology.cluster
+        if self.cluster not in ("", topology.cluster) and (self.is_pinned or not routes.is_successor(topology)):
+            return None
+        link.on_topology(topology)
+        known = routes.topology
+        is_news = known is None or known.cluster != topology.cluster or topology.layout.number > known.layout.number
+        if link.is_isolated and not is_news:
+            for other in routes.up():
+                if other.sees_majority and not other.is_unresponsive:
+                    self._health.request_view(other, now_ms)  # It may have lost its majority too.
+                    return None
+        self.cluster = topology.cluster
+        self.refresh_at_ms = now_ms + REFRESH_MS
+        closed: list[Effect] = [Disconnect(gone.address) for gone in routes.learn(topology) if gone.opened]
+        return closed + self.open(routes.unopened())

@@ -1,0 +1,130 @@
+"""Failover: when a call that one node delays or fails is sent to another node.
+
+    Hedge           A response is late, judging by the node's measured latency. The call also goes to a second node.
+    Timeout         A node has been silent for a tenth of the deadline, or has ignored the call four times as long.
+    Missed quorum   A node could not reach the replicas, which another node may reach.
+
+Under overload every node is slow, and extra attempts would add to the load. Leaving a node that is as healthy as the
+next one therefore needs a token from the retry budget. Leaving a less healthy node is free, so a failed node cannot use
+up the budget. It receives no new calls, which limits these attempts to the calls that it already has.
+
+Each decision is a `Link` to send the call to, or the time at which to decide again.
+"""
+
+from typing import Any
+
+from zdynamo.client.engine.budget import Budget
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.health import HealthMonitor
+from zdynamo.client.engine.limits import ValueRequest
+from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.protocol.client import Get
+from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
+
+RETRY_SHARE = 0.1  # The retry budget, as a fraction of the calls.
+RETRY_BURST = 10
+RETRIES_PER_SECOND = 10  # Further retries, for a client that makes few calls.
+HEDGED_GETS_SHARE = 0.1  # Maximum fraction of gets that `hedge_after_ms` sends to a second node.
+SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
+RECHECK_MS_MIN = 5  # A postponed decision is repeated after a quarter of the time waited, and at least this long.
+MISSED_QUORUM_NODES_MAX = 8  # After this many nodes have missed the quorum, the call fails.
+
+
+class Failover:
+    """Chooses the further attempts of calls, within the retry budget."""
+
+    def __init__(self, routes: Routes, health: HealthMonitor) -> None:
+        self.calls = 0  # The number of calls so far, which the core counts.
+        self.hedgeable_gets = 0  # Those of them to which `hedge_after_ms` applies.
+        self._routes = routes
+        self._health = health
+        self._budget = Budget(RETRY_SHARE, RETRY_BURST, RETRIES_PER_SECOND)
+        self._gets_budget = Budget(HEDGED_GETS_SHARE, RETRY_BURST)
+
+    def on_late(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
+        """Decide on the hedge of a call that `link` has not answered yet."""
+        sent_at_ms = link.outstanding[call.id]
+        waited_ms, timeout_at_ms = now_ms - sent_at_ms, sent_at_ms + call.timeout_ms
+        other = self._routes.pick(call.request, [*call.tried, link])
+        if other is None or other is link or other in call.tried or other.is_unresponsive:
+            return timeout_at_ms
+        if 0 < call.hedge_after_ms <= waited_ms:
+            call.hedge_after_ms = 0
+            if other.is_healthy and self._gets_budget.spend(self.hedgeable_gets, now_ms):
+                return other
+        peak_ms = link.peaks_ms.get(type(call.request))
+        is_large = link.progressed_at_ms >= sent_at_ms or (
+            type(call.request) is Get and self._routes.reads_large_values
+        )
+        if peak_ms is None or is_large:
+            at_ms = timeout_at_ms
+        elif waited_ms < (late_ms := link.late_after_ms(max(peak_ms, other.distance_ms))):
+            at_ms = sent_at_ms + late_ms
+        elif self._should_hedge(link, other, waited_ms, late_ms, now_ms):
+            call.stall_at(link)
+            return other
+        else:
+            at_ms = now_ms + max(RECHECK_MS_MIN, waited_ms // 4)
+        return min(at_ms, timeout_at_ms, sent_at_ms + (call.hedge_after_ms or call.timeout_ms))
+
+    def _should_hedge(self, link: Link, other: Link, waited_ms: int, late_ms: int, now_ms: int) -> bool:
+        if now_ms - other.received_at_ms > waited_ms // 2:
+            # If the other node is silent too, they may share a stalled disk, or the client's own network is at fault.
+            self._health.ping(other, now_ms)
+            return False
+        if now_ms - link.received_at_ms >= late_ms:
+            self._health.on_silence(link, now_ms)
+        return link.rank >= other.rank and self._can_leave(link, other, now_ms)
+
+    def on_timeout(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
+        """Move a call from an unresponsive node, or much later from a node that is only slow.
+
+        A large put is expensive to repeat, so it moves only after its node has also ignored a probe.
+        """
+        sent_at_ms = link.outstanding[call.id]
+        quiet_since_ms = max(sent_at_ms, link.received_at_ms)
+        is_silent = now_ms - quiet_since_ms >= call.timeout_ms
+        if is_silent:
+            self._health.on_silence(link, now_ms)
+        other = None if call.bound_to else self._routes.pick(call.request, [*call.tried, link])
+        if call.can_resend and other and call.id not in other.outstanding:
+            if isinstance(call.request, ValueRequest) and len(call.request.value) > DIRECT_BYTES_MAX:
+                should_move = now_ms - quiet_since_ms >= 2 * call.timeout_ms
+            else:
+                is_overdue = now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_NODE_TIMEOUTS * call.timeout_ms
+                should_move = (
+                    is_silent or link.rank > other.rank or (is_overdue and self._can_leave(link, other, now_ms))
+                )
+            if should_move:
+                call.stall_at(link)
+                return other
+        return (now_ms if is_silent else quiet_since_ms) + call.timeout_ms
+
+    def on_missed_quorum(self, call: Call[Any], now_ms: int) -> Link | int | None:
+        """Choose a node that has not had the call yet, or return None if the call has failed.
+
+        A node that is reported as down must first respond to a probe, because an unanswered attempt would turn a
+        definite failure into an unknown outcome. The call waits briefly for that, and for pending connections.
+        """
+        failed = call.tried[-1]
+        if len(call.tried) >= MISSED_QUORUM_NODES_MAX:
+            return None
+        other = self._routes.pick(call.request, call.tried)
+        if other is None or other in call.tried or not other.is_healthy:
+            untried = [link for link in self._routes.candidates(call.request) if link not in call.tried]
+            responsive = [link for link in untried if link.up and not link.is_unresponsive]
+            began_ms = call.due_ms - call.deadline_ms
+            other = next((link for link in responsive if link.is_healthy or link.received_at_ms >= began_ms), None)
+            if other is None:
+                for link in responsive[:MISSED_QUORUM_NODES_MAX]:
+                    self._health.ping(link, now_ms)
+                is_connecting = any(link.opened and not link.up and not link.failed for link in untried)
+                is_pending = responsive or is_connecting or self._routes.topology is None
+                waited_ms = now_ms - call.failed_at_ms
+                may_wait = is_pending and waited_ms < self._health.silence_ms
+                return now_ms + max(RECHECK_MS_MIN, waited_ms // 4) if may_wait else None
+        is_free = len(call.tried) == 1 or not failed.is_healthy
+        return other if is_free or self._budget.spend(self.calls, now_ms) else None
+
+    def _can_leave(self, link: Link, other: Link, now_ms: int) -> bool:
+        return link.rank > other.rank or self._budget.spend(self.calls, now_ms)

@@ -1,0 +1,254 @@
+"""The client's model of node health. Routing, timeouts and retries all use it.
+
+Health only orders the nodes. Every connected node is used if no better one is left. From worst to best, a node is:
+
+    unresponsive   It ignored a call or a probe. Any message from it ends this state.
+    doubted        The latest topology lists it as suspect or down, or does not list it.
+    isolated       Its own topology lists at most half of the members as alive.
+    overtaken      Another node completed a call that this one had failed or delayed.
+    healthy        None of the above.
+
+A node returns to health by answering probes, so that calls do not pay for finding out that it is still unhealthy.
+Probes also measure each node's distance. They are sent only while the client is in use, and not at all while every node
+is healthy and every call is fast.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from enum import IntEnum
+from typing import TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from zdynamo.client.engine.budget import Budget
+from zdynamo.protocol.client import (
+    ClientAnswer,
+    ClientRequest,
+    DescribeCluster,
+    DescribeNode,
+    KeysListed,
+    ListKeys,
+    NodeDescription,
+    QuorumNotMet,
+    Topology,
+)
+from zdynamo.protocol.cluster import MemberState
+
+NEVER_MS = -(2**62)  # The time of an event that has not happened.
+NEAR_MS = 10  # Smaller differences of distance are ignored, and faster calls prompt no measurement.
+DISTANCE_SAMPLES = 3  # The distance is the minimum of this many probes, which filters out queueing.
+PEAK_DECAY_PERCENT = 98  # The part of a peak latency that remains after each faster response.
+LATE_MS_MIN = 30  # Leaves a coordinator time to replace a slow replica, which it does after 20 ms.
+LATE_PEAKS = 2  # A response is late after `LATE_MS_MIN` plus this many times the node's peak latency.
+QUEUED_PER_MS = 4  # Unanswered requests that a node is expected to work off per millisecond.
+SILENCE_MS_MIN = 250  # A node that ignores a probe for this long, plus `SILENCE_DISTANCES`, is unresponsive.
+SILENCE_DISTANCES = 4  # A linearizable write takes up to three round trips.
+OVERTAKEN_MS = 10_000  # How long a node stays overtaken if probes decide nothing, as with a token that cannot read.
+CHECK_MS = 250  # Minimum interval between rounds of probes.
+PROBES_PER_CHECK = 16  # In a larger cluster, the nodes take turns.
+UNHEALTHY_PROBE_MS = 1_000  # Interval between the probes of an unhealthy node.
+DISTANCE_PROBE_MS = 2_500  # Interval between measurements of a stable distance.
+DISTANCE_PROBE_SHARE = 0.005  # Measurements per call. Calls are also slow under overload, when probes must be rare.
+DISTANCE_PROBES_PER_SECOND = 0.2  # Further measurements, for a client that makes few calls.
+PROBE_MARK = b"\x20"  # Follows the client ID in a probe's request ID. The remaining bytes are the time of sending.
+PROBE_TIMES = 2**56
+
+
+class Rank(IntEnum):
+    """The states of a node's health, best first."""
+
+    HEALTHY = 0
+    OVERTAKEN = 1
+    ISOLATED = 2
+    DOUBTED = 3
+    UNRESPONSIVE = 4
+
+
+# A member that is "unreachable" for one node is reached by others, so that state says nothing about this client.
+LIVE_STATES = ("alive", "unreachable")
+
+
+class NodeHealth(Struct, eq=False):
+    """The client's observations of one node."""
+
+    address: str
+    bootstrap: bool = False
+    member: MemberState | None = None  # From the topology. None if the node is not a known member.
+    up: bool = False
+    is_unresponsive: bool = False
+    is_isolated: bool = False
+    sees_majority: bool = False  # The opposite of `is_isolated`, once the node has sent a topology.
+    quorum_probe: ListKeys | None = None  # Set while the node is overtaken.
+    overtaken_at_ms: int = NEVER_MS  # The time of the latest evidence.
+    received_at_ms: int = NEVER_MS
+    progressed_at_ms: int = NEVER_MS  # When a piece was last transferred.
+    probed_at_ms: int = NEVER_MS
+    round_trips_ms: tuple[int, ...] = ()  # Of the latest probes. Call latency would include the wait for a quorum.
+    distance_ms: int = 0  # Zero until it is measured.
+    peaks_ms: dict[type, int] = {}  # The recent peak latency of successful calls, by request type.
+    outstanding: dict[bytes, int] = {}  # Start times of unanswered requests, including unsent ones bound to this node.
+
+    @property
+    def is_healthy(self) -> bool:
+        return (
+            self.up
+            and self.member in LIVE_STATES
+            and not (self.is_unresponsive or self.is_isolated or self.quorum_probe)
+        )
+
+    @property
+    def rank(self) -> Rank:
+        if self.is_unresponsive:
+            return Rank.UNRESPONSIVE
+        if self.member not in LIVE_STATES:
+            return Rank.DOUBTED
+        if self.is_isolated:
+            return Rank.ISOLATED
+        return Rank.OVERTAKEN if self.quorum_probe else Rank.HEALTHY
+
+    @property
+    def owes_probe(self) -> bool:
+        """True if the node has sent nothing since its latest probe."""
+        return self.probed_at_ms > self.received_at_ms
+
+    def late_after_ms(self, latency_ms: int) -> int:
+        """Return the time after which a response is late, if it normally takes up to `latency_ms`."""
+        return LATE_MS_MIN + LATE_PEAKS * latency_ms + len(self.outstanding) // QUEUED_PER_MS
+
+    def on_connected(self) -> None:
+        """Forget the faults of the previous connection, because the node may have restarted."""
+        self.up, self.is_unresponsive, self.quorum_probe, self.probed_at_ms = True, False, None, NEVER_MS
+
+    def on_topology(self, topology: Topology) -> None:
+        """Record the node's own view of the cluster."""
+        self.sees_majority = has_majority(topology)
+        self.is_isolated = not self.sees_majority
+
+
+Node = TypeVar("Node", bound=NodeHealth)
+
+
+class HealthMonitor:
+    """Updates the health of the nodes from calls and probes. The core sends the probes that collect in `outbox`."""
+
+    def __init__(self, nodes: Mapping[str, NodeHealth], client: bytes) -> None:
+        self.outbox: list[tuple[str, ClientRequest]] = []  # Addresses and probes.
+        self.check_at_ms = NEVER_MS  # A call submitted after this time triggers `check`.
+        self.silence_ms = SILENCE_MS_MIN  # The shortest silence that is abnormal even for the farthest node.
+        self._nodes = nodes
+        self._prefix = client + PROBE_MARK
+        self._has_slow_calls = False  # Since the previous check.
+        self._distance_budget = Budget(DISTANCE_PROBE_SHARE, PROBES_PER_CHECK, DISTANCE_PROBES_PER_SECOND)
+
+    def on_success(self, node: NodeHealth, request_type: type, latency_ms: int) -> None:
+        peaks_ms = node.peaks_ms
+        decayed_ms = peaks_ms[request_type] * PEAK_DECAY_PERCENT // 100 if request_type in peaks_ms else 0
+        peaks_ms[request_type] = latency_ms if latency_ms > decayed_ms else decayed_ms
+        if latency_ms > NEAR_MS:
+            self._has_slow_calls = True
+
+    def on_silence(self, node: NodeHealth, now_ms: int) -> None:
+        """Avoid a node that has ignored a call, until its next message."""
+        node.is_unresponsive = True
+        self.ping(node, now_ms)
+
+    def on_overtaken(self, node: NodeHealth, probe: ListKeys, now_ms: int) -> None:
+        """Avoid a node until it promptly completes `probe`, which needs the same replicas as the call that it lost."""
+        node.quorum_probe, node.overtaken_at_ms = node.quorum_probe or probe, now_ms
+
+    def ping(self, node: NodeHealth, now_ms: int) -> None:
+        """Ask a node for a sign of life, unless it owes one already."""
+        if not node.owes_probe and node.probed_at_ms != now_ms:
+            self._send(node, DescribeNode(b"", ""), now_ms)
+
+    def request_view(self, node: NodeHealth, now_ms: int) -> None:
+        """Ask a node for its topology, unless it was probed recently."""
+        if not node.owes_probe and now_ms - node.probed_at_ms >= CHECK_MS:
+            self._send(node, DescribeCluster(b"", ""), now_ms)
+
+    def is_probe(self, request: bytes) -> bool:
+        return request.startswith(self._prefix)
+
+    def on_probe_response(self, node: NodeHealth, response: ClientAnswer, now_ms: int) -> None:
+        round_trip_ms = (now_ms - int.from_bytes(response.request[len(self._prefix) :], "big")) % PROBE_TIMES
+        if isinstance(response, NodeDescription | Topology):
+            # Waiting behind the client's own requests is not distance.
+            round_trip_ms = max(0, round_trip_ms - len(node.outstanding) // QUEUED_PER_MS)
+            node.round_trips_ms = (*node.round_trips_ms, round_trip_ms)[-DISTANCE_SAMPLES:]
+            node.distance_ms = min(node.round_trips_ms)
+            self._update_silence()
+        elif isinstance(response, KeysListed) and round_trip_ms <= self._prompt_ms(node):
+            node.quorum_probe = None
+        elif isinstance(response, KeysListed | QuorumNotMet):
+            node.overtaken_at_ms = now_ms
+
+    def check(self, calls: int, now_ms: int) -> None:
+        """Expire old evidence, and send the probes that are due. `calls` is the number of calls so far."""
+        self.check_at_ms = now_ms + CHECK_MS
+        self._update_silence()
+        nodes = [node for node in self._nodes.values() if node.up and (node.member or node.bootstrap)]
+        should_measure = self._has_slow_calls or any(node.distance_ms > NEAR_MS for node in nodes)
+        self._has_slow_calls = False
+        for node in sorted(nodes, key=lambda node: node.probed_at_ms):
+            age_ms = now_ms - node.probed_at_ms
+            if node.owes_probe and age_ms >= SILENCE_MS_MIN + SILENCE_DISTANCES * node.distance_ms:
+                node.is_unresponsive = True
+            if now_ms - node.overtaken_at_ms >= OVERTAKEN_MS:
+                node.quorum_probe = None
+            if len(self.outbox) >= PROBES_PER_CHECK or (node.owes_probe and not node.is_unresponsive):
+                continue
+            if probe := self._recovery_probe(node):
+                if age_ms >= UNHEALTHY_PROBE_MS or (node.rank is Rank.OVERTAKEN and _is_new(node, now_ms)):
+                    self._send(node, probe, now_ms)
+            elif should_measure and _needs_measuring(node, age_ms) and self._distance_budget.spend(calls, now_ms):
+                self._send(node, DescribeNode(b"", ""), now_ms)
+
+    def _recovery_probe(self, node: NodeHealth) -> ClientRequest | None:
+        """Return the request whose response can improve the node's rank, if there is one."""
+        if node.is_unresponsive:
+            return DescribeNode(b"", "")
+        if node.is_isolated or (node.member and node.member not in LIVE_STATES):
+            return DescribeCluster(b"", "")
+        return node.quorum_probe and replace(node.quorum_probe, deadline_ms=self._prompt_ms(node))
+
+    def _prompt_ms(self, node: NodeHealth) -> int:
+        """Return the time in which an overtaken node must complete its probe: as soon as a healthy node would."""
+        peaks_ms = [peak for each in self._nodes.values() if each.is_healthy for peak in each.peaks_ms.values()]
+        return min(OVERTAKEN_MS, node.late_after_ms(max(peaks_ms))) if peaks_ms else UNHEALTHY_PROBE_MS
+
+    def _update_silence(self) -> None:
+        farthest_ms = max((node.distance_ms for node in self._nodes.values() if node.up), default=0)
+        self.silence_ms = max(SILENCE_MS_MIN, SILENCE_DISTANCES * farthest_ms)
+
+    def _send(self, node: NodeHealth, probe: ClientRequest, now_ms: int) -> None:
+        node.probed_at_ms = now_ms
+        request = self._prefix + (now_ms % PROBE_TIMES).to_bytes(16 - len(self._prefix), "big")
+        self.outbox.append((node.address, replace(probe, request=request)))
+
+
+def has_majority(topology: Topology) -> bool:
+    """Return True if the node that sent the topology reaches more than half of the members."""
+    return 2 * sum(member.state == "alive" for member in topology.members) > len(topology.members)
+
+
+def nearest(nodes: Sequence[Node]) -> Sequence[Node]:
+    """Return the nodes that are about as near as the nearest, in their order."""
+    limit_ms = _near_limit_ms(node.distance_ms for node in nodes)
+    return [node for node in nodes if node.distance_ms <= limit_ms]
+
+
+def _near_limit_ms(distances_ms: Iterable[int]) -> int:
+    return min(distances_ms, default=0) * 3 // 2 + NEAR_MS
+
+
+def _is_new(node: NodeHealth, now_ms: int) -> bool:
+    """Return True if a node has been overtaken since its last probe, and has had time to catch up on replication."""
+    return node.probed_at_ms <= node.overtaken_at_ms <= now_ms - CHECK_MS
+
+
+def _needs_measuring(node: NodeHealth, age_ms: int) -> bool:
+    """Return True if the distance is old, or if further probes may soon change it."""
+    samples_ms = node.round_trips_ms
+    is_unconfirmed = node.distance_ms > NEAR_MS and len(samples_ms) < DISTANCE_SAMPLES
+    is_rising = bool(samples_ms) and samples_ms[-1] > _near_limit_ms(samples_ms)
+    return age_ms >= DISTANCE_PROBE_MS or is_unconfirmed or is_rising
