@@ -22,7 +22,7 @@ SLOW_PACKAGES = {
     "django", "flask", "httpx", "matplotlib", "opentelemetry.exporter", "playwright", "psutil", "redis", "schemathesis",
 }  # fmt: skip
 NODE_PROGRAMS = {BOOT_TIME[0], DARWIN_BIRTH[0], LINUX_BIRTH[0]}  # Even an in-process node runs these when it starts.
-FIRST_SEEDS = 2  # Tests parametrized with later seeds are marked slow.
+FIRST_SEEDS = 1  # Tests parametrized with later seeds are marked slow.
 THREAD_EXIT_S = 10  # A thread may still be exiting after it has signalled its result to a test.
 
 started_programs: list[str] = []  # Since the setup of the current test began.

@@ -39,6 +39,7 @@ async def serial_at(port: int, ca: trustme.CA) -> str:
     return str(shown)
 
 
+@pytest.mark.slow
 def test_new_connections_get_the_replaced_certificate(tmp_path: Path) -> None:
     ca = trustme.CA()
     files = issue(ca, tmp_path)

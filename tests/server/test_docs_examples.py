@@ -13,6 +13,7 @@ BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "page",
     [

@@ -135,21 +135,21 @@ def test_a_node_under_load_stops_in_time_with_at_most_one_response_per_request(s
     assert {type(answer) for answer in found} == {Found}
 
 
-def test_a_disk_failure_stops_the_node_with_a_one_line_error() -> None:
-    for _ in range(5):
-        with leak_checked_context() as context:
-            server = single_node(context, BreakingStore(b"poison", StoreFailed("a/store: the disk is on fire")))
-            with RawClient(context, "inproc://a-client") as client:
-                eventually(client.topology)
-                first = client.ask(put(b"k", b"v"))
-                client.send(put(b"k", b"poison"))
+@pytest.mark.parametrize("repeat", [0, *(pytest.param(number, marks=pytest.mark.slow) for number in range(1, 5))])
+def test_a_disk_failure_stops_the_node_with_a_one_line_error(repeat: int) -> None:
+    with leak_checked_context() as context:
+        server = single_node(context, BreakingStore(b"poison", StoreFailed("a/store: the disk is on fire")))
+        with RawClient(context, "inproc://a-client") as client:
+            eventually(client.topology)
+            first = client.ask(put(b"k", b"v"))
+            client.send(put(b"k", b"poison"))
 
-                with pytest.raises(NodeFailed) as failure:
-                    server.wait()
-                server.stop()
+            with pytest.raises(NodeFailed) as failure:
+                server.wait()
+            server.stop()
 
-        assert isinstance(first, Done)
-        assert str(failure.value) == "a/store: the disk is on fire"
+    assert isinstance(first, Done)
+    assert str(failure.value) == "a/store: the disk is on fire"
 
 
 def test_a_crashed_thread_stops_the_node_and_is_named(capsys: pytest.CaptureFixture[str]) -> None:

@@ -37,6 +37,7 @@ def test_runs_pass_and_reach_the_rare_events() -> None:
     assert wanted <= reached.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", VOTE_KINDS)
 def test_every_kind_of_fault_happens(kind: str) -> None:
     result = run(plan(1, kind, nodes=4))

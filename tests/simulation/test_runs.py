@@ -47,6 +47,7 @@ def test_a_seed_is_reproducible_within_and_across_processes() -> None:
     assert len(runs[0]) > 1_000
 
 
+@pytest.mark.slow
 def test_two_faults_run_at_a_time_and_all_end() -> None:
     faults = run_workload(RunPlan(seed=3, nodes=5)).faults.log
 
@@ -61,6 +62,7 @@ def test_two_faults_run_at_a_time_and_all_end() -> None:
     assert all(fault.end_ms > 0 for fault in faults)
 
 
+@pytest.mark.slow
 def test_only_the_selected_fault_kinds_are_injected() -> None:
     result = run(RunPlan(seed=2, nodes=3, faults=("kill", "pause"), seconds=8))
 
@@ -131,6 +133,7 @@ def test_a_write_that_no_replica_has_any_more_is_lost() -> None:
     assert "no-lost-write" in {each.promise for each in check(done.history())}
 
 
+@pytest.mark.slow
 def test_the_trace_of_a_key_shows_operations_versions_and_faults() -> None:
     plan = RunPlan(seed=3, nodes=3, seconds=8)
 

@@ -33,6 +33,7 @@ def test_verification_modifies_no_file(checkpoint):
     assert files_in(checkpoint) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["*.sst", "MANIFEST-*", "CURRENT"])
 @pytest.mark.parametrize("is_truncated", [False, True])
 def test_a_damaged_checkpoint_is_rejected_unless_every_record_is_readable(checkpoint, tmp_path, pattern, is_truncated):

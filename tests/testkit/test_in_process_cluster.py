@@ -33,6 +33,7 @@ def test_acknowledged_writes_survive_stopping_or_killing_every_node(
     assert [db.get(f"k{number}", r=3).value for number in range(50)] == list(range(50))
 
 
+@pytest.mark.slow
 @pytest.mark.zdynamo(nodes=5)
 def test_requests_succeed_immediately_after_two_of_five_nodes_are_killed(zdynamo_cluster: InProcessCluster) -> None:
     db = zdynamo_cluster.client()
@@ -61,6 +62,7 @@ def test_a_wiped_node_has_recovered_when_the_cluster_is_ready(zdynamo_cluster: I
     assert [alone.get(f"k{number}", r=1).value for number in range(50)] == list(range(50))
 
 
+@pytest.mark.slow
 def test_existing_clients_use_a_restarted_node(zdynamo_cluster: InProcessCluster) -> None:
     only_a = zdynamo_cluster.client("a")
     only_a.put("k", "v")

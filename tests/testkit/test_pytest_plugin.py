@@ -144,6 +144,7 @@ def test_that_names_its_seeds(zdynamo_simulation): assert zdynamo_simulation.see
     outcome(pytester, tests, "--zdynamo-seeds", "5").assert_outcomes(passed=5 + 1 + 2)
 
 
+@pytest.mark.slow
 def test_the_rerun_command_selects_the_test_regardless_of_the_source_of_its_seed(
     pytester: pytest.Pytester,
 ) -> None:
@@ -166,6 +167,7 @@ def test_without_marker_and_option_a_test_runs_once_with_one_seed(pytester: pyte
     outcome(pytester, tests.format(9), "--zdynamo-seed", "9").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_a_leaked_client_fails_the_test_with_a_remedy(pytester: pytest.Pytester) -> None:
     tests = """
 left = []
@@ -194,6 +196,7 @@ def test_a_failure_shows_the_node_logs(pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*Captured log setup*", "INFO*zdynamo:*a: cluster.founded cluster=*"])
 
 
+@pytest.mark.slow
 def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
     files = dict(FILE.findall(PAGE.read_text()))
     pytester.makepyfile(**files)

@@ -99,6 +99,7 @@ def test_calls_succeed_while_a_node_crashes_and_returns_wiped(zdynamo_simulation
     assert {key for key, found in db.get_many(acknowledged, r=3).items() if found} == acknowledged
 
 
+@pytest.mark.slow
 @pytest.mark.zdynamo_seeds(3)
 def test_calls_succeed_during_join_leave_remove_and_replace(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()

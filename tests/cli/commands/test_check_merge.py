@@ -32,6 +32,7 @@ def broken(report: Report) -> dict[str, str]:
     return {verdict.law: verdict.broken for verdict in report.verdicts if verdict.broken}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["union", "maximum", "longest", "counts"])
 def test_the_built_in_functions_satisfy_every_law(name: str) -> None:
     report = check(getattr(merges, name), name, [], EXAMPLES)
@@ -39,6 +40,7 @@ def test_the_built_in_functions_satisfy_every_law(name: str) -> None:
     assert laws(report) == HOLD
 
 
+@pytest.mark.slow
 def test_a_set_union_satisfies_every_law_on_all_accepted_inputs() -> None:
     report = checked(lambda a, b: sorted(set(a) | set(b)))
 
@@ -168,6 +170,7 @@ class Cart(TypedDict):
     note: str | None
 
 
+@pytest.mark.slow
 def test_annotations_determine_the_inputs() -> None:
     seen: list[Any] = []
 

@@ -21,6 +21,7 @@ def owned(cluster: IpcCluster) -> dict[str, int]:
     return {member["name"]: member["owns"] for member in json_output(cluster, "members")}
 
 
+@pytest.mark.slow
 def test_leave_returns_after_the_data_is_handed_off() -> None:
     with ipc_cluster(4) as cluster:
         client = cluster.client("a")
@@ -88,6 +89,7 @@ def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
         cluster.client("a").put("after", 1)
 
 
+@pytest.mark.slow
 def test_join_makes_a_waiting_node_an_owner() -> None:
     with ipc_cluster(3) as cluster:
         cluster.auto_join = False

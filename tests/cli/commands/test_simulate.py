@@ -67,6 +67,7 @@ def test_the_default_mix_includes_convergent_runs(capsys: pytest.CaptureFixture[
     assert (code, document["convergent"]["runs"], document["linearizable"]) == (0, 1, {})
 
 
+@pytest.mark.slow
 def test_a_failure_reports_the_seed_invariant_trace_and_rerun_command(capsys: pytest.CaptureFixture[str]) -> None:
     result = run(RunPlan(seed=7, nodes=3, faults=(), seconds=2.0))
     result.violations = [Violation("no-lost-write", "it is gone", ("default", b"register-0"))]

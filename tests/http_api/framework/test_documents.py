@@ -86,6 +86,7 @@ def test_only_brackets_outside_strings_count_towards_the_limit():
     assert is_json_too_complex(b'["\\\\"' + b",{}" * CONTAINERS_MAX + b"]")
 
 
+@pytest.mark.slow
 def test_a_document_that_is_too_complex_is_never_decoded_but_its_stored_bytes_are_served():
     documents = {JSON: b"[0" + b",[]" * CONTAINERS_MAX + b"]", MSGPACK: msgpack.packb([[]] * CONTAINERS_MAX)}
     with InProcessCluster() as cluster:

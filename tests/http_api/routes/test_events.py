@@ -61,6 +61,7 @@ def test_the_stream_sends_the_layout_once_and_node_status_every_second(http: Htt
     assert second.data["nodes"][0]["load"]["busy"] >= 0
 
 
+@pytest.mark.slow
 def test_a_new_layout_is_sent() -> None:
     with InProcessCluster(Shape(nodes=1)) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()

@@ -164,6 +164,7 @@ def test_counters_end_in_total_and_units_are_seconds_and_bytes() -> None:
             assert {sample.name for sample in family.samples} <= {f"{family.name}_total"}
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(ANSWERS), st.integers(0, 20_000_000)), max_size=30))
 def test_histogram_buckets_are_cumulative(each: list[tuple[ClientAnswer, int]]) -> None:
     served = RequestStatistics()

@@ -115,6 +115,7 @@ def test_a_leave_that_needs_a_full_owner_does_not_block_a_join():
     assert has_all_keys(simulation)
 
 
+@pytest.mark.slow
 def test_a_stalled_joiner_is_rolled_back_only_when_another_change_waits():
     simulation = filled("abc")
     drop_pages_to(simulation, "d")

@@ -67,6 +67,7 @@ def test_a_killed_member_is_marked_down_by_all_peers() -> None:
     assert simulation.all_see(["a", "c"], "alive")
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_has_no_suspicions() -> None:
     simulation = cluster("a", "b", "c", "d", "e")
     simulation.notes.clear()
