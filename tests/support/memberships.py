@@ -32,6 +32,7 @@ class LoneMembership:
         random_seed: int = 1,
         partitions: int = 16,
         n: int = 3,
+        timing: MembershipTiming | None = None,
     ) -> None:
         """Start from `saved`, join through `seeds`, or else bootstrap a cluster. `random_seed` is the random seed."""
         self.ms = 1_000
@@ -42,7 +43,7 @@ class LoneMembership:
         self.membership = Membership(
             saved=saved or SavedMembership(),
             profile=profile,
-            timing=MembershipTiming(),
+            timing=timing or MembershipTiming(),
             random=Random(random_seed),
             now=self.now,
         )

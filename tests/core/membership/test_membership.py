@@ -45,6 +45,18 @@ def test_a_new_member_is_saved_gossiped_and_published_in_that_order() -> None:
     assert a.names == ["b", "a"] or a.names == ["a", "b"]
 
 
+@pytest.mark.parametrize("heartbeat_ms", [10, 49, 200])
+def test_heartbeats_keep_the_configured_interval_without_a_busy_loop(heartbeat_ms: int) -> None:
+    a = LoneMembership(timing=MembershipTiming(heartbeat_ms=heartbeat_ms))
+
+    for _ in range(3):
+        a.ms += heartbeat_ms
+        published = [type(effect.message) for effect in a.step(Tick()) if isinstance(effect, Publish)]
+
+        assert published == [Heartbeat]
+        assert a.membership.next_due_ms > a.ms
+
+
 def test_a_known_rumor_has_no_effect() -> None:
     a = LoneMembership()
     a.rumor(member("b", version=3))

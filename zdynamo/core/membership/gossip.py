@@ -11,7 +11,7 @@ from zdynamo.core.membership.events import Publish
 from zdynamo.protocol.cluster import Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Heartbeat, Rumor
 
-HEARTBEAT_GAP_MIN_MS = 50  # Minimum interval between heartbeats.
+HEARTBEAT_GAP_MIN_MS = 50  # Minimum interval between heartbeats, unless `heartbeat_ms` is shorter.
 EXCHANGE_GAP_MIN_MS = 200  # Minimum interval between table exchanges with one member.
 BROADCAST_MS = 1_000  # How long all members receive the heartbeats after their content has changed.
 CATCH_UPS_MAX = 8  # Maximum catch-up exchanges in that interval. A few suffice, because updates spread quickly.
@@ -25,7 +25,8 @@ class Gossiper:
         self._cluster = cluster
         self._detector = detector
         self._heartbeat_ms = heartbeat_ms
-        self._heartbeat_at_ms = now_ms - HEARTBEAT_GAP_MIN_MS
+        self._gap_min_ms = min(HEARTBEAT_GAP_MIN_MS, heartbeat_ms)
+        self._heartbeat_at_ms = now_ms - self._gap_min_ms
         self._reported_suspects: set[NodeId] = set()  # The suspects and the incarnation in the last heartbeat.
         self._reported_incarnation = 0
         self._content: Heartbeat | None = None  # The last heartbeat, without its pause duration.
@@ -44,8 +45,8 @@ class Gossiper:
 
     def heartbeat(self, now_ms: int) -> list[Publish]:
         """Publish a heartbeat now, or schedule it for the earliest time that the rate limit allows."""
-        if now_ms - self._heartbeat_at_ms < HEARTBEAT_GAP_MIN_MS:
-            self.heartbeat_due_ms = min(self.heartbeat_due_ms, self._heartbeat_at_ms + HEARTBEAT_GAP_MIN_MS)
+        if now_ms - self._heartbeat_at_ms < self._gap_min_ms:
+            self.heartbeat_due_ms = min(self.heartbeat_due_ms, self._heartbeat_at_ms + self._gap_min_ms)
             return []
         self._heartbeat_at_ms = now_ms
         self.heartbeat_due_ms = now_ms + self._heartbeat_ms
