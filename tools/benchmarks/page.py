@@ -31,7 +31,8 @@ taking at least that long."""
 AVAILABILITY_METHOD = """Each row uses a new cluster with one network namespace per node, and fsync before every
 acknowledgement. A node is killed with SIGKILL and paused with SIGSTOP. A slow node's packets are delayed by {delay:g}
 ms in each direction. An isolated node's packets to and from its peers are dropped, but the client still reaches it.
-zdynamo uses `AsyncClient` with the default settings. Only its ordinary buckets are not linearizable."""
+zdynamo uses `AsyncClient` with the default settings. Ordinary buckets are eventually consistent, whereas etcd's reads
+are linearizable."""
 AVAILABILITY_ETCD = """etcd has its default settings, including an election timeout of 1 s. Its client uses all
 endpoints in turn, and avoids one that fails or takes {retry_ms} ms until a background read succeeds. It then repeats
 the request on a healthy endpoint, and accepts the first response. This retry timeout sets etcd's p99.9 when a follower
