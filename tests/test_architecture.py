@@ -41,7 +41,7 @@ ALLOWED = name_sets({
     "simulation": "client core errors keyspace protocol storage system",
     "backup": "admin client compat console core errors keyspace parsing protocol server storage system",
     "devtools": "admin client compat console errors gateway keyspace merge protocol redis server system",
-    "gateway": "client config errors security server system",
+    "gateway": "admin client config errors protocol security server system",
     "redis": "admin client config errors gateway protocol security system",
     "http": "admin client compat errors gateway keyspace parsing protocol security system tracing",
     "compat": "admin client config core errors keyspace protocol system",
@@ -91,9 +91,10 @@ ALLOWED_IN_REDIS = name_sets({
     "values": "commands",
     "database": "commands replies values",
     "setup": "database",
+    "isolation": "database",
     "scripting": "commands database replies resp",
-    "session": "commands database replies resp scripting",
-    "server": "session",
+    "session": "commands database isolation replies resp scripting",
+    "server": "replies session",
 })  # fmt: skip
 PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.", "zdynamo.client.values.")
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}

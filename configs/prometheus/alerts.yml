@@ -29,6 +29,14 @@ groups:
           summary: No node responds
           action: Restart the nodes. If they are running, check the scrape targets and the token of Prometheus.
 
+      - alert: ZdynamoNoNodeReady
+        expr: max(zdynamo_ready) == 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: No node is ready, so load balancers have no server
+          action: Run zdynamo health --ready on a node to see why.
+
       - alert: ZdynamoMembersDown
         expr: max(zdynamo_members{state="down"}) > 1
         for: 1m
@@ -69,6 +77,22 @@ groups:
         annotations:
           summary: "linearizable buckets are unavailable in {{ $value }} partitions because owners lost their data"
           action: Stop the lock holders, and run zdynamo bucket recover.
+
+      - alert: ZdynamoBucketUnavailable
+        expr: sum by (instance) (zdynamo_buckets_unavailable) > 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests for {{ $value }} buckets"
+          action: Stop any rolling restart. Run zdynamo status to see the buckets and their obstacles.
+
+      - alert: ZdynamoRedisIsolated
+        expr: zdynamo_redis_isolated > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the Redis port of {{ $labels.instance }} cannot serve keys"
+          action: Check its network and run zdynamo status. The event redis.isolated in its log has the reason.
 
       - alert: ZdynamoRedisFailing
         expr: sum by (instance) (rate(zdynamo_redis_commands_total{outcome=~"unavailable|unknown"}[5m])) > 0.1

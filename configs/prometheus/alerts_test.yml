@@ -83,3 +83,33 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="ZdynamoRedisFailing", severity="ticket"}', value: 1}
+
+  - name: one node that is not ready does not page, but a cluster without a ready node does
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x10}
+      - {series: 'zdynamo_ready{instance="a"}', values: 0x10}
+      - {series: 'zdynamo_ready{instance="b"}', values: 1x5 0x4}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoNoNodeReady", severity="page"}', value: 1}
+
+  - name: a blocked bucket pages and an isolated Redis port opens a ticket, but a brief creation does neither
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x5}
+      - {series: 'zdynamo_buckets_unavailable{instance="a", why="blocked"}', values: 1x5}
+      - {series: 'zdynamo_buckets_unavailable{instance="b", why="creating"}', values: 0x4 1}
+      - {series: 'zdynamo_redis_isolated{instance="a"}', values: 1x5}
+      - {series: 'zdynamo_redis_isolated{instance="b"}', values: 0x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoBucketUnavailable", severity="page"}', value: 1}
+          - {labels: '{alertname="ZdynamoRedisIsolated", severity="ticket"}', value: 1}

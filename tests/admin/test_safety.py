@@ -5,6 +5,7 @@ from support.nodes import layout_changing, layout_owned_by, view
 from support.snapshots import description, snapshot, voting_snapshot
 
 from zdynamo.admin.safety import (
+    BLOCKED_BUCKET,
     NEEDS_RECOVERY,
     NO_VOTING_MAJORITY,
     SafetyViolation,
@@ -89,3 +90,15 @@ def test_a_down_voter_cannot_be_removed_while_another_owner_waits_to_catch_up_fr
 
     assert removal_violations("c", seen) == [SafetyViolation(NEEDS_RECOVERY, [3])]
     assert removal_violations("c", voting_snapshot(*NODES[:2], "down", down="c")) == []
+
+
+def test_a_blocked_bucket_stops_a_rolling_restart_but_not_the_restart_that_corrects_it() -> None:
+    seen = snapshot(description("a", buckets__blocked=1), *NODES[1:])
+
+    assert [reasons("stop", node, seen) for node in "abc"] == [[], [BLOCKED_BUCKET], [BLOCKED_BUCKET]]
+
+
+def test_an_owner_that_serves_reads_after_a_power_cut_still_does_not_count() -> None:
+    seen = snapshot(*NODES[:2], description("c", partitions__recovering=3, partitions__recovering_readable=3))
+
+    assert reasons("stop", "a", seen) == ["reads need 2 owners that are up and have all their data"]

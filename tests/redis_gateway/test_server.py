@@ -69,8 +69,8 @@ def test_a_client_that_ends_its_input_receives_its_replies(cluster: InProcessClu
 def test_shutdown_answers_the_commands_that_cannot_finish() -> None:
     with redis_cluster() as cluster, redis_gateway(cluster) as gateway, gateway.connect() as client:
         cluster.stop("a")
-        client.socket.sendall(b"PING\r\nSET a 1\r\nGET b\r\n")
-        assert client.read() == PONG  # The other commands were started before this reply was written.
+        client.socket.sendall(b"ECHO x\r\nSET a 1\r\nGET b\r\n")
+        assert client.read() == b"x"  # The other commands were started before this reply was written.
 
         gateway.end()
 

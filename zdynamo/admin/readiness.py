@@ -5,6 +5,8 @@ fallbacks can replace owners. Counting only owners would take every node out of 
 
 A node that is catching up on linearizable buckets is not ready, so that a rolling restart waits until it votes again. A
 missing voting majority does not affect readiness: the node still serves other buckets, and waiting would not help.
+
+A node that recovers from a power cut is ready once it reaches the other owners, because reads then merge all copies.
 """
 
 from zdynamo.protocol.client import NodeDescription, Topology
@@ -18,15 +20,14 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
     members, minimum = len(topology.members), topology.constants.min_members
     if topology.is_forming:
         problems.append(f"the cluster is forming: {members} of {minimum} members have joined")
-    recovering = description.counters.get("partitions.recovering", 0)
-    if recovering:
+    counters = description.counters
+    if recovering := counters.get("partitions.recovering", 0) - counters.get("partitions.recovering_readable", 0):
         problems.append(f"{recovering} partitions are recovering: their records are being copied from other nodes")
-    if catching_up := description.counters.get("linearizable.catching_up", 0):
+    if catching_up := counters.get("linearizable.catching_up", 0):
         problems.append(f"{catching_up} partitions are catching up: this node cannot vote in them yet")
     quorum = max(description.statistics.r, description.statistics.w)
     needed = min(quorum, max(1, topology.constants.n), max(1, members))
-    reachable = sum(member.state in REACHABLE_STATES for member in topology.members)
-    if reachable < needed:
+    if (reachable := count_reachable(topology)) < needed:
         problems.append(f"a quorum needs {needed} members: this node reaches {reachable}")
     return problems
 
@@ -37,6 +38,29 @@ def clock_problems(description: NodeDescription) -> list[str]:
     if counters.get("clock.skewed"):
         return [f"this node's clock differs from its peers by {counters['clock.offset_ms'] / 1000:.1f} s: check NTP"]
     return ["this node has not yet compared its clock with its peers"] if counters.get("clock.measuring") else []
+
+
+def bucket_problems(topology: Topology) -> list[str]:
+    """Return a reason for each bucket in the node's configuration file that can never be created.
+
+    Such a bucket refuses requests, so a rolling restart must stop before the file reaches the other nodes. A temporary
+    obstacle, such as a member that is down, does not count: it could make the restart wait for itself.
+    """
+    return [each.notice for each in topology.awaited if each.is_blocked]
+
+
+def has_voting_majority(topology: Topology, description: NodeDescription) -> bool:
+    """Return True if a node reaches a voting majority in at least half of the partitions.
+
+    A node that has just started counts its peers as reachable. It measures their clocks until enough have responded.
+    """
+    lost = sum(description.counters.get(f"linearizable.owners_{why}", 0) for why in ("down", "incomplete"))
+    return 2 * lost <= topology.constants.partitions and not description.counters.get("clock.measuring")
+
+
+def count_reachable(topology: Topology) -> int:
+    """Count the members that a node reaches, including itself."""
+    return sum(member.state in REACHABLE_STATES for member in topology.members)
 
 
 def short_of_quorum(topology: Topology, needed: int) -> int:

@@ -11,6 +11,7 @@ from zdynamo.protocol.cluster import NodeId, Owners
 Action = Literal["stop", "remove"]
 NO_VOTING_MAJORITY = "linearizable buckets need a majority of owners that are up and have complete data"
 NEEDS_RECOVERY = "linearizable buckets would be unavailable until zdynamo bucket recover"
+BLOCKED_BUCKET = "another node refuses a bucket that it cannot create as configured (see zdynamo status)"
 
 
 class SafetyViolation(Struct):
@@ -39,6 +40,9 @@ def find_violations(action: Action, node: NodeId, snapshot: ClusterSnapshot) -> 
         (NO_VOTING_MAJORITY, {*snapshot.missing_majorities(without=snapshot.descriptions.keys() - up).partitions}),
     ]
     needed = [SafetyViolation(reason, sorted(partitions)) for reason, partitions in found if partitions]
+    blocked = {each for each, its in snapshot.descriptions.items() if its.counters.get("buckets.blocked")}
+    if action == "stop" and blocked and node not in blocked:  # A node with the wrong file must be able to restart.
+        needed.append(SafetyViolation(BLOCKED_BUCKET, [*range(len(readers))]))
     return needed if action == "stop" else [*needed, *removal_violations(node, snapshot)]
 
 

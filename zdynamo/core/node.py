@@ -170,10 +170,10 @@ class Node:
             Explanations(context, self._reaper.pending_reason),
             MemberChanges(),
             bucket_reports := BucketReports(context),
-            BucketChanges(context, bucket_reports),
+            bucket_changes := BucketChanges(context, bucket_reports),
             *request_path,
         ]
-        status = Status(context, components, handoff.describe, now)
+        status = Status(context, components, handoff.describe, bucket_changes.describe_awaited, now)
         self.request_statistics, self.turns = status.requests, status.turns  # Updated by the driver.
         return [*components, status]
 

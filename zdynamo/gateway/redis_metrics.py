@@ -17,6 +17,7 @@ OUTCOME_BY_CODE: dict[bytes, Outcome] = {
     b"WRONGPASS": "denied",
     b"NOPERM": "denied",
     b"TRYAGAIN": "unavailable",
+    b"MASTERDOWN": "unavailable",
     b"OOM": "unavailable",
     b"UNKNOWN": "unknown",
 }
@@ -26,7 +27,7 @@ NAME_BYTES_MAX = 24  # A longer name is counted as UNSUPPORTED.
 
 # The file is an array of words: a header, then one row per command with a count per outcome and the name.
 WORD_BYTES = 8
-CONNECTIONS, CONFLICTS, MULTI_KEY_BLOCKS, ROWS, HEADER_WORDS = range(5)
+CONNECTIONS, CONFLICTS, MULTI_KEY_BLOCKS, ISOLATED, ROWS, HEADER_WORDS = range(6)
 ROW_WORDS = len(OUTCOMES) + NAME_BYTES_MAX // WORD_BYTES
 FILE_BYTES = (HEADER_WORDS + COMMANDS_MAX * ROW_WORDS) * WORD_BYTES
 COLUMNS = {outcome: column for column, outcome in enumerate(OUTCOMES)}
@@ -67,6 +68,7 @@ class Metrics:
     connections = HeaderWord(CONNECTIONS)  # Open client connections.
     conflicts = HeaderWord(CONFLICTS)  # Batches that ran again because their compare-and-set failed.
     multi_key_blocks = HeaderWord(MULTI_KEY_BLOCKS)  # MULTI blocks that used several keys.
+    isolated = HeaderWord(ISOLATED)  # 1 while the process cannot serve keys.
 
     def __init__(self, descriptor: int = -1) -> None:
         """Map a file from `create_file`. By default the counters are private to this object."""

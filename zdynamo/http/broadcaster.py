@@ -17,8 +17,8 @@ from zdynamo.admin.snapshot import DOWN, ClusterSnapshot, by_name, keep_descript
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.compat.documents import moment_document
 from zdynamo.errors import RequestError
+from zdynamo.gateway.views import source_of, topology_for
 from zdynamo.http.framework.problems import Problem
-from zdynamo.http.topology import topology_at
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import MemberView
 
@@ -68,7 +68,7 @@ class Broadcaster:
     """Polls the cluster and notifies subscribers. Invariant: `_task` runs only while there are subscribers."""
 
     def __init__(self, client: LoopClient, node: str) -> None:
-        """Show the view of the node at address `node`. If it is empty, pick a node and keep it until it fails."""
+        """Show the view of the node at address `node`. If it is empty, keep one node until it fails or is cut off."""
         self._client = client
         self._node = node
         self._source = node
@@ -150,7 +150,8 @@ class Broadcaster:
 
     async def _poll(self) -> ClusterSnapshot:
         """Fetch the topology and each member's status. Raises: RequestError."""
-        topology, self._source = await topology_at(self._client, self._source, TOPOLOGY_TIMEOUT_MS)
+        topology = await topology_for(self._client, self._node, TOPOLOGY_TIMEOUT_MS, first=self._source)
+        self._source = source_of(topology)
         return snapshot_of(topology, await asyncio.gather(*map(self._describe, by_name(topology))))
 
     async def _describe(self, member: MemberView) -> NodeDescription | str:

@@ -12,7 +12,7 @@ from msgspec import Meta, Struct, msgpack
 from zdynamo.protocol.admin import *  # noqa: F403 - clients import every message from this module
 from zdynamo.protocol.admin import AdminRequest, AdminResponse
 from zdynamo.protocol.admin import RequestId as RequestId
-from zdynamo.protocol.cluster import Bucket, Constants, DataType, Dot, Layout, MemberView, NodeId
+from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, DataType, Dot, Layout, MemberView, NodeId
 from zdynamo.protocol.levels import OLDEST_LEVEL, FeatureLevel
 from zdynamo.protocol.statistics import HintsHeld, Statistics
 
@@ -348,6 +348,20 @@ class Refused(Struct, array_like=True, tag=6, frozen=True):
     denied: Literal["", "token", "rights"] = ""  # "token" if authentication failed, "rights" if authorization failed
 
 
+class AwaitedBucket(Struct, array_like=True, frozen=True):
+    """A bucket that refuses requests until it has been created."""
+
+    bucket: ClusterBucket
+    obstacle: str = ""  # what the creation is waiting for, if known
+    is_blocked: bool = False  # waiting does not remove the obstacle
+
+    @property
+    def notice(self) -> str:
+        """The message for operators."""
+        state = "cannot be created as configured" if self.is_blocked else "is being created"
+        return f"bucket {self.bucket.name!r} {state} and refuses requests" + (self.obstacle and f": {self.obstacle}")
+
+
 class Topology(Struct, array_like=True, tag=7, frozen=True):
     """The responding node's view of the cluster."""
 
@@ -364,6 +378,7 @@ class Topology(Struct, array_like=True, tag=7, frozen=True):
     removed: tuple[NodeId, ...] = ()  # permanently removed members
     level: FeatureLevel = FeatureLevel()  # The feature level of the responding node.
     uptime_ms: int | None = None  # how long the responding process has been running; nil before release 0.4
+    awaited: tuple[AwaitedBucket, ...] = ()  # the buckets that refuse requests at the responding node
 
     @property
     def owners(self) -> tuple[tuple[NodeId, ...], ...]:

@@ -11,11 +11,13 @@ from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.server import CHECK_S, GatewayServer
 from zdynamo.gateway.tls_transport import TlsListener
+from zdynamo.redis.replies import Error
 from zdynamo.redis.session.connection import Connection
 from zdynamo.redis.session.state import Gateway
 
 FINISH_S = 0.9  # At shutdown, commands in progress get this long to finish.
 TLS_REQUIRED = b"-ERR this port requires TLS: use a rediss:// URL, or redis-cli --tls\r\n"
+ISOLATED = Error(b"TRYAGAIN this gateway cannot serve keys: reconnect")
 KEEPALIVE_S = 300  # Idle connections stay open, so TCP probes them after this long to detect vanished clients.
 
 
@@ -25,10 +27,13 @@ class Server(GatewayServer[Connection]):
     def __init__(self, gateway: Gateway) -> None:
         super().__init__(finish_s=FINISH_S)
         self.gateway = gateway
+        gateway.isolation.on_change = self._on_isolation_changed
         self._checks = 0  # Counting checks instead of reading a clock keeps a pause from closing connections.
 
     async def run(self, listening: socket.socket, tls: ssl.SSLContext | None = None) -> None:
-        self.gateway.metrics.connections = 0  # The metrics outlive a process that crashed.
+        self.gateway.metrics.connections = self.gateway.metrics.isolated = (
+            0  # The metrics outlive a process that crashed.
+        )
         _enable_keepalive(listening)
         await super().run(listening, tls)
 
@@ -39,7 +44,18 @@ class Server(GatewayServer[Connection]):
         return TlsListener(self._create_connection, listening, tls, backlog=backlog, refusal=TLS_REQUIRED)
 
     def _watchers(self) -> Iterable[Coroutine[Any, Any, None]]:
-        return [self.gateway.stalls.watch()]
+        return [self.gateway.stalls.watch(), self.gateway.isolation.watch()]
+
+    def _on_isolation_changed(self) -> None:
+        """When isolation begins, close the connections, because clients do not change servers after TRYAGAIN."""
+        gateway, problem = self.gateway, self.gateway.isolation.problem
+        gateway.metrics.isolated = int(bool(problem))
+        if not problem:
+            gateway.log.note("info", "redis.isolation_ended", {})
+            return
+        gateway.log.note("warning", "redis.isolated", {"reason": problem, "connections": len(self.connections)})
+        for connection in list(self.connections):
+            connection.shut_down(ISOLATED)
 
     def _close_slow(self) -> None:
         self._checks += 1

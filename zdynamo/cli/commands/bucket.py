@@ -18,7 +18,7 @@ from zdynamo.cli.options import (
     parse_ttl_ms,
 )
 from zdynamo.cli.outcomes import exit_if_unknown
-from zdynamo.console import short_duration, show_json, show_line, show_table
+from zdynamo.console import note, short_duration, show_json, show_line, show_table
 from zdynamo.parsing.values import parse_choice
 from zdynamo.protocol.cluster import Consistency
 
@@ -139,6 +139,9 @@ def list_buckets(
         show_json(list(map(bucket_document, buckets)))
     else:
         show_table(COLUMNS, map(_row, buckets))
+        for info in buckets:
+            if info.obstacle:
+                note(f"bucket {info.name!r} refuses requests: {info.obstacle}")
 
 
 bucket.command()(recover)

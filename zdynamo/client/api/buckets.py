@@ -30,6 +30,7 @@ class BucketInfo(Struct, frozen=True):
     expiry_ms: int = 0  # The default TTL. If zero, values never expire.
     conflict: str = "siblings"
     created: bool = False  # True only in the result of the call that created the bucket.
+    obstacle: str = ""  # In a listing, why a bucket in state "creating" is not active yet, if known.
 
 
 def create_bucket(
@@ -128,7 +129,7 @@ def buckets(self: BaseClient, *, deadline_ms: int | None = None) -> Call[list[Bu
     driver = self._driver()
     return Call(
         DescribeCluster(UNSENT, ""),
-        read=lambda outcome: buckets_of(_newest_topology(driver, outcome)),
+        read=lambda outcome: _with_awaited(_newest_topology(driver, outcome)),
         deadline_ms=self._within_ms(deadline_ms),
     )
 
@@ -137,6 +138,15 @@ def buckets_of(topology: Topology) -> list[BucketInfo]:
     """Return the buckets of a topology, sorted by name. The cluster's settings replace those from a file."""
     by_name = {settings.name: BucketInfo(source="file", **asdict(settings)) for settings in topology.buckets}
     by_name |= {bucket.settings.name: _describe(bucket) for bucket in topology.layout.buckets}
+    return [by_name[name] for name in sorted(by_name)]
+
+
+def _with_awaited(topology: Topology) -> list[BucketInfo]:
+    """Return the buckets of a topology, and those that its node has yet to create from its configuration file."""
+    by_name = {each.name: each for each in buckets_of(topology)}
+    for each in topology.awaited:
+        info = by_name.get(each.bucket.name) or replace(_describe(each.bucket), source="file")
+        by_name[info.name] = replace(info, obstacle=each.obstacle)
     return [by_name[name] for name in sorted(by_name)]
 
 

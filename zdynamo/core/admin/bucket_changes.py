@@ -14,8 +14,9 @@ import xxhash
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from zdynamo.core.admin.bucket_surveys import BucketReports, Survey, all_members
+from zdynamo.core.admin.bucket_surveys import BucketReports, Survey, all_members, has_records
 from zdynamo.core.buckets.requests import creator_of, requested_entry
+from zdynamo.core.buckets.validation import settings_error
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import LATE, RETRY_AFTER_MS, WRITE_WAIT_MS_MAX
@@ -23,7 +24,15 @@ from zdynamo.core.events import Effect, LogEvent, Now, Reply, Send, ToRouter
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.protocol.client import NOT_EMPTY, BucketChanged, ChangeBucket, OutcomeUnknown, Overloaded, Refused
+from zdynamo.protocol.client import (
+    NOT_EMPTY,
+    AwaitedBucket,
+    BucketChanged,
+    ChangeBucket,
+    OutcomeUnknown,
+    Overloaded,
+    Refused,
+)
 from zdynamo.protocol.cluster import BUCKETS_MAX, ClusterBucket, NodeId
 from zdynamo.protocol.internal import AmendLayout
 from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
@@ -35,6 +44,7 @@ QUERY_MS = 100  # The interval between queries to a member that has not reported
 CREATION_MS = 30_000  # A creation that lacks reports for this long is cancelled.
 TAKEOVER_MS = 1_000  # Members start an unattended creation one after another, at this interval.
 RETRY_MS = 5_000  # The interval between attempts to create a bucket that the configuration file declares.
+TOO_MANY_BUCKETS = f"the cluster already has {BUCKETS_MAX} buckets: use an existing bucket"
 
 
 class Change(Struct):
@@ -77,6 +87,8 @@ class BucketChanges(Service):
         self._creating_since_ms: dict[str, int] = {}
         self._unattended_due_ms: dict[str, int] = {}  # When this node starts to create each unavailable bucket.
         self._failures: dict[str, str] = {}  # Why this node last failed to create each unavailable bucket.
+        self._blocked: dict[str, str] = {}  # For each section that is not in the layout, its permanent obstacle or "".
+        self._occupied: dict[str, list[NodeId]] = {}  # The members that last reported records of such a bucket.
 
     def handlers(self) -> Handlers:
         return {ChangeBucket: self.on_change, BucketStatusResponse: self.on_report}
@@ -113,14 +125,45 @@ class BucketChanges(Service):
             name: due_ms.get(name, start_ms + TAKEOVER_MS * (name in entries)) for name in awaited
         }
         self._failures = {name: reason for name, reason in self._failures.items() if name in awaited}
+        self._occupied = {name: members for name, members in self._occupied.items() if name in awaited}
+        self._blocked = {
+            name: self._blocked[name] if name in self._blocked else self._permanent_obstacle(name, placement)
+            for name in awaited
+            if name not in entries
+        }
         if awaited or self._changes:
             self._timer.by(now_ms)
 
+    def describe_awaited(self) -> tuple[AwaitedBucket, ...]:
+        """Return the buckets that refuse requests, with their obstacles."""
+        waiting = {change.request.bucket: change.obstacle for change in self._changes.values()}
+        blocked = {name: reason for name, reason in self._blocked.items() if reason}
+        obstacles = waiting | self._failures | blocked
+        buckets = filter(None, map(self._buckets.definition, self._buckets.awaited))
+        return tuple(AwaitedBucket(each, obstacles.get(each.name, ""), each.name in blocked) for each in buckets)
+
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        blocked = sum(map(bool, self._blocked.values()))
+        return {"buckets.creating": len(self._buckets.awaited) - blocked, "buckets.blocked": blocked}
+
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        for name in self._buckets.awaited[:CHANGES_MAX]:
-            obstacles = (each.obstacle for each in self._changes.values() if each.request.bucket == name)
-            reason = self._failures.get(name) or next(obstacles, "")
-            yield f"bucket {name!r} is being created and refuses requests" + (f": {reason}" if reason else "")
+        return (each.notice for each in self.describe_awaited()[:CHANGES_MAX])
+
+    def _permanent_obstacle(self, name: str, placement: Placement) -> str:
+        """Return the reason why a section can never be applied, or an empty string.
+
+        This needs no survey, which a member that is down or an unfinished upgrade would delay past the next restart.
+        """
+        bucket = self._buckets.definition(name)
+        assert bucket is not None, "an awaited bucket has a definition"
+        if reason := settings_error(bucket, placement.view.constants.n):
+            return reason
+        if len(self._buckets.entries) >= BUCKETS_MAX:
+            return TOO_MANY_BUCKETS
+        occupied = {member for member in self._occupied.get(name, ()) if member in placement.members} - {placement.me}
+        if has_records(self._store, name.encode(), placement.partitions):
+            occupied.add(placement.me)
+        return f"{_not_empty(bucket, sorted(occupied), placement)}, or restore its previous section" if occupied else ""
 
     def _advance_all(self, placement: Placement, now: Now) -> list[Effect]:
         """Advance every change, and request one amendment for all of them."""
@@ -133,7 +176,7 @@ class BucketChanges(Service):
             if now_ms >= change.due_ms and not isinstance(step, Response):
                 step = _at_deadline(change, placement)
             if isinstance(step, Response):
-                effects += self._finish(change, step, now_ms)
+                effects += self._finish(change, step, placement, now_ms)
             elif step is None:
                 effects += _query(change.survey, placement, now_ms)
             elif name not in edits and (capacity > 0 or name in self._buckets.entries):
@@ -172,7 +215,7 @@ class BucketChanges(Service):
         if entry == current:
             return self._confirm(change, entry, placement)
         if current is None and len(self._buckets.entries) >= BUCKETS_MAX:
-            return Refused(request.request, f"the cluster already has {BUCKETS_MAX} buckets: use an existing bucket")
+            return Refused(request.request, TOO_MANY_BUCKETS)
         return self._check_empty(change, entry, placement) if entry.state == "creating" else Edit(entry)
 
     def _check_empty(self, change: Change, entry: ClusterBucket, placement: Placement) -> Step:
@@ -183,7 +226,7 @@ class BucketChanges(Service):
             return Refused(change.request.request, reason)
         survey = self._survey(change, entry.name, placement)
         if survey.occupied:
-            return Refused(change.request.request, _not_empty(entry, survey, placement))
+            return Refused(change.request.request, _not_empty(entry, survey.occupied, placement))
         return Edit(entry) if _is_complete(survey, change, placement) else None
 
     def _activate(self, change: Change, entry: ClusterBucket, placement: Placement, now_ms: int) -> Step:
@@ -191,7 +234,7 @@ class BucketChanges(Service):
         survey = self._survey(change, entry.name, placement)
         change.cancellation = change.cancellation or f"the creation of bucket {entry.name!r} was cancelled: try again"
         if survey.occupied:
-            change.cancellation = _not_empty(entry, survey, placement)
+            change.cancellation = _not_empty(entry, survey.occupied, placement)
             return Edit(None)
         if _is_complete(survey, change, placement):
             # After the first linearizable bucket, only readmission names a store.
@@ -226,15 +269,19 @@ class BucketChanges(Service):
             survey.on_report(placement.me, self._reports.report(request, placement))
         return survey
 
-    def _finish(self, change: Change, response: Response, now_ms: int) -> list[Effect]:
+    def _finish(self, change: Change, response: Response, placement: Placement, now_ms: int) -> list[Effect]:
         del self._changes[change.request.request]
         name = change.request.bucket
         if change.client is not None:
             return [Reply(change.client, response)]
         if not isinstance(response, Refused) or name not in self._unattended_due_ms:
             return []
+        if change.survey:
+            self._occupied[name] = change.survey.occupied
         if response.retry:
             self._unattended_due_ms[name] = now_ms + QUERY_MS
+        elif name in self._blocked:
+            self._blocked[name] = self._permanent_obstacle(name, placement)
         is_new, self._failures[name] = self._failures.get(name) != response.reason, response.reason
         fields: dict[str, object] = {"bucket": name, "reason": response.reason}
         return [LogEvent("bucket.not_created", fields, "warning")] if is_new and not response.retry else []
@@ -293,9 +340,9 @@ def _kind_of(entry: ClusterBucket) -> str:
     return "linearizable" if entry.consistency == "linearizable" else entry.settings.conflict
 
 
-def _not_empty(entry: ClusterBucket, survey: Survey, placement: Placement) -> str:
+def _not_empty(entry: ClusterBucket, occupied: list[NodeId], placement: Placement) -> str:
     return (
-        f"bucket {survey.request.bucket!r} already has records on {placement.names(survey.occupied)}, and a "
+        f"bucket {entry.name!r} already has records on {placement.names(occupied)}, and a "
         f"{_kind_of(entry)} bucket {NOT_EMPTY}: choose another name"
     )
 

@@ -64,11 +64,11 @@ class BucketReports(Service):
         is_recovering = bool(self._partitions.recovering)  # Records may be in quarantine, or may yet arrive.
         if not request.bucket or request.number != number or is_recovering:
             return BucketStatusResponse(request.request, number, voter_id, "unknown")
-        has_records = _has_records(self._store, request.bucket.encode(), placement.partitions)
-        return BucketStatusResponse(request.request, number, voter_id, "some" if has_records else "none")
+        is_used = has_records(self._store, request.bucket.encode(), placement.partitions)
+        return BucketStatusResponse(request.request, number, voter_id, "some" if is_used else "none")
 
 
-def _has_records(store: Store, bucket: bytes, partitions: int) -> bool:
+def has_records(store: Store, bucket: bytes, partitions: int) -> bool:
     """Return True if any partition stores a record of the bucket. Each seek skips the empty partitions."""
     name, end = bytes((len(bucket) % 256,)) + bucket, partitions.to_bytes(PREFIX_BYTES, "big")
     partition = 0

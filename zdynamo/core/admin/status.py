@@ -8,7 +8,14 @@ from zdynamo.core.component import Component, Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.ring.placement import Placement
-from zdynamo.protocol.client import ClientLimits, DescribeCluster, DescribeNode, NodeDescription, Topology
+from zdynamo.protocol.client import (
+    AwaitedBucket,
+    ClientLimits,
+    DescribeCluster,
+    DescribeNode,
+    NodeDescription,
+    Topology,
+)
 from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.statistics import Digests, HintsHeld, Statistics, StoreSizes
 
@@ -21,6 +28,7 @@ class Status(Service):
         context: NodeContext,
         components: Sequence[Component],
         hints: Callable[[Now], tuple[HintsHeld, ...]],
+        awaited: Callable[[], tuple[AwaitedBucket, ...]],
         now: Now,
     ) -> None:
         super().__init__(context)
@@ -28,6 +36,7 @@ class Status(Service):
         self.turns = DurationRecorder()  # Durations of event-loop iterations.
         self._components = (self, *components)
         self._hints = hints
+        self._awaited = awaited
         self._started_at_ms = now.monotonic_ms
 
     def handlers(self) -> Handlers:
@@ -40,6 +49,7 @@ class Status(Service):
         topology = Topology(
             request.request, view.cluster, view.me.id, view.constants, view.members, view.layout, view.number,
             view.table_digest, buckets, limits, view.removed, view.level, now.monotonic_ms - self._started_at_ms,
+            self._awaited(),
         )  # fmt: skip
         return [Reply(client, topology)]
 

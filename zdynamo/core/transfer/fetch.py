@@ -23,7 +23,7 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.replica.partitions import Partition, Transfer
-from zdynamo.core.replica.startup_check import OLD_FOLDER, StartupCheck
+from zdynamo.core.replica.startup_check import OLD_FOLDER, POWER_CUT, StartupCheck
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import PAUSE_MS_MAX, RECORD_BYTES, SEND_DISCOUNT
 from zdynamo.core.timers import NEVER
@@ -162,6 +162,21 @@ class PartitionTransfers(Service):
                 if message.last or self._store.disk_space == "little":
                     self._queue.rotate(-1)  # A partition that cannot complete must not block the others.
         return effects + self._advance(placement, now)
+
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        """Count the partitions that recover only from a power cut, and whose reads can merge every owner's copy."""
+        if not self._queue:
+            return {}
+        reached = {node for node in placement.members.keys() - placement.down if self._has_handshake(node)}
+        reached.add(placement.me)
+        readable = (
+            each.state == "comparing"
+            and each.reason == POWER_CUT
+            and reached.issuperset(placement.readers[each.number])
+            for each in self._queue
+            if not each.taken_under
+        )
+        return {"partitions.recovering_readable": sum(readable)}
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield operator notices about recovering partitions and possibly incomplete recoveries."""

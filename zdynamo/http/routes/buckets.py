@@ -49,6 +49,7 @@ class BucketDescription(BucketSettings, kw_only=True):
     consistency: Consistency
     state: Literal["creating", "active"]
     source: Literal["cluster", "file"]
+    obstacle: Annotated[str, Meta(description="Why a bucket in state `creating` is not active yet, or empty.")]
 
 
 class BucketList(Struct):

@@ -19,7 +19,9 @@ from zdynamo.admin.rates import FAILED
 from zdynamo.admin.readiness import short_of_quorum
 from zdynamo.compat.metrics import with_former_metrics
 from zdynamo.compat.names import without_former_counters
+from zdynamo.gateway.health import node_problems
 from zdynamo.gateway.redis_metrics import Metrics as RedisMetrics
+from zdynamo.gateway.views import NodeView
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.statistics import Digests, Histogram, Statistics
 
@@ -48,6 +50,7 @@ LEFT = "leftover_records_total", "Records in partitions that this node no longer
 CLOCK = "clock_state", "1 if the clock of this node is in this state. A measuring or skewed node refuses requests."
 PROPOSED = "linearizable_requests_total", "Requests to linearizable buckets that this node served as the proposer."
 MAJORITY = "partitions_without_majority", "Partitions in which linearizable buckets have no voting majority, by cause."
+UNAVAILABLE = "buckets_unavailable", "Buckets that refuse requests. A `blocked` bucket cannot be created as configured."
 LOST = "peer_failures_total", "Failures to send to a peer."
 
 METRICS: dict[str, Metric] = {
@@ -107,6 +110,11 @@ METRICS: dict[str, Metric] = {
     "reap.passes": Metric(*REAPING, {"outcome": "done"}),
     "reap.blocked": Metric(*REAPING, {"outcome": "blocked"}),
     "partitions.recovering": Metric("partitions_recovering", "Partitions that may be missing records on this node."),
+    "partitions.recovering_readable": Metric(
+        "partitions_recovering_readable", "Partitions that recover from a power cut, and meanwhile serve reads."
+    ),
+    "buckets.creating": Metric(*UNAVAILABLE, {"why": "creating"}),
+    "buckets.blocked": Metric(*UNAVAILABLE, {"why": "blocked"}),
     "partitions.taking_over": Metric(
         "partitions_taking_over", "Newly assigned partitions still being copied while other nodes serve reads."
     ),
@@ -172,6 +180,7 @@ METRICS: dict[str, Metric] = {
 REDIS_COMMANDS = "Redis commands, by outcome: `ok`, `error`, `denied`, `unavailable` or `unknown` (possibly written)."
 REDIS_TOTALS = {  # The attribute of `RedisMetrics` and the description, by metric name.
     "redis_connections": ("connections", "Open connections to the Redis port."),
+    "redis_isolated": ("isolated", "Redis processes that cannot serve keys, and therefore fail `PING`."),
     "redis_conflicts_total": ("conflicts", "Batches of Redis commands that ran again after a concurrent write."),
     "redis_multi_key_blocks_total": ("multi_key_blocks", "MULTI blocks with several keys, which are not atomic."),
 }
@@ -235,6 +244,7 @@ def _node(topology: Topology, node: NodeDescription) -> Iterator[Family]:
     yield _gauge("feature_level", "The feature level that this node uses.", node.level.active)
     yield _gauge("feature_level_supported", "The highest feature level that this node supports.", node.highest_level)
     yield _gauge("uptime_seconds", "Time since the node was started.", node.uptime_ms / 1000)
+    yield _gauge("ready", "1 if the node is ready, as `/readyz` reports.", not node_problems(NodeView(topology, node)))
     yield _gauge("notices", "Notices for operators, as `zdynamo status` shows them.", len(node.notices))
     yield _gauge("layout_number", "The layout number. It increases with rebalancing.", topology.layout.number)
     yield _gauge("view", "The view number. It increases with each membership or state change.", topology.view)

@@ -7,6 +7,7 @@ from starlette.responses import Response
 
 from zdynamo.client.api.validation import make_delete, make_get
 from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.gateway.views import topology_for
 from zdynamo.http.framework.media import json_of, stored_json
 from zdynamo.http.framework.operation import Answer, Body, operation
 from zdynamo.http.framework.problems import malformed, not_found
@@ -22,7 +23,6 @@ from zdynamo.http.routes.conditions import (
     put_value,
 )
 from zdynamo.http.routes.siblings import merge_siblings, version_headers
-from zdynamo.http.topology import topology_at
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import TTL_MS_MAX, Absent, Found
 
@@ -135,7 +135,7 @@ async def remove(request: Request) -> Response:
 @operation("GET", "/members", {200: Answer("The addresses, according to this node.", {JSON: list[str]})})
 async def members(request: Request) -> Response:
     """List the advertised addresses of all members that are not down."""
-    topology, _ = await topology_at(request.client, request.state.node, MEMBERS_MS)
+    topology = await topology_for(request.client, request.state.node, MEMBERS_MS)
     return JsonResponse(sorted(each.record.addresses.client for each in topology.members if each.state != "down"))
 
 

@@ -30,6 +30,12 @@ def has_buckets(topology: Topology) -> bool:
     return {bucket.name for bucket in usable}.issuperset(BUCKETS)
 
 
+def has_database(topology: Topology) -> bool:
+    """Return True if the bucket of at least one database is linearizable and active."""
+    usable = (each for each in topology.layout.buckets if each.consistency == "linearizable" and each.state == "active")
+    return any(bucket.name in BUCKETS[:DATABASES] for bucket in usable)
+
+
 def creating_node(topology: Topology) -> str:
     """Return the address of the node that all callers ask to create the buckets.
 

@@ -4,6 +4,7 @@ import asyncio
 import time
 from functools import partial
 
+from zdynamo.admin.readiness import has_voting_majority
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.loop import LoopClient
@@ -37,10 +38,15 @@ class ClusterClock:
 
     def _on_measured(self, sent_at_ms: int, outcome: Outcome) -> None:
         self.measured.set()
-        if not isinstance(outcome, NodeDescription) or not outcome.wall_ms:
+        if not isinstance(outcome, NodeDescription) or not self._is_reliable(outcome):
             return
         self._measure_at_ms = sent_at_ms + MEASURE_MS
         uncertainty_ms = (monotonic.now_ms() - sent_at_ms) // 2
         behind_ms = outcome.wall_ms + uncertainty_ms - self.now_ms()
         if abs(behind_ms) > uncertainty_ms + TOLERANCE_MS:
             self._epoch_ns += behind_ms * 1_000_000
+
+    def _is_reliable(self, node: NodeDescription) -> bool:
+        """Return False if the node is starting or cut off, because it may then report its own, unchecked clock."""
+        topology = self._client.topology_known
+        return bool(node.wall_ms) and (topology is None or has_voting_majority(topology, node))

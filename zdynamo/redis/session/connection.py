@@ -77,10 +77,10 @@ class Connection(asyncio.Protocol):
         self._is_writable = True
         self._schedule()
 
-    def shut_down(self) -> None:
-        """Refuse new commands, and close the connection when all requests are answered."""
+    def shut_down(self, refusal: Error = SHUTTING_DOWN) -> None:
+        """Answer new commands with `refusal`, and close the connection when all requests are answered."""
         self._is_last_input = True
-        self.pipeline.drain()
+        self.pipeline.refusal = refusal
         self._advance()
 
     def interrupt(self) -> None:
@@ -140,7 +140,7 @@ class Connection(asyncio.Protocol):
         pipeline.advance()
         if self._is_last_input and pipeline.needs_input and pipeline.is_idle:
             is_incomplete = pipeline.parser.buffered_bytes > 0 and not self._has_eof
-            pipeline.stop(SHUTTING_DOWN if is_incomplete else None)
+            pipeline.stop(pipeline.refusal if is_incomplete else None)
             pipeline.advance()
         if pipeline.output:
             self._write()

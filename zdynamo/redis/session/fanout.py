@@ -71,6 +71,7 @@ class Fanout:
                 self._writers -= self._group_writes(group)
             self.fail(error.reply)
             return
+        self._session.gateway.isolation.has_served_command = True
         if len(group) == len(self._operations):
             self._replies = replies
         elif self._failure is None:

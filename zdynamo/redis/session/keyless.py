@@ -3,7 +3,8 @@
 import os
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from typing import Any
 
 from zdynamo import __version__
 from zdynamo.errors import NotAllowed, RequestError
@@ -20,6 +21,7 @@ REDIS_VERSION = "7.0.15"
 NAME_BYTES_MAX = 1_024  # A longer client name is refused.
 PATTERNS_MAX = 100  # CONFIG GET with more patterns is refused.
 PONG = Status(b"PONG")
+NOT_AUTHENTICATED = "NOAUTH Authentication required."
 CONFIGURATION = {
     b"save": b"",
     b"appendonly": b"yes",
@@ -31,7 +33,22 @@ ALL_SECTIONS = {b"all", b"default", b"everything"}
 _is_printable = re.compile(rb"[!-~]*").fullmatch
 
 
-def ping(session: Session, arguments: Arguments) -> Reply:
+def ping(session: Session, arguments: Arguments) -> "Reply | Coroutine[Any, Any, Reply]":
+    """Succeed only if the gateway can serve keys. Load balancers have no token, so that is checked before NOAUTH."""
+    if session.gateway.isolation.is_serving:
+        return _pong(session, arguments)
+    return _ping_after_check(session, arguments)
+
+
+async def _ping_after_check(session: Session, arguments: Arguments) -> Reply:
+    if problem := await session.gateway.isolation.recheck():
+        raise CommandError(f"MASTERDOWN {problem}")
+    return _pong(session, arguments)
+
+
+def _pong(session: Session, arguments: Arguments) -> Reply:
+    if not session.is_authenticated:
+        raise CommandError(NOT_AUTHENTICATED)
     if len(arguments) > 2:
         raise arity_error("ping")
     return arguments[1] if len(arguments) == 2 else PONG
@@ -194,7 +211,7 @@ def _info_sections(gateway: Gateway) -> dict[str, dict[str, object]]:
         "Clients": {"connected_clients": gateway.metrics.connections, "maxclients": gateway.connections_max},
         "Memory": {"maxmemory": 0, "maxmemory_policy": CONFIGURATION[b"maxmemory-policy"].decode()},
         "Persistence": {"loading": 0},
-        "Replication": {"role": "master", "connected_slaves": 0},
+        "Replication": {"role": "master", "connected_slaves": 0, "zdynamo_isolated": gateway.metrics.isolated},
         "Cluster": {"cluster_enabled": 0},
     }
 

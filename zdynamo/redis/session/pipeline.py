@@ -17,6 +17,7 @@ from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooL
 from zdynamo.redis.session import transactions
 from zdynamo.redis.session.buffers import SMALL_BYTES_MAX
 from zdynamo.redis.session.fanout import TOO_LARGE, Fanout, Group, as_unknown
+from zdynamo.redis.session.keyless import NOT_AUTHENTICATED
 from zdynamo.redis.session.state import Gateway, Session
 from zdynamo.redis.session.steps import Barrier, Conditional, Hangup, Step
 from zdynamo.redis.session.table import Kind, Row, find_row, report_unsupported
@@ -66,8 +67,8 @@ class Pipeline:
     """
 
     __slots__ = (
-        "_blocker", "_gateway", "_is_draining", "_jobs", "_jobs_bytes", "_on_progress", "_sending", "_stale_until",
-        "_unwatched_until", "final_error", "is_stopped", "needs_input", "output", "parser", "running", "session",
+        "_blocker", "_gateway", "_jobs", "_jobs_bytes", "_on_progress", "_sending", "_stale_until", "_unwatched_until",
+        "final_error", "is_stopped", "needs_input", "output", "parser", "refusal", "running", "session",
     )  # fmt: skip
 
     def __init__(self, gateway: Gateway, on_progress: Callable[[bool], None]) -> None:
@@ -82,13 +83,13 @@ class Pipeline:
         self.needs_input = True  # The parser has no complete request.
         self.is_stopped = False  # No further request will be taken from the parser.
         self.final_error: Error | None = None  # The reason for stopping, unless the client asked for it.
+        self.refusal: Error | None = None  # If set, the reply to every command that has not been dispatched.
         self._gateway = gateway
         self._on_progress = on_progress
         self._jobs: list[Job] = []  # An empty deque would add 700 bytes to each idle connection.
         self._jobs_bytes = 0
         self._blocker: Job | None = None  # Later requests wait until this job has finished.
         self._sending: Job | None = None  # Later requests wait until all groups of this job are submitted.
-        self._is_draining = False
         self._stale_until = 0  # Requests before this input offset may have waited through a pause of the process.
         self._unwatched_until = 0  # Requests before this offset were sent before the client saw a WATCH fail.
 
@@ -142,10 +143,6 @@ class Pipeline:
             self._jobs.append(job)
             self._finish(job, error)
 
-    def drain(self) -> None:
-        """Refuse all commands that have not been dispatched, because the process is about to exit."""
-        self._is_draining = True
-
     def interrupt(self) -> None:
         """Answer the commands in progress with errors, without waiting for their results."""
         self._sending = None
@@ -169,8 +166,8 @@ class Pipeline:
         job = Job(offset, parser.parsed_bytes - offset + ARGUMENT_OVERHEAD_BYTES * len(arguments))
         self._jobs.append(job)
         self._jobs_bytes += job.size
-        if self._is_draining:
-            self._finish(job, SHUTTING_DOWN)
+        if self.refusal is not None:
+            self._finish(job, self.refusal)
             return
         if self._gateway.settings.strict:
             self._blocker = job
@@ -331,7 +328,7 @@ def _dispatch(session: Session, arguments: Arguments) -> tuple[bytes, Step]:
         if len(arguments) != row.arity:
             check_arity(row.name.decode(), row.arity, len(arguments))
         if row.needs_authentication and not session.is_authenticated:
-            raise CommandError("NOAUTH Authentication required.")
+            raise CommandError(NOT_AUTHENTICATED)
         if session.block is not None and row.kind is not Kind.CONTROL:
             return row.name, transactions.enqueue(session.block, row, arguments)
         return row.name, _step_of(session, row, arguments)

@@ -14,6 +14,7 @@ from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.redis.commands import Arguments
 from zdynamo.redis.database.executor import Database
+from zdynamo.redis.isolation import IsolationMonitor
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES
 from zdynamo.redis.scripting.scripts import Scripts
 from zdynamo.redis.session.buffers import BufferBudget
@@ -34,6 +35,7 @@ class Gateway:
         self.database = Database(
             client, timeout_ms=settings.timeout_ms, metrics=metrics, run_batch=self.scripts.run_batch
         )
+        self.isolation = IsolationMonitor(client, settings.timeout_ms)
         self.stalls = StallDetector()
         self.buffers = BufferBudget()
         self.connections_max = limit_connections(CONNECTIONS_MAX)

@@ -77,7 +77,7 @@ ROWS = (
     Row(b"auth", -2, handler=keyless.auth, is_allowed_in_block=False, needs_authentication=False),
     Row(b"hello", -1, handler=keyless.hello, is_allowed_in_block=False, needs_authentication=False),
     Row(b"select", 2, handler=keyless.select, is_allowed_in_block=False),
-    Row(b"ping", -1, handler=keyless.ping),
+    Row(b"ping", -1, handler=keyless.ping, needs_authentication=False),
     Row(b"echo", 2, handler=keyless.echo),
     Row(b"time", 1, handler=keyless.current_time),
     Row(b"info", -1, handler=keyless.info),
