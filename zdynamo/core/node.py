@@ -22,6 +22,7 @@ from zdynamo.core.buckets.catalog import Buckets, Section
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.congestion import Congestion
 from zdynamo.core.context import NodeContext
+from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.dispatch import Dispatcher
 from zdynamo.core.events import (
     Effect,
@@ -46,7 +47,7 @@ from zdynamo.core.linearizable.catch_up import CatchUp
 from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.linearizable.recovery import Recovery
 from zdynamo.core.linearizable.requests import LinearizableRequests
-from zdynamo.core.listing.registers import RegisterListings
+from zdynamo.core.listing.router import ListingRouter
 from zdynamo.core.peers.clock_monitor import ClockMonitor
 from zdynamo.core.peers.fencing import FENCED, Fence
 from zdynamo.core.peers.handshake import Handshakes
@@ -71,7 +72,7 @@ from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.core.transfer.progress import LayoutProgress
 from zdynamo.protocol import layouts, peer
 from zdynamo.protocol.background import PartitionPage, PassMessage, RecordsSwapped, SwapRecords
-from zdynamo.protocol.client import NOT_JOINED, OWN_QUERY, ClientRequest, DataRequest, DescribeNode, Refused
+from zdynamo.protocol.client import NOT_JOINED, OWN_QUERY, ClientRequest, DescribeNode, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import MembershipMessage
 from zdynamo.protocol.peer import Frame, PeerMessage
@@ -184,6 +185,7 @@ class Node:
         replica_handlers = ReplicaHandlers(self.replica, self.counters, deferred, on_peer_round=on_peer_round)
         self.unanswered_bytes = context.pending.bytes_to  # By peer.
         self.asked_by = context.pending.asked_by  # Lets the driver trace requests.
+        self._admission = Admission(context)
         self._proposer = Proposer(context, random)
         linearizable = LinearizableRequests(context, self._proposer)
         dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round, linearizable.begin)
@@ -191,7 +193,7 @@ class Node:
         return [
             replica_handlers, dispatcher, dispatcher.direct_reads, self._proposer, Acceptor(context, on_peer_round),
             catch_up, Recovery(context, catch_up), Voters(context),
-            RegisterListings(context, dispatcher.admission, self._proposer), Subscriptions(context),
+            ListingRouter(context, self._admission, self._proposer), Subscriptions(context),
         ]  # fmt: skip
 
     def _heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
@@ -332,14 +334,17 @@ class Node:
         return [ToRouter(placement.view.cluster, sender, message)]
 
     def _on_forward(self, sender: NodeId, message: peer.Forward, placement: Placement, now: Now) -> list[Effect]:
-        origin, request, remaining_ms = (sender, message.request), message.message, message.deadline_ms
+        origin, request = (sender, message.request), message.message
         if not self._dispatcher.arrivals.is_new(origin):
             return []
         if self.stopping:
             return [answer(origin, Refused(request.request, STOPPING, retry=True))]
         if self.clock_monitor.refusal and not self.clock_monitor.is_last_resort(request, placement):
             return [answer(origin, self._clock_refusal(request))]
-        return self._dispatcher.admit(origin, request, placement, now, deadline_ms=remaining_ms, hops=message.hops)
+        due_ms = self._admission.due_ms(request, placement, now, deadline_ms=message.deadline_ms)
+        if not isinstance(due_ms, int):
+            return [answer(origin, due_ms)]
+        return self._dispatcher.route(origin, request, due_ms, placement, now, hops=message.hops)
 
     def _clock_refusal(self, request: ClientRequest) -> Refused:
         self.counters["requests.clock_refused"] += 1
@@ -366,29 +371,21 @@ class Node:
             reason = OWN_QUERY if request.request == self.process_id else NOT_JOINED
         return Refused(request.request, reason, retry=True)
 
-    def _from_client(
-        self, client: bytes, request: ClientRequest, waited_ms: int, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def _from_client(self, client: bytes, request: Any, waited_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        """Pass a client's request to its handler, unless the node refuses or sheds it."""
         row = REQUEST_TYPES[type(request)]
         if row.level > placement.level:
             return [Reply(client, Refused(request.request, row.level_error(placement.level)))]
         if self.clock_monitor.refusal and row.serves_data:
             return [Reply(client, self._clock_refusal(request))]
-        if isinstance(request, DataRequest):
-            deadline_ms = request.deadline_ms - waited_ms
-            return self._dispatcher.admit(client, request, placement, now, deadline_ms=deadline_ms)
         if type(request) in REQUESTS_WITH_DEADLINE:
-            return self._admit(client, request, waited_ms, placement, now)
+            due_ms = self._admission.due_ms(request, placement, now, deadline_ms=request.deadline_ms - waited_ms)
+            if not isinstance(due_ms, int):
+                return [Reply(client, due_ms)]
+            return self._handlers[type(request)](client, request, due_ms, placement, now)
         if request.cluster not in ("", placement.view.cluster) and type(request) is not DescribeNode:
             reason = placement.other_cluster(request.cluster)
             self.counters["requests.foreign"] += 1
             warning = LogEvent("cluster.refused", {"reason": reason}, "warning")
             return [Reply(client, Refused(request.request, reason)), warning]
         return self._handlers[type(request)](client, request, placement, now)
-
-    def _admit(self, client: bytes, request: Any, waited_ms: int, placement: Placement, now: Now) -> list[Effect]:
-        """Pass a request with a deadline to its handler, unless it is invalid or late or the node is overloaded."""
-        due_ms = self._dispatcher.admission.due_ms(request, placement, now, deadline_ms=request.deadline_ms - waited_ms)
-        if not isinstance(due_ms, int):
-            return [Reply(client, due_ms)]
-        return self._handlers[type(request)](client, request, due_ms, placement, now)

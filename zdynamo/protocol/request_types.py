@@ -47,6 +47,7 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
 
 SUCCESS_RESPONSES = frozenset(response for row in REQUEST_TYPES.values() for response in row.responses)
 REQUESTS_WITH_DEADLINE = frozenset(kind for kind in REQUEST_TYPES if "deadline_ms" in kind.__struct_fields__)
+KEYED_REQUESTS = frozenset(kind for kind in REQUESTS_WITH_DEADLINE if "key" in kind.__struct_fields__)
 
 # The name of each response to a request that serves data, in metrics and spans.
 OUTCOME_NAMES: dict[type, str] = {

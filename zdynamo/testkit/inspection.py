@@ -106,7 +106,7 @@ class Inspector:
             if stored := disk.store.get(key):
                 node = self._processes[name]
                 hints = sorted(map(self._name_of, node.replica.hints.targets_of(key)))
-                data_type = node.buckets.data_types.get(node.buckets.of_key(key).name)
+                data_type = node.buckets.type_of_key(key).data_type
                 copies[name] = self._copy_of(decode_stored(stored[BIRTH_BYTES:]), data_type, hints)
         return copies
 

@@ -4,10 +4,12 @@ import pytest
 from msgspec.structs import replace
 from support.nodes import LoneNode, delete, get, put, request_id, responses
 
+from zdynamo.core.coordinator.admission import FIELD_CHECKS
 from zdynamo.core.events import Reply
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import TTL_MS_MAX, Delete, Get, Put, Refused
 from zdynamo.protocol.peer import Forward, Forwarded
+from zdynamo.protocol.request_types import REQUESTS_WITH_DEADLINE
 
 LIMITS = NodeLimits(key_bytes_max=10, value_bytes_max=20, deadline_ms_max=1000)
 BIGGEST = 2**64 - 1
@@ -51,6 +53,10 @@ REFUSALS = [
         "the context is not one that a read of this key has given, or part of it is missing",
     ),
 ]
+
+
+def test_every_request_with_a_deadline_has_a_row_of_checks() -> None:
+    assert FIELD_CHECKS.keys() == REQUESTS_WITH_DEADLINE
 
 
 @pytest.mark.parametrize(("request_", "reason"), REFUSALS)

@@ -11,8 +11,8 @@ from support.records import record
 
 from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
+from zdynamo.core.listing.base import LISTINGS_MAX, READS_MAX
 from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, range_of
-from zdynamo.core.listing.quorum import LISTINGS_MAX, READS_MAX
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, storage_key
 from zdynamo.protocol.client import ClientAnswer, KeysListed, ListKeys, Overloaded, QuorumNotMet, Refused

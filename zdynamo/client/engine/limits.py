@@ -3,8 +3,6 @@
 from zdynamo.protocol.client import (
     ClientLimits,
     ClientRequest,
-    DataRequest,
-    Explain,
     ListKeys,
     Modify,
     Mutate,
@@ -13,11 +11,10 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
-from zdynamo.protocol.request_types import REQUEST_TYPES
+from zdynamo.protocol.request_types import KEYED_REQUESTS, REQUEST_TYPES
 
 DEFAULTS = ClientLimits(key_bytes_max=4096, value_bytes_max=8 * 2**20)  # Used if the cluster reports no limits.
 
-KEYED = DataRequest | Explain
 ValueRequest = Put | Mutate | Modify  # The requests whose `value` counts against the byte limits.
 
 
@@ -49,10 +46,9 @@ class Limits:
             return row.level_error(self.level)
         if type(request) is ListKeys and len(request.prefix) > self._key_bytes_max:
             return f"the prefix has {len(request.prefix)} bytes: use at most {self._key_bytes_max}"
-        if not isinstance(request, KEYED):
-            return ""
-        if len(request.key) > self._key_bytes_max:
-            return f"the key has {len(request.key)} bytes: use 1 to {self._key_bytes_max}"
+        key = request.key if type(request) in KEYED_REQUESTS else b""  # type: ignore[union-attr]
+        if len(key) > self._key_bytes_max:
+            return f"the key has {len(key)} bytes: use 1 to {self._key_bytes_max}"
         if isinstance(request, ValueRequest) and len(request.value) > min(
             self._value_bytes_max, self._in_flight_bytes_max
         ):

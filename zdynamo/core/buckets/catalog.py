@@ -1,6 +1,7 @@
 """The settings of each bucket: quorums, TTL and conflict resolution."""
 
 from collections.abc import Iterable
+from typing import Literal
 
 import xxhash
 from msgspec import msgpack
@@ -9,7 +10,7 @@ from msgspec.structs import replace
 from zdynamo.core.buckets.types import LINEARIZABLE, SIBLINGS, BucketType, type_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, split_storage_key
-from zdynamo.protocol.cluster import Bucket, ClusterBucket, Layout
+from zdynamo.protocol.cluster import Bucket, ClusterBucket, DataType, Layout
 
 UNCONFIGURED_MAX = 8  # Maximum number of unconfigured bucket names to remember.
 REMEMBERED_MS = 600_000  # How long an unconfigured bucket is reported after its last put.
@@ -17,6 +18,7 @@ REMEMBERED_MS = 600_000  # How long an unconfigured bucket is reported after its
 
 # A `[buckets.NAME]` section. If its bucket must start empty, it is a `ClusterBucket` in state `creating`.
 Section = Bucket | ClusterBucket
+BucketKind = Literal["plain", "linearizable"] | DataType  # Determines which requests a bucket accepts.
 
 
 class Buckets:
@@ -44,7 +46,10 @@ class Buckets:
         definitions = self._definitions = dict(sorted((self._sections | self.entries).items()))
         self.table = tuple(each.settings for each in definitions.values())
         self.linearizable = frozenset(name for name, each in definitions.items() if each.consistency == "linearizable")
-        self.data_types = {each.name: kind for each in self.table if (kind := type_of(each).data_type)}
+        self._kinds: dict[str, BucketKind] = {
+            each.name: "linearizable" if each.name in self.linearizable else type_of(each).data_type or "plain"
+            for each in self.table
+        }
         self.awaited = tuple(name for name, each in definitions.items() if each.state == "creating")
         self.digest = table_digest(each for name, each in self._sections.items() if name not in self.entries)
         # Unlike `linearizable`, these encoded names exclude buckets that only this node's file declares.
@@ -57,6 +62,10 @@ class Buckets:
     def definition(self, name: str) -> ClusterBucket | None:
         """Return a bucket's entry in the layout, or else its section."""
         return self._definitions.get(name)
+
+    def kind_of(self, name: str) -> BucketKind:
+        """Return the kind of a bucket. A bucket without settings is plain."""
+        return self._kinds.get(name, "plain")
 
     def uses_conflict(self, conflict: str) -> bool:
         """Return True if a section or an entry has this `conflict` setting."""

@@ -1,5 +1,10 @@
 """Request validation and load shedding. Each refusal states the cause and the remedy."""
 
+from collections.abc import Callable
+from typing import Any
+
+from msgspec import Struct
+
 from zdynamo.core.context import Service
 from zdynamo.core.events import Now
 from zdynamo.core.ring.placement import Placement
@@ -11,7 +16,8 @@ from zdynamo.protocol.client import (
     CONTEXT_BYTES_MAX,
     NAME_BYTES_MAX,
     TTL_MS_MAX,
-    DataRequest,
+    ChangeBucket,
+    Delete,
     Explain,
     Get,
     ListKeys,
@@ -24,6 +30,7 @@ from zdynamo.protocol.client import (
     WriteRequest,
 )
 from zdynamo.protocol.linearizable import INTEGER_MAX, TIME_MS_MAX
+from zdynamo.protocol.request_types import KEYED_REQUESTS
 
 SAFE_NAME_LENGTH = BUCKET_BYTES_MAX // 4  # A bucket name with this many characters always fits when UTF-8 encoded.
 RETRY_AFTER_MS = 50  # Retry delay for shed requests, roughly the time needed to drain a full budget.
@@ -33,26 +40,21 @@ LATE = "the request may have waited too long while this node was paused: send it
 WRITE_WAIT_MS_MAX = 1_000
 ATTEMPTS_MAX = 1_000_000  # Keeps the attempt number encodable after forwarding increments it.
 PAGE_KEYS_MAX = 1000
-ANY_KEY = b"-"
 
 
 class Admission(Service):
     """Rejects requests that are invalid, too late, or beyond the node's capacity."""
 
-    def due_ms(
-        self, request: DataRequest | ListKeys | Explain, placement: Placement, now: Now, *, deadline_ms: int
-    ) -> int | Overloaded | Refused:
-        """Return the request's monotonic deadline, or its rejection. `deadline_ms` is the time remaining."""
+    def due_ms(self, request: Any, placement: Placement, now: Now, *, deadline_ms: int) -> int | Overloaded | Refused:
+        """Return the monotonic deadline of a request in `FIELD_CHECKS`, or its rejection.
+
+        `deadline_ms` is the time remaining.
+        """
         limits = self._limits
         if self._pending.is_full(limits):
             return self.overloaded(request.request)
-        if isinstance(request, DataRequest):
-            reason = _request_error(request, placement, limits)
-        else:
-            reason = _request_error(_as_get(request), placement, limits)
-            if not reason and isinstance(request, ListKeys):
-                reason = _page_error(request, placement.partitions, limits.key_bytes_max)
-        if reason:
+        check = FIELD_CHECKS[type(request)]
+        if reason := _header_error(request, placement, limits) or (check and check(request, placement, limits)):
             self._counters["requests.refused"] += 1
             return Refused(request.request, reason)
         waited_ms = request.deadline_ms - deadline_ms
@@ -66,59 +68,38 @@ class Admission(Service):
         return Overloaded(request, RETRY_AFTER_MS)
 
 
-def _request_error(message: DataRequest, placement: Placement, limits: NodeLimits) -> str:
-    view = placement.view
-    if message.cluster and message.cluster != view.cluster:
+def _header_error(message: Any, placement: Placement, limits: NodeLimits) -> str:
+    """Check the fields that several requests share: cluster, bucket, key, deadline, attempt and quorums."""
+    if message.cluster and message.cluster != placement.view.cluster:
         return placement.other_cluster(message.cluster)
     if not 0 < len(message.bucket) <= SAFE_NAME_LENGTH and not 0 < len(message.bucket.encode()) <= BUCKET_BYTES_MAX:
         return f"the bucket's name has {len(message.bucket.encode())} bytes: use 1 to {BUCKET_BYTES_MAX}"
-    if not 0 < len(message.key) <= limits.key_bytes_max:
+    if type(message) in KEYED_REQUESTS and not 0 < len(message.key) <= limits.key_bytes_max:
         return f"the key has {len(message.key)} bytes: use 1 to {limits.key_bytes_max}"
     if not 0 < message.deadline_ms <= limits.deadline_ms_max:
         return f"the deadline is {message.deadline_ms} ms: use 1 to {limits.deadline_ms_max}"
-    n = view.constants.n
-    if isinstance(message, Get):
-        return "" if 0 <= message.r <= n and 0 <= message.pr <= n else _quorum_error(message, n)
-    if isinstance(message, Put):
-        if not (0 <= message.w <= n and 0 <= message.pw <= n):
-            return _quorum_error(message, n)
-        if len(message.value) > limits.value_bytes_max:
-            return f"the value has {len(message.value)} bytes: use at most {limits.value_bytes_max}"
-        if (message.ttl_ms != -1 or message.condition) and (reason := _put_error(message)):
-            return reason
-    elif type(message) is Modify:
-        if reason := _modify_error(message, limits) or _quorum_error(message, n):
-            return reason
-    elif reason := _mutate_error(message, limits) if type(message) is Mutate else _quorum_error(message, n):
-        return reason
-    if type(message) is Touch and (reason := _ttl_error(message.ttl_ms)):
-        return reason
-    if type(message) is not Mutate and type(message) is not Modify and len(message.context) > CONTEXT_BYTES_MAX:
-        return f"the context has {len(message.context)} bytes: pass a context returned by a get or put"
-    if not 1 <= message.attempt <= ATTEMPTS_MAX:
+    if not 1 <= getattr(message, "attempt", 1) <= ATTEMPTS_MAX:
         return f"attempt is {message.attempt}: use 1 to {ATTEMPTS_MAX}"
-    return ""
-
-
-def _quorum_error(message: DataRequest, n: int) -> str:
-    for name in ("r", "w", "pr", "pw"):
-        value = getattr(message, name, 0)
-        if not 0 <= value <= n:
+    n = placement.view.constants.n
+    for name in QUORUM_FIELDS[type(message)]:
+        if not 0 <= (value := getattr(message, name)) <= n:
             return f"{name} is {value}: use 1 to {n}, the replication factor, or 0 for the default"
     return ""
 
 
-def _put_error(message: Put) -> str:
-    if reason := _ttl_error(message.ttl_ms):
+def _put_error(message: Put, placement: Placement, limits: NodeLimits) -> str:
+    if len(message.value) > limits.value_bytes_max:
+        return f"the value has {len(message.value)} bytes: use at most {limits.value_bytes_max}"
+    if message.ttl_ms != -1 and (reason := _ttl_error(message.ttl_ms)):
         return reason
     if message.condition == "absent" and message.context:
         return "the condition 'absent' does not accept a context: omit the context or use 'unchanged'"
-    if message.condition == "unchanged" and not message.context:
-        return "the condition 'unchanged' requires the context of a read"
-    return ""
+    if not message.context:
+        return "the condition 'unchanged' requires the context of a read" if message.condition == "unchanged" else ""
+    return _context_error(message.context)
 
 
-def _mutate_error(message: Mutate, limits: NodeLimits) -> str:
+def _mutate_error(message: Mutate, placement: Placement, limits: NodeLimits) -> str:
     if len(message.value) > limits.value_bytes_max:
         return f"the value has {len(message.value)} bytes: use at most {limits.value_bytes_max}"
     if message.version < ANY_VERSION:
@@ -130,7 +111,7 @@ def _mutate_error(message: Mutate, limits: NodeLimits) -> str:
     return _ttl_error(message.ttl_ms)
 
 
-def _modify_error(message: Modify, limits: NodeLimits) -> str:
+def _modify_error(message: Modify, placement: Placement, limits: NodeLimits) -> str:
     if len(message.value) > (bytes_max := min(COLLECTION_BYTES_MAX, limits.value_bytes_max)):
         return f"the update has {len(message.value)} bytes: use at most {bytes_max}"
     if len(message.id) > NAME_BYTES_MAX:
@@ -142,25 +123,43 @@ def _modify_error(message: Modify, limits: NodeLimits) -> str:
     return _ttl_error(message.ttl_ms)
 
 
+def _page_error(message: ListKeys, placement: Placement, limits: NodeLimits) -> str:
+    if not 0 <= message.partition < placement.partitions:
+        return f"partition is {message.partition}: use 0 to {placement.partitions - 1}"
+    if not 1 <= message.limit <= PAGE_KEYS_MAX:
+        return f"limit is {message.limit}: use 1 to {PAGE_KEYS_MAX}"
+    for name, key in (("prefix", message.prefix), ("after", message.after)):
+        if len(key) > limits.key_bytes_max:
+            return f"{name} has {len(key)} bytes: use at most {limits.key_bytes_max}"
+    return ""
+
+
 def _ttl_error(ttl_ms: int) -> str:
     if -1 <= ttl_ms <= TTL_MS_MAX:
         return ""
     return f"ttl_ms is {ttl_ms}: use 1 to {TTL_MS_MAX}, 0 for never, or -1 for the bucket's expiry"
 
 
-def _as_get(request: ListKeys | Explain) -> Get:
-    """Return a `Get` that is subject to the same limits, for validation."""
-    key = request.key if isinstance(request, Explain) else ANY_KEY
-    r = request.r if isinstance(request, ListKeys) else 0
-    return Get(request.request, request.cluster, request.deadline_ms, request.bucket, key, r)
+def _context_error(context: bytes) -> str:
+    if len(context) <= CONTEXT_BYTES_MAX:
+        return ""
+    return f"the context has {len(context)} bytes: pass a context returned by a get or put"
 
 
-def _page_error(request: ListKeys, partitions: int, key_bytes_max: int) -> str:
-    if not 0 <= request.partition < partitions:
-        return f"partition is {request.partition}: use 0 to {partitions - 1}"
-    if not 1 <= request.limit <= PAGE_KEYS_MAX:
-        return f"limit is {request.limit}: use 1 to {PAGE_KEYS_MAX}"
-    for name, key in (("prefix", request.prefix), ("after", request.after)):
-        if len(key) > key_bytes_max:
-            return f"{name} has {len(key)} bytes: use at most {key_bytes_max}"
-    return ""
+# For each request with a deadline, the check of the fields that `_header_error` does not cover.
+FIELD_CHECKS: dict[type[Struct], Callable[[Any, Placement, NodeLimits], str] | None] = {
+    Get: None,
+    Put: _put_error,
+    Delete: lambda message, *_: _context_error(message.context),
+    Touch: lambda message, *_: _ttl_error(message.ttl_ms) or _context_error(message.context),
+    Mutate: _mutate_error,
+    Modify: _modify_error,
+    ListKeys: _page_error,
+    Explain: None,
+    ChangeBucket: None,
+}
+# The quorums of a `ChangeBucket` are settings, which `buckets/validation.py` checks.
+QUORUM_FIELDS = {
+    kind: [name for name in ("r", "w", "pr", "pw") if name in kind.__struct_fields__ and kind is not ChangeBucket]
+    for kind in FIELD_CHECKS
+}

@@ -5,7 +5,6 @@ must observe the elements that they replace, so they first merge a read into the
 needs no more nodes than the write, unless the request or the bucket requires owners.
 """
 
-import shlex
 from collections.abc import Callable
 from functools import partial
 
@@ -26,19 +25,14 @@ from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.record import EMPTY, Record, merge
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
-from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import (
     COLLECTION_BYTES_MAX,
-    DataRequest,
     Delete,
     Done,
-    Get,
     Modified,
     Modify,
-    Mutate,
     Overloaded,
     Refused,
-    WrongType,
 )
 from zdynamo.protocol.cluster import Dot
 from zdynamo.protocol.peer import DataAnswer
@@ -46,11 +40,6 @@ from zdynamo.protocol.traces import is_sampled
 
 ACTORS_WARN = 100  # A merge takes time in proportion to the number of elements times the number of actors.
 OVERFLOW = "the increment would overflow the counter, which is a signed 64-bit integer: use a smaller amount"
-OPERATIONS = {
-    "counter": "counter_add, zdynamo counter or HTTP PATCH",
-    "set": "set_update, zdynamo set or HTTP PATCH",
-    "map": "map_update, zdynamo map or HTTP PATCH",
-}
 ENTRY_NAMES = {"counter": "increment IDs", "set": "members", "map": "fields"}
 
 
@@ -74,30 +63,6 @@ class ConvergentWrites(Service):
         self._writes = writes
         self._dots = dots
 
-    def refusal(self, message: DataRequest) -> Refused | WrongType | None:
-        """Check a `Modify`, or any request to a counter, set or map bucket, against the bucket's type."""
-        name, kind = message.bucket, self._buckets.data_types.get(message.bucket)
-        if kind is None:
-            assert isinstance(message, Modify)
-            new = "NAME" if self._buckets.definition(name) or name == DEFAULT_BUCKET else shlex.quote(name)
-            reason = (
-                f"bucket {name!r} is not a {message.kind} bucket, which this operation requires: "
-                f"run zdynamo bucket create {new} --conflict {message.kind}, and use that bucket"
-            )
-        elif name in self._buckets.awaited:
-            return Refused(message.request, self._buckets.unavailable(name), retry=True)
-        elif message.kind == kind if isinstance(message, Modify) else isinstance(message, Get | Mutate):
-            return None  # A `Mutate` is refused like in any other bucket that is not linearizable.
-        elif not isinstance(message, Delete):
-            reason = f"bucket {name!r} is a {kind} bucket: change its keys with {OPERATIONS[kind]}"
-        elif message.context:
-            reason = f"bucket {name!r} is a {kind} bucket: delete without a context or condition"
-        else:
-            return None
-        self._counters["requests.refused"] += 1
-        is_old_client = not isinstance(message, Modify | Get) and not message.issued_ms  # It cannot decode `WrongType`.
-        return (Refused if is_old_client else WrongType)(message.request, reason)
-
     def begin(
         self,
         origin: Origin,
@@ -109,7 +74,7 @@ class ConvergentWrites(Service):
         *,
         may_be_stored: bool = False,
     ) -> list[Effect]:
-        """Coordinate a request that has no `refusal`. `may_be_stored` refers to an earlier, forwarded attempt."""
+        """Coordinate a request that its bucket accepts. `may_be_stored` refers to an earlier, forwarded attempt."""
         bucket = self._buckets.of(message.bucket)
         quorum = quorum_of(message.w or bucket.w, (type(message) is Modify and message.pw) or bucket.pw)
         entry = WriteEntry(origin, message.request, key, due_ms, quorum, type_of(bucket), may_be_stored)

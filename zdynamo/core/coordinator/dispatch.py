@@ -1,4 +1,4 @@
-"""Admission of client requests and their routing to a coordinator (paper 4.5).
+"""Routing of admitted gets and writes to a coordinator (paper 4.5).
 
 A write is coordinated by an owner of the key, or by this node as a fallback if no owner is reachable. A get is
 coordinated by the node that receives it. A conditional put is coordinated by the first live owner, so that competing
@@ -6,19 +6,20 @@ puts are checked against one copy.
 """
 
 from collections.abc import Callable
+from typing import get_args
 
+from zdynamo.core.buckets.operations import bucket_refusal
 from zdynamo.core.buckets.types import type_of
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.convergent import ConvergentWrites
 from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
 from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
 from zdynamo.core.coordinator.plain_writes import PlainWrites
 from zdynamo.core.coordinator.preference_list import PreferenceList
-from zdynamo.core.coordinator.put import Write, Writes
-from zdynamo.core.coordinator.quorum import quorum_of
+from zdynamo.core.coordinator.put import NEWLY_LINEARIZABLE, Write, Writes
+from zdynamo.core.coordinator.quorum import Nodes, quorum_of
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.pending import Origin, answer
@@ -26,8 +27,8 @@ from zdynamo.core.records.dots import Dots
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key, storage_key
-from zdynamo.protocol.client import DataRequest, Delete, Get, Modify, Mutate, OutcomeUnknown, Put, Refused
-from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.client import DataRequest, Get, Modify, OutcomeUnknown, Put, Refused
+from zdynamo.protocol.cluster import DATA_TYPES, NodeId
 from zdynamo.protocol.peer import Forwarded, ReplicaFetched, ReplicaRefused, ReplicasAgreed, ReplicaStored
 from zdynamo.protocol.traces import is_sampled
 
@@ -51,52 +52,43 @@ class Dispatcher(Service):
         self.direct_reads = DirectReads(context)
         self.on_peer_stopped, self.on_peer_restarted = self._writes.on_peer_stopped, self._writes.on_peer_restarted
         self.heal = self._reads.heal
-        self._plain = PlainWrites(context, self._reads, self._writes)
-        self._convergent = ConvergentWrites(context, self._reads, self._writes, dots)
+        plain = PlainWrites(context, self._reads, self._writes)
+        convergent = ConvergentWrites(context, self._reads, self._writes, dots)
+        self._begin_write: dict[str, Callable[..., list[Effect]]] = {"plain": plain.begin}  # By kind of bucket.
+        self._begin_write |= dict.fromkeys(DATA_TYPES, convergent.begin)
         self._forwards = Forwards(context, self._take_over)
         self.arrivals = Arrivals()
-        self.admission = Admission(context)
 
     def handlers(self) -> Handlers:
         return {
+            **dict.fromkeys(get_args(DataRequest), self.route),
             ReplicaFetched: self.on_fetched,
             ReplicaRefused: self.on_refused,
             **dict.fromkeys((ReplicasAgreed, ReplicaStored, Forwarded), self._pending.on_response),
         }
 
-    def admit(
-        self, origin: Origin, message: DataRequest, placement: Placement, now: Now, *, deadline_ms: int, hops: int = 0
+    def route(
+        self, origin: Origin, message: DataRequest, due_ms: int, placement: Placement, now: Now, *, hops: int = 0
     ) -> list[Effect]:
-        """Refuse, shed or start a request. `deadline_ms` is the time remaining."""
-        due_ms = self.admission.due_ms(message, placement, now, deadline_ms=deadline_ms)
-        if not isinstance(due_ms, int):
-            return [answer(origin, due_ms)]
+        """Check an admitted request against its bucket, choose its coordinator, and begin it.
+
+        `hops` is the number of times that the request was forwarded.
+        """
         if placement.forming:
             return [answer(origin, Refused(message.request, placement.forming, retry=True))]
         self._peer_timeouts.requests += 1
-        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
-        is_convergent = message.bucket in self._buckets.data_types or type(message) is Modify
-        if is_convergent and (refusal := self._convergent.refusal(message)):
+        kind = self._buckets.kind_of(message.bucket)
+        if refusal := bucket_refusal(message, kind, self._buckets):
+            self._counters["requests.refused"] += 1
             return [answer(origin, refusal)]
-        if message.bucket in self._buckets.linearizable or type(message) is Mutate:
+        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        if kind == "linearizable":
             return self._begin_linearizable(origin, message, key, due_ms, hops, placement, now)
         if isinstance(message, Get):
             return self._get(origin, message, key, due_ms, placement, now)
-        owners = placement.readers[key[0] << 8 | key[1]]
-        if placement.me not in owners:
-            gone = self._are_unreachable(owners, placement)
-            if not gone or placement.me not in placement.layout_members:
-                to = (*owners, *placement.fallbacks_of(key)) if gone else owners
-                return self._forward(Forwarding(origin, message, hops, due_ms), to, placement, now)
-        elif not hops and type(message) is Put and message.condition:  # A forwarding node has already chosen in order.
-            preceding = owners[: owners.index(placement.me)]
-            if not self._are_unreachable(preceding, placement):
-                to = (*preceding, placement.me)
-                return self._forward(Forwarding(origin, message, hops, due_ms), to, placement, now)
-        if is_convergent or type(message) is Modify:
-            assert isinstance(message, Modify | Delete), "other requests have been refused"
-            return self._convergent.begin(origin, message, key, due_ms, placement, now)
-        return self._plain.begin(origin, message, key, due_ms, placement, now)
+        if coordinators := self._other_coordinators(message, key, hops, placement):
+            return self._forward(Forwarding(origin, message, hops, due_ms), coordinators, placement, now)
+        return self._begin_write[kind](origin, message, key, due_ms, placement, now)
 
     def start_batching(self, count: int, waited_ms: int) -> None:
         """Prepare for `count` client requests. If there are several, batch the eligible ones until `flush_batches`."""
@@ -182,23 +174,34 @@ class Dispatcher(Service):
 
     def _take_over(self, forward: Forwarding, placement: Placement, now: Now) -> list[Effect]:
         """Coordinate a forwarded write on this node, because no other candidate has completed it."""
-        message = forward.message
-        assert not isinstance(message, Get | Mutate)
-        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
-        origin, due_ms, may_be_stored = forward.origin, forward.deadline_at_ms, forward.may_be_stored
-        if not isinstance(message, Modify) and message.bucket not in self._buckets.data_types:
-            return self._plain.begin(origin, message, key, due_ms, placement, now, may_be_stored=may_be_stored)
-        if refusal := self._convergent.refusal(message):  # The bucket was created after the request was admitted.
+        origin, message, may_be_stored = forward.origin, forward.message, forward.may_be_stored
+        kind = self._buckets.kind_of(message.bucket)
+        refusal = bucket_refusal(message, kind, self._buckets)  # The bucket may have been created since the request.
+        if refusal or kind == "linearizable":
+            self._counters["requests.refused"] += 1
+            refusal = refusal or Refused(message.request, NEWLY_LINEARIZABLE, retry=True)
             return [answer(origin, OutcomeUnknown(message.request, 1, 0) if may_be_stored else refusal)]
-        assert isinstance(message, Modify | Delete)
-        return self._convergent.begin(origin, message, key, due_ms, placement, now, may_be_stored=may_be_stored)
+        key, due_ms = storage_key(message.bucket.encode(), message.key, placement.partitions), forward.deadline_at_ms
+        return self._begin_write[kind](origin, message, key, due_ms, placement, now, may_be_stored=may_be_stored)
 
-    def _are_unreachable(self, owners: tuple[NodeId, ...], placement: Placement) -> bool:
+    def _other_coordinators(self, message: DataRequest, key: bytes, hops: int, placement: Placement) -> Nodes:
+        """Return the nodes to forward a write to, or an empty tuple if this node coordinates it."""
+        owners, me = placement.readers[key[0] << 8 | key[1]], placement.me
+        if me not in owners:
+            if not self._are_unreachable(owners, placement):
+                return owners
+            return () if me in placement.layout_members else (*owners, *placement.fallbacks_of(key))
+        if not hops and type(message) is Put and message.condition:  # A forwarding node has already chosen in order.
+            preceding = owners[: owners.index(me)]
+            return () if self._are_unreachable(preceding, placement) else (*preceding, me)
+        return ()
+
+    def _are_unreachable(self, owners: Nodes, placement: Placement) -> bool:
         """Return True if none of the owners is reachable."""
         lost = self._peer_timeouts.lost
         return all(placement.is_down(owner) or owner in lost for owner in owners)
 
-    def _forward(self, operation: Forwarding, to: tuple[NodeId, ...], placement: Placement, now: Now) -> list[Effect]:
+    def _forward(self, operation: Forwarding, to: Nodes, placement: Placement, now: Now) -> list[Effect]:
         """Forward a request to the live members of `to`, rotating the first choice for plain puts and deletes."""
         message, hops = operation.message, operation.hops
         up = [node for node in to if not placement.is_down(node)]

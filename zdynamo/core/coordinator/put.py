@@ -34,6 +34,7 @@ ENTRY_BYTES = 512  # Approximate memory use of an entry, excluding its record.
 NO_DOT = (0, 0, 0)
 NO_DRAFT = Sibling(NO_DOT, 0, 0, False, "", b"", b"")
 FULL = "the disk is full: retry later or on another node"
+NEWLY_LINEARIZABLE = "the bucket has just become linearizable: retry"
 CANNOT_STORE_HINTS = "this node lost its state for the key's partition and cannot be a fallback: retry on another node"
 
 
@@ -140,7 +141,7 @@ class Writes(Service):
     def _choose_replicas(self, write: Write, placement: Placement) -> DataAnswer | None:
         """Select the available owners and fallbacks for the rest. Return an error if the write cannot proceed."""
         if self._buckets.register_buckets and self._buckets.is_linearizable_key(write.entry.key):
-            return Refused(write.entry.request, "the bucket has just become linearizable: retry", retry=True)
+            return Refused(write.entry.request, NEWLY_LINEARIZABLE, retry=True)
         entry, me = write.entry, placement.me
         if self._replica.store.disk_space == "none":  # The disk may have filled up since the request arrived.
             return Refused(entry.request, FULL, retry=True)

@@ -5,8 +5,6 @@ the first available owner. The next owner proposes as soon as that one is discon
 waiting for the failure detector.
 """
 
-import shlex
-
 from msgspec.structs import replace
 
 from zdynamo.core.context import NodeContext, Service
@@ -18,10 +16,9 @@ from zdynamo.core.linearizable.proposer import NOT_VOTING, Proposer
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
-from zdynamo.keyspace import DEFAULT_BUCKET, storage_key
+from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import (
     ANY_VERSION,
-    NOT_LINEARIZABLE,
     DataRequest,
     Delete,
     Get,
@@ -32,7 +29,6 @@ from zdynamo.protocol.client import (
     QuorumNotMet,
     Refused,
     Touch,
-    WriteRequest,
 )
 from zdynamo.protocol.linearizable import TIME_MS_MAX, VALUE_BYTES_MAX, version_context, version_in
 
@@ -54,9 +50,9 @@ class LinearizableRequests(Service):
         self, origin: Origin, message: DataRequest, key: bytes, due_ms: int, hops: int, placement: Placement, now: Now
     ) -> list[Effect]:
         """Refuse, forward or propose an admitted request. `hops` is the number of times that it was forwarded."""
-        if refusal := self._refusal(message, key):
+        if reason := self._error(message, key):
             self._counters["requests.refused"] += 1
-            return [answer(origin, refusal)]
+            return [answer(origin, Refused(message.request, reason))]
         partition = key[0] << 8 | key[1]
         owners, me = placement.readers[partition], placement.me
         if self._proposer.can_propose(partition, placement):
@@ -113,25 +109,10 @@ class LinearizableRequests(Service):
         command = Command(origin, message.request, due_ms, mutate, type(message) is not Mutate, may_be_applied)
         return self._proposer.submit(key, command, placement, now)
 
-    def _refusal(self, message: DataRequest, key: bytes) -> Refused | None:
-        bucket = message.bucket
-        if bucket not in self._buckets.linearizable:
-            name = "NAME" if self._buckets.definition(bucket) or bucket == DEFAULT_BUCKET else shlex.quote(bucket)
-            reason = (
-                f"{NOT_LINEARIZABLE.format(repr(bucket))}, which this operation requires: "
-                f"run zdynamo bucket create {name} --consistency linearizable, and use that bucket"
-            )
-            if self._buckets.data_types.get(bucket) == "counter":
-                reason += "; to add to a counter, use counter_add, zdynamo counter or HTTP PATCH"
-        elif reason := self._buckets.unavailable(bucket):
-            return Refused(message.request, reason, retry=True)
-        elif isinstance(message, Get):
-            reason = NO_QUORUMS if message.r or message.pr else ""
-        else:
-            reason = self._write_error(message, key)
-        return Refused(message.request, reason) if reason else None
-
-    def _write_error(self, message: WriteRequest, key: bytes) -> str:
+    def _error(self, message: DataRequest, key: bytes) -> str:
+        """Check the fields whose limits differ in a linearizable bucket."""
+        if isinstance(message, Get):
+            return NO_QUORUMS if message.r or message.pr else ""
         assert not isinstance(message, Modify), "the dispatcher refuses it"
         if not isinstance(message, Mutate):
             if message.w or (message.pw if isinstance(message, Put) else message.r):

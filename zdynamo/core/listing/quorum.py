@@ -8,22 +8,18 @@ Any other key is read from R owners and included if the merged record has a visi
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from zdynamo.core.component import Handlers
-from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.admission import PAGE_KEYS_MAX, Admission
 from zdynamo.core.coordinator.get import response_for
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.listing.pages import KeyRange, is_valid_page, range_of, visible_keys
+from zdynamo.core.listing.base import Listing, Listings, compare
+from zdynamo.core.listing.pages import KeyRange, is_valid_page, visible_keys
 from zdynamo.core.pending import Operation, answer, drop_stale_replicas
-from zdynamo.core.records.record import EMPTY, Record, decode_record, decode_stored, digest_of, merge
+from zdynamo.core.records.record import EMPTY, Record, decode_record, decode_stored, merge
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
-from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key, split_storage_key
-from zdynamo.protocol.client import Absent, Found, KeysListed, ListKeys, QuorumNotMet, Refused, digest_of_result
+from zdynamo.keyspace import partition_of_storage_key
+from zdynamo.protocol.client import Absent, Found, QuorumNotMet
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed, ReplicaRefused
-
-READS_MAX = 100  # Maximum number of differing keys per page. The page ends before the next one.
+from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed
 
 
 class KnownRecord(NamedTuple):
@@ -31,32 +27,6 @@ class KnownRecord(NamedTuple):
 
     round: int
     record: Record
-
-
-class Listing(Operation):
-    """A request for one page of keys, in progress."""
-
-    answer_type = ReplicaListed
-    needed = 0  # R, capped at the number of owners.
-
-    def __init__(self, client: bytes, request: ListKeys, key_range: KeyRange, due_ms: int) -> None:
-        super().__init__()
-        self.client = client
-        self.request = request
-        self.range = key_range
-        self.key = key_range.start
-        self.due_ms = due_ms
-        self.responses: dict[NodeId, ReplicaListed] = {}  # Responses from settled owners.
-        self.unsettled = 0  # Number of recovering or stale owners that responded.
-        self.keys: list[bytes] = []  # The page's storage keys, unsorted.
-        self.reads: list[Any] = []  # Reads in progress.
-        self.last = b""  # The last storage key that the page spans, or b"" if there is none.
-        self.more = False
-
-    @property
-    def has_failed(self) -> bool:
-        """True if R responses from non-recovering owners are no longer possible."""
-        return len(self.responses) + len(self.waiting) < self.needed
 
 
 class KeyRead(Operation):
@@ -77,84 +47,8 @@ class KeyRead(Operation):
         return len(self.responses) + len(self.waiting) < self.listing.needed
 
 
-def compare(listing: Listing) -> list[bytes]:
-    """Set the page's end and add the keys on which all lists agree. Return the keys on which they differ."""
-    lists = listing.responses.values()
-    differing: list[bytes] = []
-    digests: dict[bytes, list[int]] = {}
-    for listed in lists:
-        for key, digest in listed.entries:
-            digests.setdefault(key, []).append(digest)
-    end = min((listed.reached for listed in lists if not listed.last), default=None)
-    for key in sorted(digests):
-        if end is not None and key > end:
-            break
-        found = digests[key]
-        agreed = len(found) == len(lists) and len(set(found)) == 1
-        if len(listing.keys) + len(differing) == listing.request.limit or (not agreed and len(differing) == READS_MAX):
-            listing.more = True  # The page ends at the previous key.
-            return differing
-        (listing.keys if agreed else differing).append(key)
-        listing.last = key
-    if end is not None:
-        listing.last, listing.more = end, True
-    return differing
-
-
-LISTINGS_MAX = 256  # Concurrent listings per node, each of which buffers R pages. Further ones are shed.
-
-
-class Listings(Service):
-    """Coordinates listings, and serves the listing requests of peers."""
-
-    def __init__(self, context: NodeContext, admission: Admission) -> None:
-        super().__init__(context)
-        self._admission = admission
-        self._in_progress = 0
-
-    def handlers(self) -> Handlers:
-        return {ListKeys: self.begin, ListReplica: self.list_replica, ReplicaListed: self._pending.on_response}
-
-    def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
-        """Start a listing for an admitted request."""
-        bucket = request.bucket.encode()
-        key_range = range_of(bucket, request.partition, prefix=request.prefix, after=request.after)
-        if placement.forming:
-            return [answer(client, Refused(request.request, placement.forming, retry=True))]
-        if key_range.start >= key_range.end:
-            return [answer(client, KeysListed(request.request, (), request.after, more=False))]
-        if self._in_progress >= LISTINGS_MAX:
-            return [answer(client, self._admission.overloaded(request.request))]
-        self._counters["listings"] += 1
-        operation = Listing(client, request, key_range, due_ms)
-        return self._query(operation, placement, now)
-
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
-        """Restart the listings that the new layout affects."""
-        if before is None or before.layout == placement.layout:
-            return []
-        effects: list[Effect] = []
-        for listing in self._pending.unanswered_of(Listing):
-            if listing.handler is self and self._needs_restart(listing, placement):
-                self._drop(listing)
-                restarted = Listing(listing.client, listing.request, listing.range, listing.due_ms)
-                effects += self._query(restarted, placement, now)
-        return effects
-
-    def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
-        return listing.needs_restart(placement)
-
-    def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
-        """Send a peer this node's visible keys in a range."""
-        try:
-            partition, bucket, _ = split_storage_key(message.start)
-        except ValueError:
-            partition, bucket = -1, b""
-        if not bucket or not 0 <= partition < len(placement.readers) or not 1 <= message.limit <= PAGE_KEYS_MAX:
-            return [Send(sender, ReplicaRefused(message.request, "malformed"))]
-        key_range = KeyRange(message.start, min(message.end, range_of(bucket, partition).end))
-        listed = self._list_locally(message.request, key_range, message.limit, placement)
-        return [Send(sender, listed)]
+class QuorumListings(Listings):
+    """The listings of buckets that are not linearizable."""
 
     def on_response(
         self, replica: NodeId, message: Any, operation: Listing | KeyRead, placement: Placement, now: Now
@@ -277,39 +171,13 @@ class Listings(Service):
             listing.keys.append(read.key)
         return [] if listing.reads else self._respond(listing)
 
-    def _respond(self, listing: Listing) -> list[Effect]:
-        prefix_bytes = PREFIX_BYTES + 1 + len(listing.request.bucket.encode())
-        keys = tuple(key[prefix_bytes:] for key in sorted(listing.keys))
-        last = listing.last[prefix_bytes:] if listing.last else listing.request.after
-        digests = self._digests(listing) if listing.request.with_digests and keys else ()
-        return self._finish(listing, KeysListed(listing.request.request, keys, last, listing.more, digests))
-
-    def _digests(self, listing: Listing) -> tuple[int, ...]:
-        """Return the digest of each key's get result, or 0 unless all lists agree with the local record."""
-        agreed = set.intersection(*[set(listed.entries) for listed in listing.responses.values()])
-        digests = []
-        for key in sorted(listing.keys):
-            encoded = self._replica.fetch(key)
-            is_agreed = encoded and (key, digest_of(encoded)) in agreed
-            result = self._result_of(listing.request.request, key, encoded) if is_agreed else None
-            digests.append(digest_of_result(result) if isinstance(result, Found) else 0)
-        return tuple(digests)
+    def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
+        return listing.needs_restart(placement)
 
     def _result_of(self, request: bytes, key: bytes, encoded: bytes) -> Found | Absent:
-        """Return the response to a get of a key whose replicas have this record."""
         return response_for(request, key, decode_stored(encoded), self._buckets.type_of_key(key), self._clock.wall_ms)
 
     def _fail(self, listing: Listing) -> list[Effect]:
         got = min((len(read.responses) for read in listing.reads), default=len(listing.responses))
         reason = f"{listing.unsettled} replicas are recovering or stale" if listing.unsettled else ""
         return self._finish(listing, QuorumNotMet(listing.request.request, listing.needed, got, reason))
-
-    def _finish(self, listing: Listing, response: KeysListed | QuorumNotMet | Refused) -> list[Effect]:
-        self._drop(listing)
-        return [answer(listing.client, response)]
-
-    def _drop(self, listing: Listing) -> None:
-        self._in_progress -= 1
-        self._pending.drop(listing)
-        for read in listing.reads:
-            self._pending.drop(read)

@@ -8,15 +8,14 @@ or expired on all of them: the tombstone may be uncommitted, and expiry takes ef
 from functools import partial
 from typing import Any
 
-from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.linearizable import commands
 from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.linearizable.requests import NO_QUORUMS
-from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, KeyRange
-from zdynamo.core.listing.quorum import Listing, Listings, compare
+from zdynamo.core.listing.base import Listing, Listings, compare
+from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, KeyRange, is_valid_page
 from zdynamo.core.pending import Operation, answer
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
@@ -24,7 +23,7 @@ from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.majorities import is_majority, majority_of, voting_sets
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
-from zdynamo.keyspace import PREFIX_BYTES, split_storage_key
+from zdynamo.keyspace import split_storage_key
 from zdynamo.protocol.client import Absent, Found, Get, ListKeys, QuorumNotMet, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, Forward, Forwarded, ListReplica, ReplicaListed, ReplicaRefused
@@ -47,36 +46,23 @@ class Confirmation(Operation):
 
 
 class RegisterListings(Listings):
-    """Coordinates and serves the listings of linearizable buckets, and passes all others to `ordinary`."""
+    """The listings of linearizable buckets."""
 
     def __init__(self, context: NodeContext, admission: Admission, proposer: Proposer) -> None:
         super().__init__(context, admission)
         self._proposer = proposer
-        self._ordinary = Listings(context, admission)
 
-    def handlers(self) -> Handlers:
-        return super().handlers() | {ListKeys: self.on_list_keys, ListReplica: self.on_list_replica}
-
-    def on_list_keys(
-        self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now
-    ) -> list[Effect]:
-        if request.bucket not in self._buckets.linearizable:
-            return self._ordinary.begin(client, request, due_ms, placement, now)
+    def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
         if reason := self._buckets.unavailable(request.bucket):
             return [answer(client, Refused(request.request, reason, retry=True))]
         if request.r:
             return [answer(client, Refused(request.request, NO_QUORUMS))]
-        return self.begin(client, request, due_ms, placement, now)
+        return super().begin(client, request, due_ms, placement, now)
 
-    def on_list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
-        if not (len(message.start) > PREFIX_BYTES and self._buckets.is_linearizable_key(message.start)):
-            return self._ordinary.list_replica(sender, message, placement, now)
+    def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
         if message.layout != placement.layout:
             return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
-        return self.list_replica(sender, message, placement, now)
-
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
-        return self._ordinary.on_view(placement, before, now) + super().on_view(placement, before, now)
+        return super().list_replica(sender, message, placement, now)
 
     def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
         return True  # Votes count only under one layout number.
@@ -148,9 +134,6 @@ class RegisterListings(Listings):
         absent = placement.names(sorted(set().union(*sets) - listing.responses.keys() - listing.waiting))
         return self._refuse(listing, f"no vote from: {absent}")
 
-    def _fail(self, listing: Listing) -> list[Effect]:
-        return self._refuse(listing, "the voters did not respond in time")
-
     def _refuse(self, listing: Listing, reason: str) -> list[Effect]:
         got = min(listing.needed - 1, len(listing.responses))
         return self._finish(listing, QuorumNotMet(listing.request.request, listing.needed, got, reason))
@@ -190,7 +173,9 @@ class RegisterListings(Listings):
         self, replica: NodeId, message: Any, operation: Any, placement: Placement, now: Now
     ) -> list[Effect]:
         if not isinstance(operation, Confirmation):
-            return super().on_response(replica, message, operation, placement, now)
+            if replica in operation.waiting and is_valid_page(message, operation.range, operation.request.limit):
+                return self._on_listed(replica, message, operation, placement, now)
+            return self.on_failure(replica, operation, placement, now)
         return self._on_read(operation, message.answer, placement, now) if replica in operation.waiting else []
 
     def on_failure(
@@ -206,7 +191,7 @@ class RegisterListings(Listings):
     def on_timeout(self, operation: Any, placement: Placement, now: Now) -> list[Effect]:
         if isinstance(operation, Confirmation):
             return self._confirm(operation, placement, now)
-        return super().on_timeout(operation, placement, now)
+        return [] if operation.answered else self._refuse(operation, "the voters did not respond in time")
 
 
 def _is_quorum(nodes: set[NodeId], listing: Listing, placement: Placement) -> bool:

@@ -1,0 +1,60 @@
+"""The requests that each kind of bucket accepts, and the refusals of all others."""
+
+import shlex
+
+from zdynamo.core.buckets.catalog import BucketKind, Buckets
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.client import (
+    NOT_LINEARIZABLE,
+    DataRequest,
+    Delete,
+    Get,
+    Modify,
+    Mutate,
+    Put,
+    Refused,
+    Touch,
+    WrongType,
+)
+from zdynamo.protocol.cluster import DATA_TYPES
+
+ACCEPTED: dict[str, set[type]] = {
+    "plain": {Get, Put, Delete, Touch},
+    "linearizable": {Get, Put, Delete, Touch, Mutate},
+    **{data_type: {Get, Delete, Modify} for data_type in DATA_TYPES},
+}
+UPDATED_WITH = {
+    "counter": "counter_add, zdynamo counter or HTTP PATCH",
+    "set": "set_update, zdynamo set or HTTP PATCH",
+    "map": "map_update, zdynamo map or HTTP PATCH",
+}
+
+
+def bucket_refusal(message: DataRequest, kind: BucketKind, buckets: Buckets) -> Refused | WrongType | None:
+    """Return the refusal of a request that its bucket, which is of this kind, cannot serve."""
+    name, request = message.bucket, message.request
+    if buckets.awaited and (reason := buckets.unavailable(name)):
+        return Refused(request, reason, retry=True)
+    if type(message) not in ACCEPTED[kind] or (type(message) is Modify and message.kind != kind):
+        reason = _kind_error(message, kind, buckets)
+    elif type(message) is Delete and message.context and kind in DATA_TYPES:
+        reason = f"bucket {name!r} is a {kind} bucket: delete without a context or condition"
+    else:
+        return None
+    is_old_client = isinstance(message, Put | Delete | Touch) and not message.issued_ms  # It cannot decode `WrongType`.
+    return (Refused if is_old_client or type(message) is Mutate else WrongType)(request, reason)
+
+
+def _kind_error(message: DataRequest, kind: BucketKind, buckets: Buckets) -> str:
+    name = message.bucket
+    if type(message) is Mutate:
+        advice = f"; to add to a counter, use {UPDATED_WITH[kind]}" if kind == "counter" else ""
+        return NOT_LINEARIZABLE.format(repr(name)) + _remedy(name, "--consistency linearizable", buckets) + advice
+    if type(message) is Modify and kind not in DATA_TYPES:
+        return f"bucket {name!r} is not a {message.kind} bucket" + _remedy(name, f"--conflict {message.kind}", buckets)
+    return f"bucket {name!r} is a {kind} bucket: change its keys with {UPDATED_WITH[kind]}"
+
+
+def _remedy(name: str, flag: str, buckets: Buckets) -> str:
+    new_name = "NAME" if buckets.definition(name) or name == DEFAULT_BUCKET else shlex.quote(name)
+    return f", which this operation requires: run zdynamo bucket create {new_name} {flag}, and use that bucket"

@@ -1,0 +1,37 @@
+"""Passes each listing request to the implementation for its kind of bucket."""
+
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.admission import Admission
+from zdynamo.core.events import Effect, Now
+from zdynamo.core.linearizable.proposer import Proposer
+from zdynamo.core.listing.quorum import QuorumListings
+from zdynamo.core.listing.registers import RegisterListings
+from zdynamo.core.ring.placement import Placement
+from zdynamo.keyspace import PREFIX_BYTES
+from zdynamo.protocol.client import ListKeys
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import ListReplica, ReplicaListed
+
+
+class ListingRouter(Service):
+    """The component that serves all listings."""
+
+    def __init__(self, context: NodeContext, admission: Admission, proposer: Proposer) -> None:
+        super().__init__(context)
+        self._quorum = QuorumListings(context, admission)
+        self._registers = RegisterListings(context, admission, proposer)
+
+    def handlers(self) -> Handlers:
+        return {ListKeys: self.begin, ListReplica: self.list_replica, ReplicaListed: self._pending.on_response}
+
+    def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        listings = self._registers if self._buckets.kind_of(request.bucket) == "linearizable" else self._quorum
+        return listings.begin(client, request, due_ms, placement, now)
+
+    def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
+        is_linearizable = len(message.start) > PREFIX_BYTES and self._buckets.is_linearizable_key(message.start)
+        return (self._registers if is_linearizable else self._quorum).list_replica(sender, message, placement, now)
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+        return self._quorum.on_view(placement, before, now) + self._registers.on_view(placement, before, now)
