@@ -32,10 +32,12 @@ class Entry(Struct):
     origin: Origin
     request: bytes  # The client's request ID.
     key: bytes
+    partition: int
     deadline_at_ms: int
     quorum: Quorum
     bucket_type: BucketType
     may_be_stored: bool = False  # An earlier attempt of the client's write may have been stored.
+    is_retry: bool = False  # The request is not the first attempt of its call.
     is_batchable: bool = False  # The request may share its batch with others.
     size: int = 0  # Bytes sent to each replica. Reads count their responses instead.
 
@@ -109,7 +111,7 @@ class Batcher(Generic[B]):
     def batch_for(self, entry: Entry, placement: Placement) -> B:
         """Return the open batch that an entry can join, or else a new batch."""
         can_share = entry.is_batchable and self.is_collecting and not self._lost
-        peers = placement.peers[entry.key[0] << 8 | entry.key[1]] if can_share else ()
+        peers = placement.peers[entry.partition] if can_share else ()
         batch = self._open.get(peers)
         if batch is not None and batch.entry.quorum == entry.quorum:
             return batch

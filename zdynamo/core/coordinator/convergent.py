@@ -13,7 +13,7 @@ from msgspec import Struct
 from zdynamo.core.buckets.types import type_of
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
-from zdynamo.core.coordinator.get import ReadEntry, ReadResult, Reads
+from zdynamo.core.coordinator.get import ReadResult, Reads, read_before
 from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX, NEARLY_FULL, STALE_READ, expiry_of
 from zdynamo.core.coordinator.put import WriteEntry, Writes
 from zdynamo.core.coordinator.quorum import Quorum, quorum_of
@@ -68,6 +68,7 @@ class ConvergentWrites(Service):
         origin: Origin,
         message: Modify | Delete,
         key: bytes,
+        partition: int,
         due_ms: int,
         placement: Placement,
         now: Now,
@@ -77,7 +78,7 @@ class ConvergentWrites(Service):
         """Coordinate a request that its bucket accepts. `may_be_stored` refers to an earlier, forwarded attempt."""
         bucket = self._buckets.of(message.bucket)
         quorum = quorum_of(message.w or bucket.w, (type(message) is Modify and message.pw) or bucket.pw)
-        entry = WriteEntry(origin, message.request, key, due_ms, quorum, type_of(bucket), may_be_stored)
+        entry = WriteEntry(origin, message.request, key, partition, due_ms, quorum, type_of(bucket), may_be_stored)
         entry.is_retry = message.attempt > 1
         if isinstance(message, Delete):
             self._counters["deletes"] += 1
@@ -101,25 +102,25 @@ class ConvergentWrites(Service):
     def _read_first(self, change: Change, r: int, placement: Placement, now: Now) -> list[Effect]:
         write = change.entry
         is_strict = write.quorum.primary or self._buckets.of(change.message.bucket).pr
-        quorum = Quorum(r, r if is_strict else 0)
-        read = ReadEntry(write.origin, write.request, write.key, write.deadline_at_ms, quorum, write.bucket_type)
-        read.continuation, read.may_be_stored = partial(self._on_read, change), write.may_be_stored
+        read = read_before(write, Quorum(r, r if is_strict else 0), partial(self._on_read, change))
         read.needed_min = 0 if is_strict else min(r, write.quorum.needed)
         return self._reads.begin(read, placement, now)
 
     def _on_read(self, change: Change, read: ReadResult, placement: Placement, now: Now) -> list[Effect]:
         entry = change.entry
-        if self._partitions.of(entry.key).is_stale_round(read.round):
+        if self._partitions[entry.partition].is_stale_round(read.reaping_round):
             return entry.reject(Refused(entry.request, STALE_READ, retry=True))
         if isinstance(change.message, Delete) and not read.record.siblings and not entry.is_retry:
             return [answer(entry.origin, Done(entry.request, b"", changed=False))]
-        return self._write(change, read.record, read.round, placement, now)
+        return self._write(change, read.record, read.reaping_round, placement, now)
 
-    def _write(self, change: Change, read: Record, round: int | None, placement: Placement, now: Now) -> list[Effect]:
+    def _write(
+        self, change: Change, read: Record, reaping_round: int | None, placement: Placement, now: Now
+    ) -> list[Effect]:
         entry = change.entry
-        effects = self._writes.replicate(entry, partial(self._stage, change, read), round, placement, now)
-        if len(entry.clock.entries) >= ACTORS_WARN:
-            fields = fields_of_key(entry.key) | {"actors": len(entry.clock.entries), "bytes": entry.size}
+        effects = self._writes.replicate(entry, partial(self._stage, change, read), placement, now, reaping_round)
+        if len(entry.version_vector.entries) >= ACTORS_WARN:
+            fields = fields_of_key(entry.key) | {"actors": len(entry.version_vector.entries), "bytes": entry.size}
             effects.append(LogEvent("record.large", fields, "warning"))
         return effects
 
@@ -151,7 +152,7 @@ class ConvergentWrites(Service):
             if change.new_entries and (refusal := self._growth_refusal(message, before, record)):
                 return refusal
             entry.response = Modified(entry.request, convergent.clamp(total))
-        entry.clock = entry.context = record.clock
+        entry.version_vector = entry.context = record.clock
         return self._replica.stage(entry.key, change.birth, record, local)
 
     def _mint(self, change: Change) -> Dot:

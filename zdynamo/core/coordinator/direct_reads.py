@@ -64,7 +64,7 @@ class DirectReads(Service):
 
     def _read(self, key: bytes, layout: int, placement: Placement) -> tuple[tuple[int, ...], bytes] | None:
         """Return the version and the encoded record, or None if the read must go through a coordinator."""
-        partition = self._partitions[key[0] << 8 | key[1]]
+        partition = self._partitions.of(key)
         if layout != placement.layout or not placement.peers[partition.number] or partition.state != "settled":
             return None
         encoded = self._replica.fetch(key)

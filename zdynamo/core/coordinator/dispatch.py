@@ -34,7 +34,7 @@ from zdynamo.protocol.traces import is_sampled
 
 UNAVAILABLE = ("disk", "limit", "stale layout", "recovering")  # Refusals after which a fallback may be used.
 
-BeginRequest = Callable[[Origin, DataRequest, bytes, int, int, Placement, Now], list[Effect]]
+BeginRequest = Callable[[Origin, DataRequest, bytes, int, int, int, Placement, Now], list[Effect]]
 
 
 class Dispatcher(Service):
@@ -82,13 +82,14 @@ class Dispatcher(Service):
             self._counters["requests.refused"] += 1
             return [answer(origin, refusal)]
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        partition = key[0] << 8 | key[1]  # `partition_of_storage_key`, inlined because every request passes here.
         if kind == "linearizable":
-            return self._begin_linearizable(origin, message, key, due_ms, hops, placement, now)
+            return self._begin_linearizable(origin, message, key, partition, due_ms, hops, placement, now)
         if isinstance(message, Get):
-            return self._get(origin, message, key, due_ms, placement, now)
-        if coordinators := self._other_coordinators(message, key, hops, placement):
+            return self._get(origin, message, key, partition, due_ms, placement, now)
+        if coordinators := self._other_coordinators(message, key, partition, hops, placement):
             return self._forward(Forwarding(origin, message, hops, due_ms), coordinators, placement, now)
-        return self._begin_write[kind](origin, message, key, due_ms, placement, now)
+        return self._begin_write[kind](origin, message, key, partition, due_ms, placement, now)
 
     def start_batching(self, count: int, waited_ms: int) -> None:
         """Prepare for `count` client requests. If there are several, batch the eligible ones until `flush_batches`."""
@@ -120,7 +121,7 @@ class Dispatcher(Service):
         operation = self._pending.get(message.request)
         if operation is None or operation.answer_type is not ReplicaFetched:
             return []
-        partition = self._replica.partitions[operation.key[0] << 8 | operation.key[1]]
+        partition = self._partitions.of(operation.key)
         effects: list[Effect] = []
         if message.round > partition.round + 1 and isinstance(operation, Read):  # Listings just skip stale copies.
             effects = self._on_peer_round(replica, partition.number, message.round, placement)
@@ -159,10 +160,12 @@ class Dispatcher(Service):
         """Return the current usage of each bounded resource."""
         return self._pending.in_progress() | self._reads.in_progress()
 
-    def _get(self, origin: Origin, get: Get, key: bytes, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+    def _get(
+        self, origin: Origin, get: Get, key: bytes, partition: int, due_ms: int, placement: Placement, now: Now
+    ) -> list[Effect]:
         bucket = self._buckets.of(get.bucket)
         quorum = quorum_of(get.r or bucket.r, get.pr or bucket.pr)
-        entry = ReadEntry(origin, get.request, key, due_ms, quorum, type_of(bucket))
+        entry = ReadEntry(origin, get.request, key, partition, due_ms, quorum, type_of(bucket))
         if origin in self._pending.congestion.clients.exhausted:
             return self._reads.shed(entry)
         self._counters["reads.direct_fallbacks" if get.follows_vote else "gets"] += 1
@@ -181,12 +184,15 @@ class Dispatcher(Service):
             self._counters["requests.refused"] += 1
             refusal = refusal or Refused(message.request, NEWLY_LINEARIZABLE, retry=True)
             return [answer(origin, OutcomeUnknown(message.request, 1, 0) if may_be_stored else refusal)]
-        key, due_ms = storage_key(message.bucket.encode(), message.key, placement.partitions), forward.deadline_at_ms
-        return self._begin_write[kind](origin, message, key, due_ms, placement, now, may_be_stored=may_be_stored)
+        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        begin, partition, due_ms = self._begin_write[kind], partition_of_storage_key(key), forward.deadline_at_ms
+        return begin(origin, message, key, partition, due_ms, placement, now, may_be_stored=may_be_stored)
 
-    def _other_coordinators(self, message: DataRequest, key: bytes, hops: int, placement: Placement) -> Nodes:
+    def _other_coordinators(
+        self, message: DataRequest, key: bytes, partition: int, hops: int, placement: Placement
+    ) -> Nodes:
         """Return the nodes to forward a write to, or an empty tuple if this node coordinates it."""
-        owners, me = placement.readers[key[0] << 8 | key[1]], placement.me
+        owners, me = placement.readers[partition], placement.me
         if me not in owners:
             if not self._are_unreachable(owners, placement):
                 return owners

@@ -51,7 +51,7 @@ class ReadResult(Struct, frozen=True):
     """The record merged from R replicas."""
 
     record: Record
-    round: int  # The lowest reaping round among the replicas.
+    reaping_round: int  # The lowest among the replicas.
 
 
 Continuation = Callable[[ReadResult, Placement, Now], list[Effect]]
@@ -60,11 +60,17 @@ Continuation = Callable[[ReadResult, Placement, Now], list[Effect]]
 class ReadEntry(Entry):
     """One get, or the read that precedes a write."""
 
-    continuation: Continuation | None = None  # Receives the result instead of the client.
+    continuation: Continuation | None = None  # Receives the merged record, including its expired values.
     needed_min: int = 0  # If not 0, this many responses from any nodes suffice when the others are unavailable.
     expects_difference: bool = False  # The client's direct read failed, so all owners are queried for repair.
     local: ReplicaFetched = NO_LOCAL_COPY  # This node's copy, as an owner or fallback, when the batch was sent.
     record: Record = EMPTY  # The merge of all responses so far.
+
+
+def read_before(write: Entry, quorum: Quorum, continuation: Continuation) -> ReadEntry:
+    """Return the read that precedes a write. If the read fails, the write's client receives the error."""
+    header = write.origin, write.request, write.key, write.partition, write.deadline_at_ms
+    return ReadEntry(*header, quorum, write.bucket_type, write.may_be_stored, continuation=continuation)
 
 
 class Read(Batch[ReadEntry]):
@@ -108,7 +114,7 @@ class Reads(Service):
     def begin(self, entry: ReadEntry, placement: Placement, now: Now) -> list[Effect]:
         """Start a read."""
         needs_peers = entry.quorum.needed > 1
-        if not needs_peers or self._replica.partitions[entry.key[0] << 8 | entry.key[1]].state != "settled":
+        if not needs_peers or self._replica.partitions[entry.partition].state != "settled":
             entry.is_batchable = False
         read = self.batcher.batch_for(entry, placement)
         read.expects_difference |= entry.expects_difference
@@ -118,14 +124,15 @@ class Reads(Service):
 
     def heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
         """Read a storage key from all live owners, solely to repair them. The repair may be skipped under load."""
-        others = placement.writers_up[partition_of_storage_key(key)]
+        partition = partition_of_storage_key(key)
+        others = placement.writers_up[partition]
         if not others:
             return []
         if self._healing >= HEALS_MAX:
             self._counters["repairs.skipped"] += 1
             return []
         self._healing += 1
-        read = Read(ReadEntry(b"", b"", key, now.monotonic_ms + self._linger_ms, Quorum(0), SIBLINGS))
+        read = Read(ReadEntry(b"", b"", key, partition, now.monotonic_ms + self._linger_ms, Quorum(0), SIBLINGS))
         read.entries[0], read.quorum, read.is_repair_only = read.entry, ReadQuorum(0), True
         self._read_locally(read, placement)
         effects = self._query(read, others, read.deadline_at_ms, now)
@@ -163,7 +170,7 @@ class Reads(Service):
             if not (is_get and entry.origin in budget.exhausted):
                 local = self._replica.read_as_coordinator(entry.key, placement) or NO_LOCAL_COPY
                 if entry.needed_min and local is NO_LOCAL_COPY:  # A fallback counts even before it has a copy.
-                    local = ReplicaFetched(0, False, self._partitions.of(entry.key).round, b"")
+                    local = ReplicaFetched(0, False, self._partitions[entry.partition].round, b"")
                 size = len(local.record)
                 if size <= SMALL_BYTES or not is_get or budget.reserve(entry.origin, size, free_bytes):
                     entry.local, entry.record = local, decode_stored(local.record) if size else EMPTY
@@ -182,7 +189,7 @@ class Reads(Service):
     def _choose_replicas(self, read: Read, placement: Placement) -> Nodes | QuorumNotMet:
         """Return the other owners and fallbacks to query, or an error if they cannot form a quorum."""
         entry = read.entry
-        partition = entry.key[0] << 8 | entry.key[1]
+        partition = entry.partition
         owners, others = placement.readers[partition], placement.readers_up[partition]
         needed, is_strict = min(entry.quorum.needed, len(owners)), entry.quorum.primary > 0
         is_owner, has_copy = placement.me in owners, entry.local is not NO_LOCAL_COPY
@@ -206,7 +213,7 @@ class Reads(Service):
         if now_ms >= self._window_ends_at_ms:
             self._window_ends_at_ms, self._full_reads = now_ms + 1_000, self._limits.full_reads_per_s
         is_full_read, self._full_reads = self._full_reads > 0, self._full_reads - len(read.entries)
-        peers = read.placement.peers[read.entry.key[0] << 8 | read.entry.key[1]]
+        peers = read.placement.peers[read.entry.partition]
         is_healthy = peers and not self._peer_timeouts.lost and read.placement.suspects.isdisjoint(peers)
         if is_full_read or not is_healthy or read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN:
             return replicas, ()

@@ -7,10 +7,10 @@ from functools import partial
 
 from zdynamo.core.buckets.types import BucketType, type_of
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.get import Continuation, ReadEntry, ReadResult, Reads
+from zdynamo.core.coordinator.get import Continuation, ReadResult, Reads, read_before
+from zdynamo.core.coordinator.overwrite import Overwrite, Overwrites, call_start_ms
 from zdynamo.core.coordinator.put import NO_DOT, WriteEntry, Writes, context_after
 from zdynamo.core.coordinator.quorum import Quorum, quorum_of
-from zdynamo.core.coordinator.retries import call_start_ms
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import record as records
@@ -31,6 +31,7 @@ from zdynamo.protocol.client import (
     Touch,
 )
 from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.peer import ReplicaStored
 from zdynamo.protocol.traces import is_sampled
 
 BATCHED_VALUE_BYTES_MAX = 2**14  # Larger values do not benefit from batching.
@@ -47,12 +48,14 @@ class PlainWrites(Service):
         super().__init__(context)
         self._reads = reads
         self._writes = writes
+        self._overwrites = Overwrites(context, writes)
 
     def begin(
         self,
         origin: Origin,
         message: Put | Delete | Touch,
         key: bytes,
+        partition: int,
         due_ms: int,
         placement: Placement,
         now: Now,
@@ -66,7 +69,7 @@ class PlainWrites(Service):
             return [answer(origin, Refused(message.request, str(error)))]
         bucket = self._buckets.of(message.bucket)
         quorum = quorum_of(message.w or bucket.w, (type(message) is Put and message.pw) or bucket.pw)
-        entry = WriteEntry(origin, message.request, key, due_ms, quorum, type_of(bucket), may_be_stored)
+        entry = WriteEntry(origin, message.request, key, partition, due_ms, quorum, type_of(bucket), may_be_stored)
         entry.is_retry = message.attempt > 1
         if isinstance(message, Put):
             return self._put(entry, message, seen, bucket, placement, now)
@@ -98,9 +101,15 @@ class PlainWrites(Service):
         if not entry.is_retry:
             is_traced = message.trace and is_sampled(message.trace)
             entry.is_batchable = len(message.value) <= BATCHED_VALUE_BYTES_MAX and not is_traced
-        elif seen is None:  # Unlike a first attempt, a retry must not supersede the whole local copy.
-            seen, entry.started_at_ms = NOTHING_SEEN, call_start_ms(message, self._clock.wall_ms)
-        return self._writes.begin(entry, seen, placement, now)
+        if seen is not None:
+            return self._write(entry, seen, placement, now)
+        started_at_ms = call_start_ms(message, self._clock.wall_ms) if entry.is_retry else 0
+        return self._overwrites.begin(entry, None, placement, now, started_at_ms)
+
+    def _write(self, entry: WriteEntry, seen: VersionVector, placement: Placement, now: Now) -> list[Effect]:
+        """Write the entry's value or tombstone with the context `seen`."""
+        writes = self._overwrites if entry.bucket_type.discards_conflicts else self._writes
+        return writes.begin(entry, seen, placement, now)
 
     def _put_if(
         self, entry: WriteEntry, condition: str, seen: VersionVector, read: ReadResult, placement: Placement, now: Now
@@ -109,10 +118,10 @@ class PlainWrites(Service):
         record = records.merge(read.record, self._replica.load(entry.key).record)
         if attempt := records.written_by(record, entry.request):
             entry.context = context_after(record, attempt, seen, entry.request)
-            return self._write_back(entry, record, read.round, placement, now)
+            return self._write_back(entry, record, read.reaping_round, placement, now)
         if is_satisfied(condition, record, seen, entry.draft, self._clock.wall_ms, entry.bucket_type):
             entry.draft = records.carrying(entry.draft, record.siblings)
-            return self._writes.begin(entry, records.join(seen, record.clock), placement, now)
+            return self._write(entry, records.join(seen, record.clock), placement, now)
         self._counters["conditions.failed"] += 1
         if entry.is_retry:  # An earlier attempt may have succeeded and then been overwritten.
             return [answer(entry.origin, OutcomeUnknown(entry.request, entry.quorum.needed, 0))]
@@ -131,7 +140,7 @@ class PlainWrites(Service):
         self._counters["deletes"] += 1
         entry.draft = Sibling(NO_DOT, 0, 0, True, "", b"", message.request, (message.request,))
         if seen is not None:
-            return self._writes.begin(entry, seen, placement, now)
+            return self._write(entry, seen, placement, now)
         continuation = partial(self._delete_read, entry)
         return self._read_first(entry, max(message.r or bucket.r, bucket.pr), continuation, placement, now)
 
@@ -146,14 +155,14 @@ class PlainWrites(Service):
             return [answer(entry.origin, Done(entry.request, b"", changed=False))]
         if attempt := records.written_by(record, entry.request):
             entry.context = context_after(record, attempt, NOTHING_SEEN, entry.request)
-            return self._write_back(entry, record, read.round, placement, now)
+            return self._write_back(entry, record, read.reaping_round, placement, now)
         entry.changed = not entry.bucket_type.is_dead(record, self._clock.wall_ms)
         # Expired values, and values that the last write hides, still need a tombstone.
         if records.is_deleted(record) and not entry.is_retry:
             entry.context = record.clock
-            return self._write_back(entry, record, read.round, placement, now)
+            return self._write_back(entry, record, read.reaping_round, placement, now)
         entry.draft = records.carrying(entry.draft, record.siblings)
-        return self._writes.begin(entry, record.clock, placement, now)
+        return self._write(entry, record.clock, placement, now)
 
     def _touch(
         self,
@@ -170,7 +179,7 @@ class PlainWrites(Service):
             return entry.reject(Refused(message.request, NEARLY_FULL, retry=True))
         if message.ttl_ms < 0 and not bucket.expiry_ms:
             return entry.reject(Refused(message.request, NO_EXPIRY))
-        entry.is_touch = True
+        entry.on_concurrent = _mark_unchanged
         continuation = partial(self._extend_ttl, entry, expiry_of(message, bucket, self._clock), seen)
         return self._read_first(entry, max(message.r or bucket.r, bucket.pr), continuation, placement, now)
 
@@ -191,14 +200,13 @@ class PlainWrites(Service):
         local = self._replica.load(entry.key).record
         entry.changed = all(covers(record.clock, sibling.dot) for sibling in local.siblings)
         extended = records.extend_ttl(record, entry.bucket_type.candidates(record), expires_ms, wall_ms)
-        return self._write_back(entry, extended, read.round, placement, now)
+        return self._write_back(entry, extended, read.reaping_round, placement, now)
 
     def _read_first(
         self, write: WriteEntry, r: int, continuation: Continuation, placement: Placement, now: Now
     ) -> list[Effect]:
         """Read the key before a write. Fallbacks and recovering owners do not count, as they may lack writes."""
-        read = ReadEntry(write.origin, write.request, write.key, write.deadline_at_ms, Quorum(r, r), write.bucket_type)
-        read.continuation, read.may_be_stored = partial(self._on_read, write, continuation), write.may_be_stored
+        read = read_before(write, Quorum(r, r), partial(self._on_read, write, continuation))
         return self._reads.begin(read, placement, now)
 
     def _on_read(
@@ -209,12 +217,25 @@ class PlainWrites(Service):
         return continuation(read, placement, now)
 
     def _write_back(
-        self, entry: WriteEntry, record: Record, round: int, placement: Placement, now: Now
+        self, entry: WriteEntry, record: Record, reaping_round: int, placement: Placement, now: Now
     ) -> list[Effect]:
         """Replicate a record that was read to W replicas, unless a tombstone may have been purged since the read."""
-        if self._replica.partitions.of(entry.key).is_stale_round(round):
+        if self._partitions[entry.partition].is_stale_round(reaping_round):
             return entry.reject(Refused(entry.request, STALE_READ, retry=True))
-        return self._writes.write_back(entry, record, round, placement, now)
+        entry.on_concurrent = entry.on_concurrent or partial(self._overwrites.on_concurrent, Overwrite())
+        return self._writes.replicate(entry, partial(self._merge, entry, record), placement, now, reaping_round)
+
+    def _merge(self, entry: WriteEntry, record: Record) -> bytes:
+        """Merge a record into the local copy, and return the encoded result."""
+        local = self._replica.load(entry.key)
+        merged = records.merge(local.record, record)
+        entry.version_vector = merged.clock
+        return self._replica.stage(entry.key, local.birth, merged, local)
+
+
+def _mark_unchanged(entry: WriteEntry, report: ReplicaStored) -> None:
+    """Report that a touch has encountered another write."""
+    entry.changed = False
 
 
 def expiry_of(message: Put | Touch | Modify, bucket: Bucket, clock: HybridClock) -> int:

@@ -1,28 +1,27 @@
 """Quorum writes: generate a dot, store the record locally, replicate it, and respond at W copies (paper 4.5, 4.6).
 
-A put without a context overwrites the versions that its coordinator has. Replicas report any other versions. If the
-first W report some, the coordinator writes again to supersede them before it responds. `retries` limits the versions
-that a retried put may overwrite.
+`Writes` follows a put with a context from top to bottom. The put supersedes the versions that its context covers, and
+any others remain as siblings. Other writes stage their own change and then share the remaining steps.
 
 An owner that is down or exceeds its replica timeout is replaced by a fallback, which stores the record with a hint. If
 an owner fails after the client's response, the coordinator stores the hint itself.
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.admission import RETRY_AFTER_MS, WRITE_WAIT_MS_MAX
+from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
 from zdynamo.core.coordinator.batch import Batch, Batcher, Entry
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.quorum import Nodes, WriteQuorum
-from zdynamo.core.coordinator.retries import Version, is_superseded, predecessors
 from zdynamo.core.events import Effect, LogEvent, Now, Send, fields_of_key
 from zdynamo.core.peers.timeouts import timed_out
 from zdynamo.core.pending import answer
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.dots import Dots
-from zdynamo.core.records.record import NOTHING_SEEN, Record, Sibling, VersionVector, covers, join, with_dots
+from zdynamo.core.records.record import NOTHING_SEEN, Record, Sibling, VersionVector, covers, with_dots
 from zdynamo.core.replica.replica import StoredRecord
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key
@@ -38,38 +37,22 @@ NEWLY_LINEARIZABLE = "the bucket has just become linearizable: retry"
 CANNOT_STORE_HINTS = "this node lost its state for the key's partition and cannot be a fallback: retry on another node"
 
 
+Stage = Callable[[], bytes | DataAnswer]  # Changes the local copy, and returns the encoded record or a refusal.
+
+
 class WriteEntry(Entry):
     """One put, delete or touch, or one update of a counter, set or map."""
 
-    is_retry: bool = False  # A retry supersedes only its context or the values up to `started_at_ms`.
-    started_at_ms: int = 0  # The wall time of the client's call, if this is a retry without a context.
     draft: Sibling = NO_DRAFT  # The new version, without its dot and timestamp.
-    is_blind: bool = False  # The write has no context, and is repeated if replicas report other versions.
-    is_touch: bool = False
-    is_rewritten: bool = False
-    has_conflict: bool = False  # The write has been counted as a last-write-wins conflict.
-    siblings: int = 0  # The number of siblings after the write, or 0 if the write created no version.
-    clock: VersionVector = NOTHING_SEEN  # The clock of the written record.
-    to_overwrite: VersionVector = NOTHING_SEEN  # Versions on the replicas that the write has yet to supersede.
+    version_vector: VersionVector = NOTHING_SEEN  # Of the staged record.
+    siblings: int = 0  # The number of siblings in the staged record, or 0 if the write created no version.
+    unsent: BatchedRecord | None = None  # The staged record, until it is sent.
     context: VersionVector = NOTHING_SEEN  # This and the next field are returned to the client.
     changed: bool = True
     response: Modified | None = None  # Replaces `Done`.
-    unsent: BatchedRecord | None = None  # The staged record, until it is sent.
-
-    def plan_overwrite(self, versions: Sequence[Version], clock: VersionVector, *, is_hidden: bool = False) -> None:
-        """Record which versions the write has yet to replace, given a copy that has received the write.
-
-        A replica of release 0.2 reports its clock without any versions. If `is_hidden` is set, a version with a future
-        timestamp hides the write, so even a retry replaces all versions.
-        """
-        if versions and is_superseded(versions, self.draft):
-            self.is_blind, self.to_overwrite = False, NOTHING_SEEN
-            return
-        if self.is_retry and not is_hidden:
-            versions = predecessors(versions, self.request, self.started_at_ms)
-            clock = with_dots(NOTHING_SEEN, (version.dot for version in versions))
-        self.to_overwrite = join(self.to_overwrite, clock)
-        self.draft = records.carrying(self.draft, versions)
+    # Called when a replica reports versions that the write does not supersede.
+    on_concurrent: "Callable[[WriteEntry, ReplicaStored], None] | None" = None
+    continuation: "Callable[[Write, Placement, Now], list[Effect]] | None" = None  # Runs at W in place of `respond`.
 
 
 class Write(Batch[WriteEntry]):
@@ -89,63 +72,43 @@ class Writes(Service):
         super().__init__(context)
         self._preference_list = preference_list
         self._dots = dots
+        self._next_timestamp = context.replica.clock.next
         self.batcher: Batcher[Write] = Batcher(Write, self, self._pending, self._limits, self._peer_timeouts)
 
-    def begin(self, entry: WriteEntry, seen: VersionVector | None, placement: Placement, now: Now) -> list[Effect]:
-        """Write the entry's value over the versions that `seen` covers, or over all local versions if it is None."""
+    def begin(self, entry: WriteEntry, seen: VersionVector, placement: Placement, now: Now) -> list[Effect]:
+        """Write the entry's value over the versions that the context `seen` covers."""
+        return self.replicate(entry, partial(self._stage, entry, seen), placement, now)
+
+    def replicate(
+        self, entry: WriteEntry, stage: Stage, placement: Placement, now: Now, reaping_round: int | None = None
+    ) -> list[Effect]:
+        """Choose the replicas, call `stage` to change the local copy, and send that copy to them.
+
+        If the change is based on a read, `reaping_round` is the round of that read.
+        """
         write = self.batcher.batch_for(entry, placement)
         effects = [] if write.peers else self.batcher.flush(placement, now)  # Writes leave in order of arrival.
-        refusal = None if write.entries else self._choose_replicas(write, placement)
-        staged = refusal or self._stage(entry, seen)
+        refusal = None if write.entries else self.choose_replicas(write, placement)
+        staged = refusal or stage()
         if not isinstance(staged, bytes):
             return effects + entry.reject(staged)
-        effects += self._submit(write, entry, staged, placement, now)
+        effects += self.submit(write, entry, staged, placement, now, reaping_round)
         size, limits = len(entry.draft.value), self._limits
         if entry.siblings and (entry.siblings >= limits.siblings_warn or size >= limits.value_warn_bytes):
             fields = fields_of_key(entry.key) | {"siblings": entry.siblings, "bytes": size}
             effects.append(LogEvent("record.large", fields, "warning"))
         return effects
 
-    def replicate(
-        self,
-        entry: WriteEntry,
-        stage: Callable[[], bytes | DataAnswer],
-        round: int | None,
-        placement: Placement,
-        now: Now,
-    ) -> list[Effect]:
-        """Like `begin`, but `stage` changes the local copy, and returns the encoded record or a refusal.
-
-        `round` is the tombstone GC round of a read on which the change is based.
-        """
-        write = self.batcher.batch_for(entry, placement)
-        effects = [] if write.peers else self.batcher.flush(placement, now)
-        staged = (None if write.entries else self._choose_replicas(write, placement)) or stage()
-        if not isinstance(staged, bytes):
-            return effects + entry.reject(staged)
-        return effects + self._submit(write, entry, staged, placement, now, round)
-
-    def write_back(self, entry: WriteEntry, record: Record, round: int, placement: Placement, now: Now) -> list[Effect]:
-        """Replicate an existing record to W replicas. `round` is the tombstone GC round in which it was read."""
-        write, effects = Write(entry), self.batcher.flush(placement, now)
-        if refusal := self._choose_replicas(write, placement):
-            return effects + entry.reject(refusal)
-        local = self._replica.load(entry.key)
-        merged = records.merge(local.record, record)
-        entry.clock = merged.clock
-        encoded = self._replica.stage(entry.key, local.birth, merged, local)
-        return effects + self._submit(write, entry, encoded, placement, now, round)
-
     # Step 1: choose the replicas.
 
-    def _choose_replicas(self, write: Write, placement: Placement) -> DataAnswer | None:
+    def choose_replicas(self, write: Write, placement: Placement) -> DataAnswer | None:
         """Select the available owners and fallbacks for the rest. Return an error if the write cannot proceed."""
         if self._buckets.register_buckets and self._buckets.is_linearizable_key(write.entry.key):
             return Refused(write.entry.request, NEWLY_LINEARIZABLE, retry=True)
         entry, me = write.entry, placement.me
         if self._replica.store.disk_space == "none":  # The disk may have filled up since the request arrived.
             return Refused(entry.request, FULL, retry=True)
-        partition = entry.key[0] << 8 | entry.key[1]
+        partition = entry.partition
         owners, peers = placement.writers[partition], placement.peers[partition]
         needed, primary = min(entry.quorum.needed, len(owners)), min(entry.quorum.primary, len(owners))
         quorum = write.quorum = WriteQuorum(needed, primary, (owners,), stored=(me,))
@@ -178,36 +141,21 @@ class Writes(Service):
 
     # Step 2: stage the new version locally.
 
-    def _stage(self, entry: WriteEntry, seen: VersionVector | None) -> bytes | Refused:
-        """Apply a write to the local copy, unless an earlier attempt is there. Return the encoded record."""
-        local, limits = self._replica.load(entry.key), self._limits
-        record = local.record
-        attempt = records.written_by(record, entry.request) if local.encoded else None
-        entry.is_blind = entry.started_at_ms != 0 or (seen is None and attempt is None)
-        if attempt is not None:
-            entry.may_be_stored, entry.clock = True, record.clock
-            entry.context = context_after(record, attempt, seen or NOTHING_SEEN, entry.request)
-            if entry.is_blind:
-                entry.plan_overwrite(record.siblings, record.clock)
-            return local.encoded
-        if entry.started_at_ms:
-            earlier = predecessors(record.siblings, entry.request, entry.started_at_ms)
-            seen = with_dots(NOTHING_SEEN, (version.dot for version in earlier))
-        if seen is None:
-            seen = record.clock
-        elif entry.bucket_type.discards_conflicts:
-            if any(not covers(seen, old.dot) and not records.is_later(old, entry.draft) for old in record.siblings):
-                self._count_conflict(entry)
-            if not entry.is_retry:
-                seen = join(seen, record.clock)
+    def _stage(self, entry: WriteEntry, seen: VersionVector) -> bytes | Refused:
+        local = self._replica.load(entry.key)
+        return local.encoded if is_stored(entry, local.record, seen) else self.stage_version(entry, local, seen)
+
+    def stage_version(self, entry: WriteEntry, local: StoredRecord, seen: VersionVector) -> bytes | Refused:
+        """Add the new version to the local copy, unless too many siblings would remain. Return the encoded record."""
+        record, limits = local.record, self._limits
         if len(record.siblings) >= limits.siblings_max or len(local.encoded) > limits.record_bytes_max:
             sizes = [len(sibling.value) for sibling in record.siblings if not covers(seen, sibling.dot)]
             if len(sizes) >= limits.siblings_max or sum(sizes) > limits.record_bytes_max:
                 remedy = "read it and write one value with its context"
                 return Refused(entry.request, f"the key has {len(sizes)} siblings of {sum(sizes)} bytes: {remedy}")
-        return self._add_version(entry, local, seen)
+        return self.add_version(entry, local, seen)
 
-    def _add_version(self, entry: WriteEntry, local: StoredRecord, seen: VersionVector) -> bytes:
+    def add_version(self, entry: WriteEntry, local: StoredRecord, seen: VersionVector) -> bytes:
         """Stage the new value under a new dot and timestamp, superseding `seen`. Return the encoded record."""
         dot, draft = self._dots.mint(local.birth), entry.draft
         if seen is not local.record.clock and covers(seen, dot):
@@ -216,31 +164,32 @@ class Writes(Service):
         for old in local.record.siblings:
             if old.time > latest:
                 latest = old.time
-        time = self._replica.clock.next(latest)
+        time = self._next_timestamp(latest)
         if time <= latest:  # A sibling with a future timestamp that survives this write must not outrank it.
             time = max([time, *(old.time + 1 for old in local.record.siblings if not covers(seen, old.dot))])
         sibling = Sibling(
             dot, time, draft.expires_ms, draft.tombstone, draft.content_type, draft.value, draft.request, draft.gone
         )
         record = records.write(local.record, seen, sibling)
-        entry.clock, entry.siblings = record.clock, len(record.siblings)
+        entry.version_vector, entry.siblings = record.clock, len(record.siblings)
         entry.context = record.clock if entry.siblings == 1 else context_after(record, sibling, seen, entry.request)
         return self._replica.stage(entry.key, dot[1], record, local)
 
-    def _count_conflict(self, entry: WriteEntry) -> None:
-        if not entry.has_conflict:
-            entry.has_conflict = True
-            self._counters["lww.conflicts"] += 1
-
     # Step 3: replicate.
 
-    def _submit(
-        self, write: Write, entry: WriteEntry, encoded: bytes, placement: Placement, now: Now, round: int | None = None
+    def submit(
+        self,
+        write: Write,
+        entry: WriteEntry,
+        encoded: bytes,
+        placement: Placement,
+        now: Now,
+        reaping_round: int | None = None,
     ) -> list[Effect]:
-        """Add a staged record to its batch. `round` is the tombstone GC round of its read, or else the current one."""
-        if round is None:
-            round = self._replica.partitions[entry.key[0] << 8 | entry.key[1]].round
-        entry.unsent, entry.size = BatchedRecord(round, entry.key, encoded), len(encoded) + ENTRY_BYTES
+        """Add a staged record to its batch, under `reaping_round` or else the partition's current one."""
+        if reaping_round is None:
+            reaping_round = self._partitions[entry.partition].round
+        entry.unsent, entry.size = BatchedRecord(reaping_round, entry.key, encoded), len(encoded) + ENTRY_BYTES
         return self.batcher.submit(write, entry, placement, now)
 
     def send(self, write: Write, placement: Placement, now: Now) -> list[Effect]:
@@ -271,16 +220,9 @@ class Writes(Service):
         self, replica: NodeId, message: ReplicaStored, write: Write, placement: Placement, now: Now
     ) -> list[Effect]:
         """Count an individual acknowledgement, which may report versions that the write does not supersede."""
-        if message.beyond and replica in write.waiting and not write.answered:
-            entry = write.entry
-            # A sibling with a future timestamp would hide the new sibling unless it is overwritten.
-            is_hidden = message.has_future and entry.bucket_type.discards_conflicts and entry.siblings > 0
-            if entry.is_blind or is_hidden:
-                entry.plan_overwrite(message.siblings, VersionVector(message.beyond), is_hidden=is_hidden)
-            elif entry.is_touch:
-                entry.changed = False
-            elif entry.bucket_type.discards_conflicts:
-                self._count_conflict(entry)
+        entry = write.entry
+        if message.beyond and entry.on_concurrent and replica in write.waiting and not write.answered:
+            entry.on_concurrent(entry, message)
         return self.on_agreed(replica, write, placement, now)
 
     def on_agreed(self, replica: NodeId, write: Write, placement: Placement, now: Now) -> list[Effect]:
@@ -299,10 +241,12 @@ class Writes(Service):
         """Respond to the clients if the quorum is reached or has become unreachable."""
         if not write.quorum.is_reached():
             return [] if write.quorum.is_reached(assuming=write.waiting) else self._fail(write)
-        if write.key and write.entry.to_overwrite is not NOTHING_SEEN and not write.entry.is_rewritten:
-            local = self._replica.load(write.key)
-            if not is_superseded(local.record.siblings, write.entry.draft):
-                return self._rewrite(write, local, placement, now)
+        if write.key and write.entry.continuation:
+            return write.entry.continuation(write, placement, now)
+        return self.respond(write)
+
+    def respond(self, write: Write) -> list[Effect]:
+        """Report success to each client of a batch."""
         self._pending.mark_succeeded(write)
         effects, is_committed = [], self._replica.store.commits > write.commits
         for entry in write.entries.values():
@@ -310,27 +254,9 @@ class Writes(Service):
             effects.append(answer(entry.origin, done, is_committed=is_committed))
         return effects
 
-    def _rewrite(self, first: Write, local: StoredRecord, placement: Placement, now: Now) -> list[Effect]:
-        """Write the value again under a new dot, replacing the versions that the first W replicas reported."""
-        self._pending.drop(first)
-        entry, write = first.entry, Write(first.entry)
-        entry.is_rewritten = True
-        # A rewrite must not replace a value that was written after the client's call ended. That is possible after the
-        # deadline, and for a slow first attempt whose retry the record may have forgotten.
-        is_slow = now.monotonic_ms - first.began_ms >= WRITE_WAIT_MS_MAX
-        may_be_forgotten = is_slow and not entry.is_retry and len(entry.draft.gone) >= records.GONE_MAX
-        if now.monotonic_ms >= entry.deadline_at_ms or may_be_forgotten or self._choose_replicas(write, placement):
-            return _outcome_unknown(first, first.quorum.copies)
-        written = entry.clock
-        if entry.is_retry:  # The clock also covers the later values that the retry has kept.
-            attempts = (each.dot for each in local.record.siblings if each.request == entry.request)
-            written = with_dots(NOTHING_SEEN, attempts)
-        encoded = self._add_version(entry, local, join(written, entry.to_overwrite))
-        return self._submit(write, entry, encoded, placement, now)
-
     def _fail(self, write: Write) -> list[Effect]:
         self._pending.mark_answered(write)
-        return _outcome_unknown(write, write.quorum.copies)
+        return outcome_unknown(write, write.quorum.copies)
 
     # Failures. These methods handle batches of one.
 
@@ -369,7 +295,7 @@ class Writes(Service):
         return effects
 
     def on_stale_round(self, replica: NodeId, write: Write, placement: Placement, now: Now) -> list[Effect]:
-        """Resend the current local copy, once, to a replica that refused the write for a stale tombstone GC round.
+        """Resend the current local copy, once, to a replica that refused the write for a stale reaping round.
 
         If this node was more than one round behind, its stale copy is now quarantined, so only its own writes are sent.
         """
@@ -399,11 +325,11 @@ class Writes(Service):
         """Restart a write under a new layout, because earlier acknowledgements do not count for the new owners."""
         self._pending.drop(outdated)
         entry, write, encoded = outdated.entry, Write(outdated.entry), self._local_copy(outdated)
-        if not encoded or self._choose_replicas(write, placement):
-            return _outcome_unknown(outdated, 0)
+        if not encoded or self.choose_replicas(write, placement):
+            return outcome_unknown(outdated, 0)
         if len(write.quorum.hints.get(placement.me, ())) == len(placement.writers_of(entry.key)):
             write.quorum.stored, write.quorum.hints = (), {}  # This node is no longer an owner, and all owners are up.
-        return self._submit(write, entry, encoded, placement, now)
+        return self.submit(write, entry, encoded, placement, now)
 
     def _send_to_fallback(self, owner: NodeId, write: Write, placement: Placement, now: Now) -> list[Effect]:
         """Send the write to a fallback for `owner`. Return [] if there is none or the local copy lost the write."""
@@ -420,14 +346,15 @@ class Writes(Service):
         encoded = self._local_copy(write)
         if not encoded:
             return self.on_failure(node, write, placement, now)
-        round, targets = self._replica.partitions.of(write.key).round, write.quorum.hints.get(node)
-        fields = write.number, write.deadline_at_ms - now.monotonic_ms, placement.layout, round, write.key, encoded
+        header = write.number, write.deadline_at_ms - now.monotonic_ms, placement.layout
+        fields = *header, self._partitions[write.entry.partition].round, write.key, encoded
+        targets = write.quorum.hints.get(node)
         return [Send(node, StoreHint(*fields, targets) if targets else StoreReplica(*fields))]
 
     def _local_copy(self, write: Write) -> bytes:
         """Return the encoded local record, or b"" if it was dropped or replaced and no longer covers the write."""
         local = self._replica.load(write.key)
-        return local.encoded if records.reaches(local.record.clock, write.entry.clock) else b""
+        return local.encoded if records.reaches(local.record.clock, write.entry.version_vector) else b""
 
     def _store_hint(self, target: NodeId, write: Write, placement: Placement) -> None:
         """Store a local hint for `target` if it is still an owner."""
@@ -439,10 +366,19 @@ class Writes(Service):
             self._counters["hints.refused"] += 1
 
 
+def is_stored(entry: WriteEntry, record: Record, seen: VersionVector) -> bool:
+    """Return True if a record already includes the entry's request, and prepare the entry to replicate it as it is."""
+    written = records.written_by(record, entry.request) if record.siblings else None
+    if written is not None:
+        entry.may_be_stored, entry.version_vector = True, record.clock
+        entry.context = context_after(record, written, seen, entry.request)
+    return written is not None
+
+
 def context_after(record: Record, sibling: Sibling, seen: VersionVector, request: bytes) -> VersionVector:
     """Return the writer's context after a write. It is the record's whole clock if no other sibling remains."""
     if sibling.request != request:
-        return seen  # The writer has not seen the request that overwrote its value.
+        return seen  # The writer has not seen the request that superseded its value.
     if len(record.siblings) == 1:
         return record.clock
     if any(covers(seen, other.dot) for other in record.siblings if other.dot != sibling.dot):
@@ -450,5 +386,6 @@ def context_after(record: Record, sibling: Sibling, seen: VersionVector, request
     return with_dots(seen, (sibling.dot,))
 
 
-def _outcome_unknown(write: Write, copies: int) -> list[Effect]:
+def outcome_unknown(write: Write, copies: int) -> list[Effect]:
+    """Report to the client of a batch of one that only `copies` replicas are known to have its write."""
     return [answer(write.entry.origin, OutcomeUnknown(write.entry.request, write.quorum.needed, copies))]

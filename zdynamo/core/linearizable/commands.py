@@ -69,6 +69,8 @@ class Command(Struct):
 
     origin: Origin | Continuation | None  # Receives the response. None for a rewrite.
     request: bytes
+    key: bytes
+    partition: int
     deadline_at_ms: int
     mutate: Mutate | None = None  # None for a read or a rewrite. The TTL is resolved and therefore never -1.
     expects_done: bool = False  # The client sent a `Put`, `Delete` or `Touch`.

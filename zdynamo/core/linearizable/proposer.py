@@ -22,6 +22,7 @@ from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
+from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import DISK_FULL, Found, OutcomeUnknown, Overloaded, QuorumNotMet, Refused, Stale
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVote
@@ -58,9 +59,9 @@ class Proposer(Service):
         is_voter = partition in placement.read_here and self._votes.can_vote(partition, placement)
         return is_voter and self._partitions[partition].state != "quarantining"
 
-    def submit(self, key: bytes, command: Command, placement: Placement, now: Now) -> list[Effect]:
-        """Queue a command for a storage key. The command receives exactly one response, by its deadline."""
-        partition = key[0] << 8 | key[1]
+    def submit(self, command: Command, placement: Placement, now: Now) -> list[Effect]:
+        """Queue a command. It receives exactly one response, by its deadline."""
+        key, partition = command.key, command.partition
         term = self._terms.get(partition) or self._terms.setdefault(partition, Term(partition, placement))
         self._pending.unanswered += 1
         self._pending.bytes_in_flight += command.size
@@ -78,7 +79,8 @@ class Proposer(Service):
         self, key: bytes, deadline_at_ms: int, continuation: Continuation, placement: Placement, now: Now
     ) -> list[Effect]:
         """Read a storage key, and pass the response that a client would receive to `continuation`."""
-        return self.submit(key, Command(continuation, bytes(16), deadline_at_ms), placement, now)
+        command = Command(continuation, bytes(16), key, partition_of_storage_key(key), deadline_at_ms)
+        return self.submit(command, placement, now)
 
     def rewrite(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
         """Store a register on all voters under a new stamp, deleting an expired value, so that it can be reaped."""
@@ -86,7 +88,8 @@ class Proposer(Service):
             self._counters["repairs.skipped"] += 1
             return []
         self._rewrites += 1
-        return self.submit(key, Command(None, b"", now.monotonic_ms + REWRITE_DEADLINE_MS), placement, now)
+        command = Command(None, b"", key, partition_of_storage_key(key), now.monotonic_ms + REWRITE_DEADLINE_MS)
+        return self.submit(command, placement, now)
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Give up all terms on a new layout, because votes count only under one layout number."""

@@ -16,7 +16,7 @@ from zdynamo.core.linearizable.proposer import NOT_VOTING, Proposer
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
-from zdynamo.keyspace import storage_key
+from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.client import (
     ANY_VERSION,
     DataRequest,
@@ -47,19 +47,26 @@ class LinearizableRequests(Service):
         self._forwards = Forwards(context, self._take_over)
 
     def begin(
-        self, origin: Origin, message: DataRequest, key: bytes, due_ms: int, hops: int, placement: Placement, now: Now
+        self,
+        origin: Origin,
+        message: DataRequest,
+        key: bytes,
+        partition: int,
+        due_ms: int,
+        hops: int,
+        placement: Placement,
+        now: Now,
     ) -> list[Effect]:
         """Refuse, forward or propose an admitted request. `hops` is the number of times that it was forwarded."""
         if reason := self._error(message, key):
             self._counters["requests.refused"] += 1
             return [answer(origin, Refused(message.request, reason))]
-        partition = key[0] << 8 | key[1]
         owners, me = placement.readers[partition], placement.me
         if self._proposer.can_propose(partition, placement):
             is_first_attempt = not hops and owners[0] != me and (isinstance(message, Get) or message.attempt == 1)
             preceding = self._available(owners[: owners.index(me)], placement) if is_first_attempt else []
             if not preceding:
-                return self._propose(origin, message, key, due_ms, placement, now)
+                return self._propose(Command(origin, message.request, key, partition, due_ms), message, placement, now)
             candidates = [*preceding, me]
         elif hops >= HOPS_MAX or (hops and me in owners):
             return [answer(origin, Refused(message.request, NOT_VOTING, retry=True))]
@@ -79,35 +86,30 @@ class LinearizableRequests(Service):
         return [owner for owner in owners if owner not in absent and not placement.is_down(owner)]
 
     def _take_over(self, forwarding: Forwarding, placement: Placement, now: Now) -> list[Effect]:
-        message, due_ms = forwarding.message, forwarding.deadline_at_ms
+        message = forwarding.message
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
-        may_be_applied = forwarding.may_be_stored and type(message) is not Get
-        return self._propose(forwarding.origin, message, key, due_ms, placement, now, may_be_applied=may_be_applied)
+        partition = partition_of_storage_key(key)
+        command = Command(forwarding.origin, message.request, key, partition, forwarding.deadline_at_ms)
+        command.may_be_applied = forwarding.may_be_stored and type(message) is not Get
+        return self._propose(command, message, placement, now)
 
-    def _propose(
-        self,
-        origin: Origin,
-        message: DataRequest,
-        key: bytes,
-        due_ms: int,
-        placement: Placement,
-        now: Now,
-        *,
-        may_be_applied: bool = False,
-    ) -> list[Effect]:
+    def _propose(self, command: Command, message: DataRequest, placement: Placement, now: Now) -> list[Effect]:
         if isinstance(message, Get):
             self._counters["linearizable.reads"] += 1
-            return self._proposer.submit(key, Command(origin, message.request, due_ms), placement, now)
+            return self._proposer.submit(command, placement, now)
         assert not isinstance(message, Modify), "the dispatcher refuses it"
         mutate = message if isinstance(message, Mutate) else _as_mutate(message)
         if self._store.disk_space != "enough" and mutate.operation not in ("delete", "touch"):
             refusal = Refused(message.request, NEARLY_FULL, retry=True)
-            return [answer(origin, OutcomeUnknown(message.request, 1, 0) if may_be_applied else refusal)]
+            assert isinstance(command.origin, bytes | tuple)
+            return [
+                answer(command.origin, OutcomeUnknown(message.request, 1, 0) if command.may_be_applied else refusal)
+            ]
         if mutate.ttl_ms < 0:
             mutate = replace(mutate, ttl_ms=self._buckets.of(mutate.bucket).expiry_ms)
         self._counters["linearizable.writes"] += 1
-        command = Command(origin, message.request, due_ms, mutate, type(message) is not Mutate, may_be_applied)
-        return self._proposer.submit(key, command, placement, now)
+        command.mutate, command.expects_done = mutate, type(message) is not Mutate
+        return self._proposer.submit(command, placement, now)
 
     def _error(self, message: DataRequest, key: bytes) -> str:
         """Check the fields whose limits differ in a linearizable bucket."""
