@@ -1,20 +1,57 @@
 """The data that each release wrote, archived by tools/generate/golden_data.py, opens with the current code."""
 
+import hashlib
 import json
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
+import zmq
 from harness.releases import COMMITS
-from harness.sample_data import DELETED, NAMES, address, read_all
+from harness.sample_data import (
+    CREATED_BUCKETS,
+    DELETED,
+    NAMES,
+    SCRIPT,
+    WATCHED,
+    address,
+    read_all,
+    read_created_buckets,
+    wait_until,
+)
+from msgspec import msgpack
 from support.cli import zdynamo
-from support.old_data import assert_data_is_intact, membership_in, open_store, running, unpack
+from support.deadlines import SETUP_MS
+from support.old_data import (
+    assert_data_is_intact,
+    contents,
+    expectations,
+    is_settled,
+    membership_in,
+    open_store,
+    running,
+    unpack,
+    unpack_in_place,
+)
+from support.redis_gateway import redis_gateway
 
+from zdynamo.cli.watch_state import StateFile
 from zdynamo.compat.directory_v1 import migrate_store
 from zdynamo.compat.membership_file import encode_membership
-from zdynamo.core.replica import hints, tombstones
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import decode_stored, encode_record
+from zdynamo.core.records.register import decode_register, encode_register, stamp_of
+from zdynamo.core.replica import hints, tombstones, votes
 from zdynamo.core.replica.partitions import Partitions
+from zdynamo.core.store import OWN_KEYS
 from zdynamo.keyspace import partition_of_storage_key, storage_key
+from zdynamo.protocol.client import Mutate
+from zdynamo.protocol.codec import decode_answers, encode
 from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.security.curve import set_curve_client
+from zdynamo.security.tokens import own_credentials
+
+WITHOUT_CREATED_BUCKETS, WITH_CREATED_BUCKETS = list(COMMITS)[:2], list(COMMITS)[2:]
 
 
 @pytest.fixture(autouse=True)
@@ -22,14 +59,73 @@ def working_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.parametrize("version", COMMITS)
+@pytest.mark.parametrize("version", WITHOUT_CREATED_BUCKETS)
 def test_a_cluster_serves_the_values_contexts_and_cursors_of_a_release(version):
     unpack(version, Path())
-    level = FeatureLevel(1, 1) if version in ("0.1", "0.2") else membership_in(Path("a")).level
 
     with running() as client:
         assert_data_is_intact(client)
+        assert client.topology().level == FeatureLevel(1, 1)
+
+
+@pytest.mark.parametrize("version", WITH_CREATED_BUCKETS)
+def test_a_cluster_serves_the_receipts_redis_values_and_watch_state_of_a_release_too(version, monkeypatch):
+    expected = unpack_in_place(version)
+    level = membership_in(Path("a")).level
+    monkeypatch.setenv("ZDYNAMO_TOKEN", expected["token"])
+    known = StateFile(Path("watch.json"), "default", None, WATCHED.encode()).known
+
+    with running() as client:
+        wait_until(lambda: is_settled(client))
+        assert repeat_increment(**expected["receipt"]).result == 7
+        assert_data_is_intact(client)
+        assert_redis_values_are_intact(expected["token"])
+        with client.watch(prefix=WATCHED, known=known) as watch:
+            changed = [event.key for event in takewhile(lambda event: event.type != "synced", watch)]
+
+        assert (len(known), changed) == (11, [WATCHED.encode()])
+        assert client.counter_add("home", -2, bucket="views", id="refund") == 13  # The ID is remembered.
         assert client.topology().level == level
+
+
+def repeat_increment(request, issued_ms):
+    """Send the sample's increment again. It is too old to be applied, so only its receipt can answer it."""
+    (credential,) = own_credentials()
+    increment = Mutate(
+        bytes.fromhex(request), "", SETUP_MS, "exact", b"count", "increment", issued_ms, by=1000, token=credential.token
+    )
+    with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
+        dealer.linger = 0
+        set_curve_client(dealer, credential.port_key)
+        dealer.connect(address("a"))
+        dealer.send(encode([increment]))
+        return decode_answers(dealer.recv())[0]
+
+
+def assert_redis_values_are_intact(token):
+    with redis_gateway(address("a"), token=token) as gateway, gateway.connect() as redis:
+        redis.call("AUTH", token)
+        assert redis.pipeline("GET string", "GET integer", "GET float") == [b"\x00\xff", b"-3", b"0.1"]
+        assert redis.pipeline("HGETALL hash", "LRANGE list 0 -1") == [[b"b", b"1", b"a", b"2"], [b"b", b"a", b"b"]]
+        assert sorted(redis.call("SMEMBERS", "set")) == [b"a", b"b"]
+        assert redis.call("PEXPIRETIME", "string") == expectations()["created"]["redis0/string"][2] > 0
+        assert redis.call("SCRIPT", "EXISTS", hashlib.sha1(SCRIPT.encode()).hexdigest()) == [1]
+        assert redis.pipeline("SELECT 15", "GET string")[1] == b"other"
+
+
+@pytest.mark.parametrize("version", WITH_CREATED_BUCKETS)
+def test_records_registers_and_votes_are_encoded_as_the_release_stored_them(version):
+    unpack(version, Path())
+    with open_store(Path("a")) as store:
+        stored = contents(store)
+    records = [value[BIRTH_BYTES:] for key, value in stored.items() if not key.startswith(OWN_KEYS)]
+    registers = [record for record in records if stamp_of(decode_stored(record))]
+    promises = [value for key, value in stored.items() if key.startswith(votes.PARTITION_KEY)]
+
+    assert [encode_record(decode_stored(record)) for record in records] == records
+    assert [encode_register(decode_register(record)) for record in registers] == registers
+    assert [msgpack.encode(msgpack.decode(each, type=votes.PartitionVote)) for each in promises] == promises
+    assert any(decode_register(record).receipts for record in registers) and promises
 
 
 @pytest.mark.parametrize("version", COMMITS)
@@ -83,3 +179,24 @@ def test_the_backup_dump_key_and_token_of_0_2_still_work():
         assert zdynamo("load", "--full-speed", stdin=old_dump, **environment).returncode == 0
         assert read_all(client) == expected["values"]
         assert client.topology().level == FeatureLevel(1, 1)
+
+
+@pytest.mark.parametrize("version", WITH_CREATED_BUCKETS)
+def test_the_backup_and_the_dumps_of_created_buckets_still_work(version):
+    expected = unpack(version, Path())
+    level = membership_in(Path("a")).level
+    del expected["values"]["default/unflushed"]
+    environment = {"ZDYNAMO_NODES": address("a"), "ZDYNAMO_TOKEN": expected["token"]}
+
+    assert zdynamo("restore", "backups", "--data=.", "--force").returncode == 0
+    with running(NAMES[:-1]) as client:
+        assert (read_all(client), client.topology().level) == (expected["values"], level)
+        assert read_created_buckets(client) == expected["created"]
+        for bucket in CREATED_BUCKETS:
+            old_dump = Path(f"dump-{bucket}.jsonl").read_bytes()
+            assert zdynamo("dump", "--full-speed", f"--bucket={bucket}", **environment).stdout == old_dump
+            client.clear(bucket=bucket)
+            assert zdynamo("load", "--full-speed", stdin=old_dump, **environment).returncode == 0
+        loaded = {name: value for name, (value, *_) in read_created_buckets(client).items()}
+
+    assert loaded == {name: value for name, (value, *_) in expected["created"].items()}

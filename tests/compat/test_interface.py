@@ -4,16 +4,19 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
+from generate import interface, redis_interface
 from harness.releases import COMMITS
+from support.http_server import http_server
+from support.ipc_cluster import ipc_cluster
 
 from zdynamo.compat.names import FORMER_LOG_EVENTS
 
-pytestmark = pytest.mark.starts_process
-
 SNAPSHOTS = Path(__file__).with_name("interface")
-GENERATOR = Path(__file__).parents[2] / "tools" / "generate" / "interface.py"
+SLOW_COMMANDS = "backup|bench|check-merge|compact|local|lock|restore|simulate"
+MESSAGE = re.compile(r"(redis message .*) -> \w+")
 BOUND = re.compile(r"(.* [<>]=) (\S+)")
 KEYS_ARGUMENT = r"Client\.keys position 0 "  # Its meanings are tested in test_shims.py.
 # The conflicts in docs/reference/compatibility.md. This table never grows.
@@ -31,7 +34,8 @@ RETIRED_EVENTS = {"member.owns_nothing", "pull.waits", "transfer.waits"}
 
 
 def missing_facts(released, current):
-    """Return the released facts that no longer hold. A range may widen."""
+    """Return the released facts that no longer hold. A range may widen, and a Redis error may be reworded."""
+    wordings = {match[1] for match in map(MESSAGE.fullmatch, current) if match}
     bounds = {match[1]: float(match[2]) for match in map(BOUND.fullmatch, current) if match}
 
     def is_widened(fact):
@@ -41,12 +45,16 @@ def missing_facts(released, current):
         before, now = float(match[2]), bounds[match[1]]
         return now <= before if match[1].endswith(">=") else now >= before
 
-    return sorted(fact for fact in set(released) - set(current) if not is_widened(fact))
+    def is_reworded(fact):
+        match = MESSAGE.fullmatch(fact)
+        return match and match[1] not in wordings
+
+    return sorted(fact for fact in set(released) - set(current) if not is_widened(fact) and not is_reworded(fact))
 
 
-def test_the_interface_contains_the_interface_of_every_release():
-    generated = subprocess.run([sys.executable, GENERATOR], stdout=subprocess.PIPE, text=True, check=True)
-    current = set(generated.stdout.splitlines())
+def assert_nothing_is_lost(facts, *, skipping="$^"):
+    """Check the facts of every release against the current ones, except those that match `skipping`."""
+    current = {fact.strip() for fact in facts}
     current |= {f"log {former}" for name, former in FORMER_LOG_EVENTS.items() if f"log {name}" in current}
     current |= {f"log {name}" for name in RETIRED_EVENTS}
 
@@ -54,10 +62,32 @@ def test_the_interface_contains_the_interface_of_every_release():
         f"{release}: {fact}"
         for release in COMMITS
         for fact in missing_facts((SNAPSHOTS / f"{release}.txt").read_text().splitlines(), current)
-        if not any(re.search(conflict, fact) for conflict in CONFLICTS.get(release, ()))
+        if not any(re.search(pattern, fact) for pattern in (skipping, *CONFLICTS.get(release, ())))
     ]
 
     assert not broken, "restore these, or add aliases (docs/reference/compatibility.md):\n" + "\n".join(broken)
+
+
+def test_the_interface_contains_the_interface_of_every_release(tmp_path, monkeypatch):
+    """This leaves out only the output that needs a disk or another process."""
+    commands = [command for command in interface.COMMANDS if not re.match(SLOW_COMMANDS, command)]
+
+    with ipc_cluster(3) as cluster, http_server(cluster) as http:
+        address, redis_port = cluster.address("a"), urlsplit(cluster.start_redis_gateway()).port
+        monkeypatch.setenv("ZDYNAMO_NODES", address)
+        monkeypatch.setenv("ZDYNAMO_NODE_HTTP_PORT", str(http.port))
+        facts = [*interface.source_facts(), *interface.client_facts(address), *interface.http_facts(http.port)]
+        facts += interface.output_facts(commands, str(tmp_path))
+        facts += redis_interface.gateway_facts(redis_port, address)
+
+    assert_nothing_is_lost(facts, skipping=rf"^(json |exit `)({SLOW_COMMANDS})")
+
+
+@pytest.mark.slow
+def test_the_interface_of_a_cluster_of_processes_contains_the_interface_of_every_release():
+    generated = subprocess.run([sys.executable, interface.__file__], stdout=subprocess.PIPE, text=True, check=True)
+
+    assert_nothing_is_lost(generated.stdout.splitlines())
 
 
 @pytest.mark.parametrize(
@@ -69,7 +99,9 @@ def test_the_interface_contains_the_interface_of_every_release():
         ("x <= inf", "x <= 9", False),
         ("x <= 9", "y <= 9", False),
         ("x: str", "x: number", False),
+        ("redis message too slow -> TRYAGAIN", "redis message timed out -> TRYAGAIN", True),
+        ("redis message too slow -> TRYAGAIN", "redis message too slow -> ERR", False),
     ],
 )
-def test_a_range_may_widen_and_nothing_else_may_change(released, current, holds):
+def test_only_a_wider_range_or_another_wording_is_compatible(released, current, holds):
     assert missing_facts([released], [current]) == ([] if holds else [released])

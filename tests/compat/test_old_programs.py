@@ -19,6 +19,12 @@ from zdynamo.devtools.local_cluster import free_ports
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # The first test builds the release.
 
 NODE_VARIABLES = {"0.1": "ZDYNAMO_ADDRESS"}
+GUIDES = {  # The pages of 0.1 and 0.2 that have moved, and the pages that replace them from 0.3 on.
+    "docs/client.md": ["docs/guide/python.md"],
+    "docs/http.md": ["docs/guide/http.md"],
+    "docs/pytest.md": ["docs/guide/testing.md"],
+    "docs/testing.md": [f"docs/guide/{name}.md" for name in ("buckets", "linearizable", "types", "watch")],
+}
 # The commands of these blocks print process-specific tables, or stop a node.
 INTERACTIVE = re.compile(r"^\$ (zdynamo members|kill ).*", re.DOTALL | re.MULTILINE)
 
@@ -45,7 +51,8 @@ def run(*command, cwd=None, **variables):
 
 def examples(release, page, language, cluster=None):
     """Return the code blocks of a release's page, with the ports of the test cluster."""
-    text = (release.source / page).read_text()
+    pages = [page] if (release.source / page).exists() else GUIDES[page]
+    text = "".join((release.source / each).read_text() for each in pages)
     if cluster:
         first = int(cluster.addresses[0].rpartition(":")[2])
         text = re.sub(r"\b74([012]\d)\b", lambda port: str(first + int(port[1])), text)

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 from generate.golden_data import write_sample_data
-from harness import sample_data
 from harness.releases import ROOT, build_release
 from harness.sample_data import NAMES, address, start, wait_until
 from support.cli import zdynamo
 from support.old_data import assert_data_is_intact, expectations, files_in, membership_in, open_node, running
 
+from zdynamo import __version__
 from zdynamo.compat.directory_v1 import ROLLBACK
 from zdynamo.compat.ring_v1 import assign_owners
 from zdynamo.errors import ConfigError
@@ -24,11 +24,12 @@ from zdynamo.protocol.levels import NEWEST
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 READ_ALL = f"""
-import json, runpy, sys, zdynamo
-sample = runpy.run_path({sample_data.__file__!r})
+import json, sys, zdynamo
+sys.path.append({str(ROOT / "tools")!r})
+from harness.sample_data import read_all, wait_until
 expected = json.load(sys.stdin)
 with zdynamo.Client({address("a")!r}) as client:
-    sample["wait_until"](lambda: sample["read_all"](client) == expected)
+    wait_until(lambda: read_all(client) == expected)
 """
 ASSIGN_OWNERS = """
 import json, sys
@@ -48,9 +49,9 @@ def run_program(version, program, argument):
     return subprocess.check_output([build_release(version).python, "-c", program], input=json.dumps(argument).encode())
 
 
-def run_0_2(*arguments):
+def run_release(version, *arguments):
     return subprocess.run(
-        [build_release("0.2").command, *arguments], capture_output=True, text=True, check=False, timeout=60
+        [build_release(version).command, *arguments], capture_output=True, text=True, check=False, timeout=60
     )
 
 
@@ -98,28 +99,38 @@ def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finaliz
         wait_until(lambda: not any(Path().glob(f"*/{ROLLBACK}")))
 
 
-def test_0_2_opens_directories_and_backups_until_finalizing_and_refuses_them_afterwards(monkeypatch):
-    write_sample_data("0.2", Path())
+@pytest.mark.parametrize(
+    ("version", "refusal", "refusal_of_the_store"),
+    [
+        ("0.2", "this folder needs zdynamo 0.4 or later", "membership.json is missing"),
+        ("0.3", f"use zdynamo {__version__} or later", "has format 4, and zdynamo 0.3.0 reads formats up to 3"),
+    ],
+    ids=["0.2", "0.3"],
+)
+def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_them_afterwards(
+    version, refusal, refusal_of_the_store, monkeypatch
+):
+    write_sample_data(version, Path())
     monkeypatch.setenv("ZDYNAMO_TOKEN", expectations()["token"])
 
     with running() as client:
         assert_data_is_intact(client)
-        assert run_current("backup", "level-1", "--full-speed").returncode == 0
-    assert run_0_2("restore", "level-1", "--data=restored-by-0.2").returncode == 0
+        assert run_current("backup", "upgraded", "--full-speed").returncode == 0
+    assert run_release(version, "restore", "upgraded", "--data=restored-by-the-release").returncode == 0
     with ExitStack() as stack:
-        assert_release_serves("0.2", expectations()["values"] | {"default/conflict": ["'resolved'"]}, stack)
+        assert_release_serves(version, expectations()["values"] | {"default/conflict": ["'resolved'"]}, stack)
 
     with running():
         finalize()
         backup = json.loads(run_current("backup", "finalized", "--full-speed", "--json").stdout)["backup"]
-    assert "has format 3" in run_0_2("restore", backup, "--check").stderr
+    assert "has format 3" in run_release(version, "restore", backup, "--check").stderr
     assert run_current("restore", backup, "--data=restored").returncode == 0
     assert membership_in(Path("restored/a")).level == NEWEST
     before = files_in(Path("a"))
-    assert "this folder needs zdynamo 0.4 or later" in run_0_2("start", "--config=a.toml").stderr
+    assert refusal in run_release(version, "start", "--config=a.toml").stderr
     assert files_in(Path("a")) == before
     Path("a/membership.json").unlink()
-    assert "membership.json is missing" in run_0_2("start", "--config=a.toml").stderr
+    assert refusal_of_the_store in run_release(version, "start", "--config=a.toml").stderr
 
 
 def test_the_frozen_ring_assigns_the_same_owners_as_0_1():

@@ -1,18 +1,19 @@
-"""A cluster of real 0.2 processes is upgraded node by node while a 0.2 client and a current client use it."""
+"""A cluster of an earlier release is upgraded node by node while that release's client and the current one use it."""
 
 import json
 import re
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 from harness.cluster import wait_until
-from harness.releases import build_release
+from harness.releases import ROOT, build_release
+from harness.sample_data import DATA_TYPES, text_of
 from support.cli import ENVIRONMENT, as_text, zdynamo
 
-from zdynamo import Client
+from zdynamo import Client, __version__
 from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -21,16 +22,21 @@ NAMES = ("db1", "db2", "db3", "db4", "db5")
 WAIT_S = 90
 ROUNDS_PER_STEP = 10  # Each load program completes this many rounds after every step.
 CURRENT = sys.executable
+CONFIG = """
+buckets.latest.conflict = "lww"
+buckets.merged.conflict = "merge:zdynamo.merge:union"
+"""
 
 
 class MixedCluster:
     def __init__(self, directory, stack, old_python, *, with_key):
         self.directory, self.stack, self.old_python = directory, stack, old_python
-        first_port = free_ports(len(NAMES))
+        first_port = free_ports(len(NAMES) + 1)
+        self.gateway_ports = iter(range(first_port + PORTS_PER_NODE * len(NAMES), 2**16))
         self.ports = {name: first_port + PORTS_PER_NODE * index for index, name in enumerate(NAMES)}
         self.seeds = [f"127.0.0.1:{self.ports[name]}" for name in NAMES[:3]]
         self.nodes, self.loads, self.environment = {}, {}, {}
-        (directory / "node.toml").write_text('[buckets.latest]\nconflict = "lww"\n')
+        (directory / "node.toml").write_text(CONFIG)
         self.flags = ["--config=node.toml", "--min-members=3", *(f"--seed={seed}" for seed in self.seeds)]
         if with_key:
             self.old_command("keygen", "cluster.key")
@@ -40,13 +46,14 @@ class MixedCluster:
 
     def old_command(self, *arguments):
         command = [self.old_python, "-m", "zdynamo", *arguments]
-        return subprocess.check_output(command, cwd=self.directory, env=ENVIRONMENT, text=True).strip()
+        environment = ENVIRONMENT | self.environment
+        return subprocess.check_output(command, cwd=self.directory, env=environment, text=True).strip()
 
     def command(self, *arguments):
         return as_text(zdynamo(*arguments, "--node", ",".join(self.seeds), **self.environment))
 
     def spawn(self, *command, **streams):
-        environment = ENVIRONMENT | self.environment
+        environment = ENVIRONMENT | self.environment | {"PYTHONPATH": str(ROOT / "tools")}
         process = subprocess.Popen(command, cwd=self.directory, env=environment, stdin=subprocess.PIPE, **streams)
         self.stack.enter_context(process)
         self.stack.callback(process.kill)
@@ -80,10 +87,24 @@ class MixedCluster:
         layout = self.db.topology().layout
         return layout.step == "rest" and len(layout.voters) == len(self.nodes)
 
-    def start_load(self):
+    def start_gateway(self, name, python):
+        """Start a Redis gateway, and return its port once the cluster has its buckets."""
+        http_port, port = next(self.gateway_ports), next(self.gateway_ports)
+        flags = [f"--seed={self.seeds[0]}", f"--port={http_port}", f"--redis-port={port}"]
+        with (self.directory / f"{name}.log").open("ab") as log:
+            self.spawn(python, "-m", "zdynamo", "gateway", *flags, stdout=log, stderr=log)
+        wait_until(lambda: "redis.buckets_ready" in self.log(name), WAIT_S)
+        return port
+
+    def start_load(self, *, with_created_buckets):
+        if with_created_buckets:
+            self.old_command("bucket", "create", "exact", "--consistency=linearizable", f"--node={self.seeds[0]}")
+            for name, conflict in DATA_TYPES.items():
+                self.old_command("bucket", "create", name, f"--conflict={conflict}", f"--node={self.seeds[0]}")
         program = Path(__file__).with_name("load_program.py")
         for prefix, python in {"old": self.old_python, "new": CURRENT}.items():
-            self.loads[prefix] = self.spawn(python, program, prefix, *self.seeds, stdout=subprocess.PIPE)
+            port = self.start_gateway(f"{prefix}-gateway", python) if with_created_buckets else 0
+            self.loads[prefix] = self.spawn(python, program, prefix, str(port), *self.seeds, stdout=subprocess.PIPE)
         self.wait_for_load()
 
     def wait_for_load(self):
@@ -97,18 +118,44 @@ class MixedCluster:
         return (self.directory / f"{name}.log").read_text()
 
 
-@pytest.fixture(params=[False, True], ids=["without a key", "with a key"])
-def cluster(request, tmp_path):
+@contextmanager
+def cluster_under_load(version, directory, *, with_key):
     with ExitStack() as stack:
-        cluster = MixedCluster(tmp_path, stack, build_release("0.2").python, with_key=request.param)
+        cluster = MixedCluster(directory, stack, build_release(version).python, with_key=with_key)
         for name in NAMES[:3]:
             cluster.start(name, cluster.old_python)
         cluster.wait_until_healthy()
-        cluster.start_load()
+        cluster.start_load(with_created_buckets=version != "0.2")
         yield cluster
 
 
-def test_a_rolling_upgrade_with_a_rollback_a_kill_and_a_join_loses_and_fails_nothing(cluster):
+@pytest.fixture(params=[False, True], ids=["without a key", "with a key"])
+def cluster(request, tmp_path):
+    """A cluster of release 0.2."""
+    with cluster_under_load("0.2", tmp_path, with_key=request.param) as cluster:
+        yield cluster
+
+
+def test_a_0_3_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_without_a_failed_request(tmp_path):
+    with cluster_under_load("0.3", tmp_path, with_key=True) as cluster:
+        cluster.restart("db1", CURRENT)
+        assert "db2 runs zdynamo 0.3.0: upgrade it to 0.4" in cluster.command("upgrade", "finalize").stderr
+        for name in NAMES[1:3]:
+            cluster.restart(name, CURRENT)
+        status = json.loads(cluster.command("upgrade", "status", "--json").stdout)
+        assert (status["level"], status["can_roll_back"], status["oldest_release"]) == (2, True, "0.3")
+
+        for python, version in ((cluster.old_python, "0.3.0"), (CURRENT, __version__)):
+            for name in NAMES[:3]:
+                cluster.restart(name, python)
+            assert cluster.members("version") == [version] * 3
+
+        finalize(cluster)
+        check_that_the_old_release_is_refused(cluster, f"use zdynamo {__version__} or later")
+        check_load(cluster)
+
+
+def test_an_upgrade_from_0_2_with_a_rollback_a_kill_and_a_join_loses_and_fails_nothing(cluster):
     cluster.restart("db1", CURRENT)
     refused = cluster.command("upgrade", "finalize")
     assert (refused.returncode, "db2 runs zdynamo 0.2" in refused.stderr) == (1, True)
@@ -128,34 +175,39 @@ def test_a_rolling_upgrade_with_a_rollback_a_kill_and_a_join_loses_and_fails_not
     cluster.wait_until_healthy()
     assert cluster.members("prepared_level") == [1] * 4
 
+    finalize(cluster)
+    check_that_the_old_release_is_refused(cluster, "needs zdynamo 0.4 or later")
+    check_load(cluster)
+
+
+def finalize(cluster):
     wait_until(lambda: cluster.command("upgrade", "finalize").returncode == 0, WAIT_S)
-    assert cluster.members("level") == [3] * 4
+    assert cluster.members("level") == [3] * len(cluster.nodes)
     assert cluster.command("upgrade", "finalize").returncode == 0
 
-    check_that_release_0_2_is_refused(cluster)
-    check_load(cluster)
-    assert not [event for name in NAMES for event in re.findall(r"\w+\.malformed|message\.unknown", cluster.log(name))]
 
-
-def check_that_release_0_2_is_refused(cluster):
+def check_that_the_old_release_is_refused(cluster, message):
     cluster.stop("db3")
     cluster.start("db3", cluster.old_python)
     assert cluster.nodes["db3"].wait(WAIT_S) == 1
-    assert "needs zdynamo 0.4 or later" in cluster.log("db3")
+    assert message in cluster.log("db3")
     cluster.start("db3", CURRENT)
 
     cluster.start("db5", cluster.old_python)
-    wait_until(lambda: "no feature level in common" in cluster.log("db1"), WAIT_S)
-    cluster.nodes.pop("db5").kill()
+    newcomer = cluster.nodes.pop("db5")  # Release 0.2 is rejected and retries. Release 0.3 exits before it joins.
+    wait_until(lambda: "no feature level in common" in cluster.log("db1") or newcomer.poll() == 1, WAIT_S)
+    newcomer.kill()
     cluster.wait_until_healthy()
+    assert "db5" not in cluster.members("name")
 
 
 def check_load(cluster):
     for prefix, process in cluster.loads.items():
         report = json.loads(process.communicate(timeout=WAIT_S)[0])
-        stored = {
-            key: found.value for key, found in cluster.db.get_many(report["expected"], deadline_ms=60_000).items()
-        }
-        print(f"{prefix} client: {report['requests']} requests, {len(stored)} keys")
+        print(f"{prefix} client: {report['requests']} requests to {', '.join(report['expected'])}")
         assert report["failures"] == []
-        assert stored == report["expected"]
+        for bucket, expected in report["expected"].items():
+            stored = cluster.db.get_many(expected, bucket=bucket, deadline_ms=60_000)
+            assert {key: text_of(found.value) for key, found in stored.items()} == expected
+    logs = "".join(file.read_text() for file in cluster.directory.glob("*.log"))
+    assert not re.findall(r"\w+\.malformed|message\.unknown", logs)

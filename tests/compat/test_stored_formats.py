@@ -10,12 +10,17 @@ from msgspec.structs import replace
 from support.old_data import files_in, membership_in, open_node, open_store, unpack
 
 from zdynamo import __version__
+from zdynamo.backup.jsonl import KeyLine, LineSibling
 from zdynamo.backup.manifest import BackedUpFile, Manifest
+from zdynamo.cli.watch_state import SavedState
+from zdynamo.core.linearizable.commands import Status
 from zdynamo.core.membership.events import SavedMembership, SavedVote
 from zdynamo.core.membership.restored import BackedUpCluster
-from zdynamo.core.records import dots
+from zdynamo.core.records import convergent, dots
 from zdynamo.core.records.record import Record, Sibling, VersionVector
-from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones
+from zdynamo.core.records.register import Register
+from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones, votes
+from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.errors import ConfigError, StoreFailed
 from zdynamo.protocol.cluster import (
     Addresses,
@@ -32,6 +37,7 @@ from zdynamo.protocol.layouts import Ballot
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.security.tokens import Grant
 from zdynamo.server.data_directory import DataDirectory
+from zdynamo.storage.compactor import GARBAGE_KEY
 
 # Released fields never change. Before appending one, check that a rollback may safely erase it.
 STORED_FIELDS = {
@@ -59,6 +65,12 @@ STORED_FIELDS = {
     Manifest: "format version made_at cluster files partial",
     BackedUpCluster: "backup id constants members layout level term",
     BackedUpFile: "size digest",
+    Register: "stamp version written_ms expires_ms horizon_ms kept_until_ms receipts content_type value",
+    votes.PartitionVote: "promised horizon_ms majority",
+    votes._Voter: "voter_id layout",
+    KeyLine: "key bucket siblings context value type",
+    LineSibling: "value type written_ms expires_ms",
+    SavedState: "bucket known key prefix",
     Grant: "name reads writes until_s",
 }
 
@@ -89,9 +101,13 @@ def test_stored_fields_keep_their_names_and_order(struct):
 
 def test_internal_keys_and_stored_enums_keep_their_values():
     keys = [dots.COUNTER_KEY, partitions.LAYOUT_KEY, hints.KEY, partitions.KEY, quarantine.KEY, startup_check.KEY]
-    names = [b"counter", b"layout", b"hint", b"partition", b"quarantine", b"session", b"dead"]
+    keys += [tombstones.KEY, votes.VOTER_KEY, votes.PARTITION_KEY, LOST_WRITES_KEY, GARBAGE_KEY]
+    names = b"counter,layout,hint,partition,quarantine,session,dead,incarnation,promise,lost writes,garbage"
+    statuses = ["APPLIED", "CONDITION_FAILED", "NOT_AN_INTEGER", "OVERFLOW", "NOT_APPENDABLE", "TOO_LARGE"]
 
-    assert [*keys, tombstones.KEY] == [b"\xff\xff" + name for name in names]
+    assert keys == [b"\xff\xff" + name for name in names.split(b",")]
+    assert [Status[name] for name in statuses] == list(range(6))
+    assert f"{convergent.ENTRY} {convergent.SLOT} {convergent.FLOOR} {convergent.MARKER}" == "entry slot floor marker"
     assert " ".join(get_args(partitions.State)) == "settled comparing quarantining quarantined dropping restoring"
     assert " ".join(get_args(MemberStatus)) == "waiting member leaving removed"
     assert " ".join(get_args(LayoutStep)) == "rest taking leaving"

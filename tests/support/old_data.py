@@ -7,11 +7,12 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from generate.golden_data import GOLDEN
-from harness.sample_data import DELETED, NAMES, REAPED, address, read_all, wait_until
+from harness.sample_data import DELETED, NAMES, REAPED, address, read_all, read_created_buckets, wait_until
 
 from zdynamo import Client
 from zdynamo.compat.membership_file import decode_membership
 from zdynamo.config.loading import load
+from zdynamo.core.replica.startup_check import trust
 from zdynamo.server.server import Server
 from zdynamo.storage.rocksdb import RocksStore
 from zdynamo.testkit.cluster import Logging
@@ -22,6 +23,16 @@ def unpack(version, directory):
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(directory)
     return expectations(directory)
+
+
+def unpack_in_place(version):
+    """Unpack into the working directory, as if the nodes had stopped there. A copy would have no right to vote."""
+    expected = unpack(version, Path())
+    for name in NAMES:
+        with open_store(Path(name)) as store:
+            trust(store)
+            store.commit()
+    return expected
 
 
 def expectations(directory=Path()):
@@ -85,3 +96,5 @@ def assert_data_is_intact(client):
     assert [key.decode() for key in client.keys(after=expected["cursor"])] == expected["after_cursor"]
     client.put("conflict", "resolved", context=bytes.fromhex(expected["context"]))
     assert client.get("conflict").siblings == ["resolved"]
+    if "created" in expected:
+        assert read_created_buckets(client) == expected["created"]

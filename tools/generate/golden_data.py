@@ -4,6 +4,7 @@ Example: PYTHONPATH=tools .venv/bin/python tools/generate/golden_data.py 0.3
 """
 
 import argparse
+import os
 import subprocess
 import tarfile
 import tempfile
@@ -17,7 +18,8 @@ GOLDEN = ROOT / "tests" / "compat" / "golden"
 
 def write_sample_data(version: str, directory: Path) -> None:
     """Run `harness/sample_data.py` with the release, in an empty directory."""
-    subprocess.run([build_release(version).python, sample_data.__file__, version], cwd=directory, check=True)
+    command = [str(build_release(version).python), "-m", sample_data.__name__, version]
+    subprocess.run(command, cwd=directory, env=os.environ | {"PYTHONPATH": str(ROOT / "tools")}, check=True)
 
 
 def without_local_details(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:

@@ -2,7 +2,7 @@
 """Print the public interface of zdynamo for compatibility tests, one fact (a name, flag or field) per line.
 
     tools/generate/interface.py                                             # this checkout
-    tools/generate/interface.py --release 0.2 > tests/compat/interface/0.2.txt
+    tools/generate/interface.py --release 0.3 > tests/compat/interface/0.3.txt
 
 Facts come from introspection and from a three-node cluster on loopback. The script runs under the interpreter of each
 release, so it must work with all of them.
@@ -20,7 +20,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, redirect_stdout, suppress
 from http.client import HTTPConnection
 from importlib import import_module
@@ -39,12 +39,14 @@ Facts = Iterator[str]
 
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 60
+REDIS_OFFSET = 30  # From the first client port.
 # Public modules, with a pattern for their public names. A release has only some of these modules.
 MODULES = {
     "zdynamo": "",  # Names in `__all__` are always public.
     "zdynamo.client": "",
     "zdynamo.errors": "[A-Z].*",
     "zdynamo.merge": "",
+    "zdynamo.merge.marking": "merge_function",
     "zdynamo.merges": "counts|longest|maximum|union",
     "zdynamo.merging": ".*_function",
     "zdynamo.pytest_plugin": "",
@@ -63,7 +65,14 @@ COMMANDS = (
     "bucket create exact --consistency linearizable", "bucket set exact --expiry 1h", "bucket list",
     "increment count --bucket exact", "append log v --bucket exact", "put log v --if-version 0 --bucket exact",
     "lock job --bucket exact -- true", "watch expiring --count 1",
+    "get count --bucket exact", "explain count --bucket exact", "delete count --if-version 1 --bucket exact",
+    "bucket create views --conflict counter", "bucket create tags --conflict set", "bucket create users --conflict map",
+    "counter home --by 2 --id first --bucket views", "set post --add a --remove b --bucket tags",
+    "map ann --put city=Oslo --remove phone --bucket users", "get home --bucket views", "explain home --bucket views",
+    "load {directory}/lines.jsonl", "delete --prefix loaded --yes", "bucket recover --accept-data-loss", "join c",
+    "upgrade status", "upgrade finalize", "compact", "health", "check-merge zdynamo.merge:maximum --examples 5",
 )  # fmt: skip
+LINES = '{"key": "loaded", "value": 1}\n'  # The input of `load`.
 PATHS = ("/healthz", "/readyz", "/kvstore/expiring", "/v1/buckets/default/keys", "/v1/buckets/default/keys/missing")
 VARIABLE_FIELDS = re.compile(
     r"\.(counters|errors|warm_up_errors|notices|hints|outcomes|operations|faults|change|requests\.\w+|dangers|failed|p\d\d)$"
@@ -81,6 +90,8 @@ def available(*names: str) -> Iterator[ModuleType]:
 free_ports = next(available("zdynamo.devtools.local_cluster", "zdynamo.cli.cluster")).free_ports
 exposition = next(available("zdynamo.http.routes.metrics", "zdynamo.http.metrics")).exposition
 METRICS = next(available("zdynamo.http.routes.metrics", "zdynamo.http.metric_names")).METRICS
+sys.path.append(str(ROOT / "tools"))
+REDIS = import_module("generate.redis_interface") if any(available("zdynamo.redis")) else None
 
 
 def public_names(value: object) -> list[str]:
@@ -113,7 +124,9 @@ def testkit_facts() -> Facts:
     faults = next(
         available("zdynamo.simulation.faults.kinds", "zdynamo.simulation.fault_kinds", "zdynamo.testing.fault_kinds")
     ).KINDS
-    yield from (f"command simulate --faults = {name}" for name in faults)
+    plan = getattr(next(available("zdynamo.simulation.runs", "zdynamo.testing.runs")), "RunPlan", None)
+    yield from (f"command simulate --faults = {name}" for name in (*faults, *(plan(seed=0).faults if plan else ())))
+    yield from (f"pytest option {flag}" for flag in re.findall(r'"(--zdynamo-[\w-]+)"', inspect.getsource(plugin)))
     yield from (f"pytest fixture {name}" for name in dir(plugin) if name.startswith("zdynamo_"))
     for module, name in {"cluster": "InProcessCluster", "simulated": "SimulatedCluster", "shape": "Shape"}.items():
         kind = getattr(next(available(f"zdynamo.testkit.{module}", f"zdynamo.fixtures.{module}")), name)
@@ -158,6 +171,7 @@ def command_facts(path: str, command: Any) -> Facts:
             variables = [parameter.envvar] if isinstance(parameter.envvar, str) else parameter.envvar or ()
             yield from (f"{option} from {variable}" for variable in variables)
             bounds = getattr(parameter, "type", parameter)  # Their place depends on the version of Typer.
+            yield from (f"{option} = {choice}" for choice in getattr(bounds, "choices", ()))
             if type(parameter.default) in (int, float) or getattr(bounds, "min", None) is not None:
                 yield from range_facts(option, getattr(bounds, "min", None), getattr(bounds, "max", None))
     for name in list(getattr(command, "commands", ())):
@@ -191,8 +205,9 @@ def config_facts() -> Facts:
 
 def monitoring_facts(source: Path) -> Facts:
     """Describe metrics, counters, log events and HTTP error codes. The last two come from the reference tables."""
-    example = runpy.run_path(str(next((source / "tools").rglob("metrics.py"))))["example"]()
-    for family in text_string_to_metric_families(exposition(*example).decode()):
+    tool = runpy.run_path(str(next((source / "tools").rglob("metrics.py"))))
+    scrape = tool["every_metric"]() if "every_metric" in tool else exposition(*tool["example"]()).decode()
+    for family in text_string_to_metric_families(scrape):
         for sample in family.samples:
             yield f"metric {sample.name}: {family.type}"
             for label, value in sample.labels.items():
@@ -236,12 +251,14 @@ def client_facts(address: str) -> Facts:
         yield from (f"counter {name}" for name in status.counters)
 
 
-def output_facts(address: str, directory: str) -> Facts:
-    os.environ["ZDYNAMO_NODES"] = os.environ["ZDYNAMO_ADDRESS"] = address
+def output_facts(commands: Iterable[str], directory: str) -> Facts:
+    """Describe the exit codes and JSON output of commands, which find their cluster in the environment."""
+    address = os.environ["ZDYNAMO_NODES"]
     program: Any = typer.main.get_command(cli.app)
-    for command in COMMANDS:
+    Path(directory, "lines.jsonl").write_text(LINES)
+    for command in commands:
         arguments = [word.format(node=address, directory=directory) for word in command.split()]
-        if arguments[0] not in program.commands or ("exact" in arguments and "bucket" not in program.commands):
+        if arguments[0] not in program.commands or ("--bucket" in arguments and "bucket" not in program.commands):
             continue
         end = arguments.index("--") if "--" in arguments else len(arguments)
         with redirect_stdout(io.TextIOWrapper(io.BytesIO())) as output:
@@ -295,6 +312,7 @@ def operation_facts(route: str, operation: dict[str, Any], definitions: dict[str
 def local_cluster(directory: str, port: int) -> Iterator[dict[str, Any]]:
     """Run `zdynamo local`, and yield the document that it prints when the cluster is ready."""
     command = [sys.executable, "-m", "zdynamo", "local", "--json", f"--data={directory}/data", f"--port={port}"]
+    command += [f"--redis-port={port + REDIS_OFFSET}"] * bool(REDIS)
     environment = os.environ | {"ZDYNAMO_CLUSTER_PARTITIONS": "8"}
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment) as process:
         try:
@@ -304,18 +322,29 @@ def local_cluster(directory: str, port: int) -> Iterator[dict[str, Any]]:
             process.terminate()
 
 
-def all_facts(source: Path) -> Facts:
+def source_facts(source: Path = ROOT) -> Facts:
+    """Describe everything that needs no cluster."""
     yield from python_facts()
     yield from testkit_facts()
     yield from command_facts("command", typer.main.get_command(cli.app))
     yield from config_facts()
     yield from monitoring_facts(source)
-    port = free_ports(3)
+    if REDIS:
+        yield from REDIS.source_facts()
+
+
+def all_facts(source: Path) -> Facts:
+    yield from source_facts(source)
+    port = free_ports(4)  # The Redis gateways use the ports of a fourth node.
     with tempfile.TemporaryDirectory() as directory, local_cluster(directory, port) as started:
         yield from value_facts("json local ", started)
         yield from client_facts(started["ready"][0])
         yield from http_facts(port + 3)
-        yield from output_facts(started["ready"][0], directory)
+        os.environ["ZDYNAMO_NODES"] = os.environ["ZDYNAMO_ADDRESS"] = started["ready"][0]
+        os.environ["ZDYNAMO_NODE_PORT"] = str(port)
+        yield from output_facts(COMMANDS, directory)
+        if REDIS:
+            yield from REDIS.gateway_facts(port + REDIS_OFFSET, started["ready"][0])
 
 
 def main() -> None:
@@ -326,7 +355,6 @@ def main() -> None:
     for name in [name for name in os.environ if name.startswith("ZDYNAMO_")]:
         del os.environ[name]
     if arguments.release:
-        sys.path.append(str(ROOT / "tools"))
         release = import_module("harness.releases").build_release(arguments.release)
         os.execv(release.python, [release.python, __file__, "--source", release.source])
     print("\n".join(sorted({fact.strip() for fact in all_facts(arguments.source)})))

@@ -11,7 +11,7 @@ from pathlib import Path
 from filelock import FileLock
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMITS = {"0.1": "0a806c2", "0.2": "05beac6"}
+COMMITS = {"0.1": "0a806c2", "0.2": "05beac6", "0.3": "6a29863"}
 CACHE_VARIABLE = "TEST_ZDYNAMO_RELEASES"  # Nodes refuse unknown variables that start with ZDYNAMO_.
 
 # `python -m` and `python -c` put the working directory first on sys.path, where the checkout would shadow the release.
@@ -84,7 +84,7 @@ def _install(release: Release) -> None:
     venv = release.python.parents[1]
     _run(sys.executable, "-m", "venv", "--without-pip", venv)
     pip = (sys.executable, "-m", "pip", "--python", release.python, "--disable-pip-version-check")
-    _run(*pip, "install", "-c", release.source / "constraints.txt", release.source, "pytest")
+    _run(*pip, "install", "-c", release.source / "constraints.txt", release.source, "pytest", "hypothesis")
     packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(venv)}))
     (packages / "installed_release.py").write_text(IMPORT_HOOK)
     (packages / "installed_release.pth").write_text("import installed_release\n")

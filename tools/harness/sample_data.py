@@ -1,11 +1,12 @@
 """Write sample data with five nodes in the working directory, then kill them.
 
-An earlier release runs this script, with its version as the argument, so it uses only interfaces that all releases
-share. The nodes listen on relative `ipc://` addresses: the data refers to no port and to no absolute path.
+An earlier release runs this script, with its version as the argument, so it uses only the interfaces of that
+release. The nodes listen on relative `ipc://` addresses: the data refers to no port and to no absolute path.
 """
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -14,6 +15,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
+from harness.redis_connection import RedisConnection
 from zdynamo import Client
 from zdynamo.errors import RequestError
 
@@ -22,6 +24,10 @@ TIMEOUT_S = 60
 TTL_MS = 50 * 365 * 86_400_000
 DELETED = [f"deleted-{number}" for number in range(8)]
 REAPED = [f"reaped-{number}" for number in range(8)]
+DATA_TYPES = {"views": "counter", "tags": "set", "users": "map"}
+CREATED_BUCKETS = ("exact", *DATA_TYPES, "redis0", "redis15", "redis-meta")  # From release 0.3 on.
+SCRIPT = "return redis.call('get', KEYS[1])"
+WATCHED = "key-1"  # A prefix of eleven keys.
 CONFIG = """
 node = {{name = "{name}", host = "ipc://{name}", data = "{name}", http = "off"}}
 cluster = {{min_members = 5, partitions = 16, seeds = {seeds}}}
@@ -32,6 +38,7 @@ buckets = {{sets = {{conflict = "merge:{merges}:union"}}, latest = {{conflict = 
 
 def main(version: str) -> None:
     is_first_release = version == "0.1"  # It has no keys, tokens, backups or dumps.
+    can_create_buckets = version not in ("0.1", "0.2")
     config = CONFIG if is_first_release else CONFIG + 'security = {{keys = ["test.key"]}}\n'
     merges = "zdynamo.merges" if is_first_release else "zdynamo.merge"
     if not is_first_release:
@@ -45,14 +52,17 @@ def main(version: str) -> None:
         client = stack.enter_context(Client(address("a"), deadline_ms=20_000))
         wait_until(lambda: len({node for owners in client.topology().owners for node in owners}) == len(NAMES))
         write_values(client)
+        extras = write_created_buckets(client) if can_create_buckets else {}
         nodes["e"].kill()
         wait_until(lambda: any(member.state == "down" for member in client.topology().members))
         write_during_outage(client)
+        if can_create_buckets:
+            extras |= update_created_buckets(client)
         if not is_first_release:
             run("backup", "backups", "--full-speed", f"--node={address('a')}")
             Path("dump.jsonl").write_text(run("dump", "--full-speed", f"--node={address('a')}"))
         client.put("unflushed", "only in the write-ahead log", w=3)
-        Path("expected.json").write_text(json.dumps(describe(client), indent=1))
+        Path("expected.json").write_text(json.dumps(describe(client) | extras, indent=1))
 
 
 def write_values(client: Client) -> None:
@@ -77,6 +87,84 @@ def write_during_outage(client: Client) -> None:
         client.put(f"hinted-{number}", number, w=3)
     for key in DELETED:
         client.delete(key, w=3)
+
+
+def write_created_buckets(client: Client) -> dict[str, Any]:
+    """Write registers, counters, sets, maps and Redis values. Return the details of a request that has a receipt."""
+    from zdynamo.admin.rpc import ask
+    from zdynamo.protocol.client import Mutate, Mutated
+
+    client.create_bucket("exact", consistency="linearizable")
+    for name, conflict in DATA_TYPES.items():
+        client.create_bucket(name, conflict=conflict)
+    client.put("object", {"name": "Ann"}, bucket="exact")
+    client.put("expiring", "for fifty years", bucket="exact", ttl_ms=TTL_MS)
+    client.append("log", b"\x00", bucket="exact")
+    client.put("deleted", 1, bucket="exact")
+    client.delete("deleted", bucket="exact")
+    client.counter_add("home", 100, bucket="views", w=3)
+    client.delete("home", bucket="views", w=3)
+    client.counter_add("home", 5, bucket="views", w=3)
+    client.counter_add("home", -2, bucket="views", id="refund", w=3)
+    client.set_update("post", add=[1, "text", b"\xff", "removed"], bucket="tags", w=3)
+    client.map_update("ann", {"city": "Oslo", "phone": 1}, bucket="users", ttl_ms=TTL_MS, w=3)
+    write_redis_values(client)
+    receipt: dict[str, Any] = {"issued_ms": int(time.time() * 1000)}
+
+    def increment(request: bytes) -> Mutate:
+        receipt["request"] = request.hex()
+        return Mutate(request, "", 20_000, "exact", b"count", "increment", receipt["issued_ms"], by=7)
+
+    ask(address("a"), increment, Mutated, 20_000)
+    return {"receipt": receipt}
+
+
+def write_redis_values(client: Client) -> None:
+    """Write a value of each Redis type and a script, through a gateway."""
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+        http_port, port = one.getsockname()[1], other.getsockname()[1]
+    flags = [f"--seed={address('a')}", f"--port={http_port}", f"--redis-port={port}"]
+    with ExitStack() as stack:
+        gateway = stack.enter_context(subprocess.Popen([sys.executable, "-m", "zdynamo", "gateway", *flags]))
+        stack.callback(gateway.terminate)
+        wait_until(lambda: {each.name for each in client.buckets() if each.state == "active"} >= set(CREATED_BUCKETS))
+        redis = stack.enter_context(RedisConnection(port))
+        redis.call("AUTH", os.environ["ZDYNAMO_TOKEN"])
+        redis.call("SET", "string", b"\x00\xff", "PX", TTL_MS)
+        for command in ("INCRBY integer -3", "INCRBYFLOAT float 0.1", "HSET hash b 1 a 2", "RPUSH list b a b"):
+            redis.call(*command.split())
+        for command in ("SADD set b a", "SELECT 15", "SET string other"):
+            redis.call(*command.split())
+        sha = redis.call("SCRIPT", "LOAD", SCRIPT)
+    client.touch(sha, ttl_ms=TTL_MS, bucket="redis-meta")  # Scripts expire after a month.
+
+
+def update_created_buckets(client: Client) -> dict[str, Any]:
+    """Change values while a node is down, and save dumps and the state of a watch. Return the final values."""
+    client.append("log", b"\xff", bucket="exact")
+    client.counter_add("home", 10, bucket="views", w=3)
+    client.set_update("post", remove=["removed"], bucket="tags", w=3)
+    client.map_update("ann", {"langs": ["no", "en"]}, remove=["phone"], bucket="users", w=3)
+    node = f"--node={address('a')}"
+    run("watch", f"--prefix={WATCHED}", "--state=watch.json", "--count=11", node)
+    client.put(WATCHED, "changed after the watch", context=client.get(WATCHED).context, w=3)
+    for bucket in CREATED_BUCKETS:
+        Path(f"dump-{bucket}.jsonl").write_text(run("dump", "--full-speed", f"--bucket={bucket}", node))
+    return {"created": read_created_buckets(client)}
+
+
+def read_created_buckets(client: Client) -> dict[str, Any]:
+    """Return the value, version and expiry time of every key, in a form that JSON preserves."""
+    found = {
+        f"{bucket}/{key.decode()}": client.get(key, bucket=bucket)
+        for bucket in CREATED_BUCKETS
+        for key in client.keys(bucket=bucket)
+    }
+    return {name: [text_of(each.value), each.version, each.expires_ms] for name, each in found.items()}
+
+
+def text_of(value: object) -> str:
+    return f"set({sorted(value)})" if isinstance(value, set) else repr(value)
 
 
 def describe(client: Client) -> dict[str, Any]:
