@@ -13,6 +13,7 @@ from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import NOT_JOINED, OWN_QUERY, Refused, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord, MemberState, MemberView
+from zdynamo.protocol.levels import NEWEST_LEVEL, FeatureLevel
 
 TIMING = MembershipTiming(listen_ms=2000, seed_retry_max_ms=1600)
 CONSTANTS = Constants(256, 3, HASH_VERSION, 1)
@@ -261,6 +262,15 @@ def test_a_node_waiting_for_the_member_at_its_address_polls_and_does_not_bootstr
 )
 def test_a_mismatched_setting_stops_the_node_and_is_named(constants: dict[str, int], line: str) -> None:
     assert discovery("b:1").decide(topology(("b", "alive"), **constants), 100) == [StopNode(line)]
+
+
+@pytest.mark.parametrize("active", [NEWEST_LEVEL, NEWEST_LEVEL + 1])
+def test_a_node_stops_instead_of_joining_a_cluster_that_needs_a_later_release(active: int) -> None:
+    newer = replace(topology(("b", "alive")), level=FeatureLevel(active, NEWEST_LEVEL + 1))
+
+    (stop,) = discovery("b:1").decide(newer, 100)
+
+    assert stop.reason.endswith(f"supports up to {NEWEST_LEVEL}: install the cluster's zdynamo release")
 
 
 @pytest.mark.parametrize(

@@ -18,6 +18,7 @@ from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import NOT_JOINED, OWN_QUERY, Topology
 from zdynamo.protocol.cluster import Constants, MemberRecord, MemberView, NodeId
+from zdynamo.protocol.levels import NEWEST_LEVEL
 
 RETRY_FIRST_MS = 100
 WARN_AFTER_MS = 1000  # Delay before the first warning about unresponsive seeds.
@@ -251,6 +252,9 @@ class Discovery:
         """Return a `Join` if the node can join now. Otherwise return the effects of waiting or stopping."""
         if problem := self.mismatch(topology.constants):
             return [StopNode(problem)]
+        if (level := topology.level.prepared) > NEWEST_LEVEL:
+            levels = f"feature level {level}, and this release supports up to {NEWEST_LEVEL}"
+            return [StopNode(f"the cluster has {levels}: install the cluster's zdynamo release")]
         occupants = self._occupants(topology)
         if self._profile.replaces and len(occupants) != 1:
             if self._unknown_since_ms is None:
