@@ -27,7 +27,7 @@ from zdynamo.protocol.pieces import Piece, PieceAck
 
 UNIONS = {"ClientRequest": ClientRequest, "ClientAnswer": ClientAnswer, "Gossip": Gossip}
 ROOTS = (*UNIONS.values(), Frame, Piece, PieceAck, Record, Register)
-SCALARS = {
+SCALARS: dict[type, object] = {
     inspect.IntType: 0,
     inspect.FloatType: 0.5,
     inspect.BoolType: True,
