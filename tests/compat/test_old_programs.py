@@ -70,17 +70,17 @@ def without_wording(output):
     "page", ["README.md", *(f"docs/{name}.md" for name in ("client", "consistency", "quickstart", "testing"))]
 )
 def test_the_python_examples_return_the_documented_values(release, page, zdynamo_cluster):
-    names = {"cluster": zdynamo_cluster}
+    names, clients = {"cluster": zdynamo_cluster}, set()
 
     for block in examples(release, page, "python"):
         connected = re.sub(
             r'Client\(("127[^"]*"(, )?)+\)', "Client(*cluster.addresses, context=cluster.context)", block
         )
         run_python_example(connected, names)
+        clients.update(value for value in names.values() if isinstance(value, Client))
 
-    for client in names.values():
-        if isinstance(client, Client):
-            client.close()
+    for client in clients:
+        client.close()
 
 
 def test_the_pytest_examples_pass(release, tmp_path):
