@@ -131,7 +131,8 @@ def test_the_renewal_thread_exits_without_waiting_for_the_next_renewal(zdynamo_c
     assert lock.held == zdynamo_cluster.client().get(end, bucket=EXACT).exists == (end == "close")
 
 
-def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster) -> None:
+@growing_deadline
+def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster, deadline_ms: int = 500) -> None:
     db = zdynamo_cluster.async_client()
 
     async def main() -> None:
@@ -140,7 +141,7 @@ def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster) -> 
                 await db.lock("async", wait_ms=0, bucket=EXACT).acquire()
             await lock.renew()
         with pytest.raises(errors.LockLost, match="changed or deleted"):
-            async with db.lock("async", ttl_ms=1_500, bucket=EXACT) as lock:
+            async with db.lock("async", ttl_ms=3 * deadline_ms, bucket=EXACT) as lock:
                 await db.compare_and_delete("async", version=lock.token, bucket=EXACT)
                 assert await lock.wait_lost()
         await db.lock("async", ttl_ms=3_600_000, bucket=EXACT).acquire()

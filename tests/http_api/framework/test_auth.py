@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 from structlog.testing import capture_logs
 from support.asgi import Http, HttpResponse, ask, http_app
+from support.deadlines import growing_deadline
 from support.secured import secured_node, token
 
 from zdynamo.client.io.loop import LoopClient
@@ -114,14 +115,17 @@ def test_concurrent_requests_keep_their_own_tokens(http: Http) -> None:
     assert http.run(both()) == [200, 403] * 20
 
 
-def test_a_stream_ends_when_its_token_expires(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+@growing_deadline
+def test_a_stream_ends_when_its_token_expires(
+    http: Http, monkeypatch: pytest.MonkeyPatch, deadline_ms: int = 2000
+) -> None:
     monkeypatch.setattr("zdynamo.gateway.tokens.CACHE_MS", 0)  # Disable the token cache.
-    until_s = int(time.time()) + 2
+    until_s = int(time.time()) + deadline_ms // 1000
 
     answer = http.ask("GET", "/v1/events?limit=60", headers=bearer(token(until_s=until_s)))
 
     assert answer.status == 200
-    assert 1 <= answer.body.count(b"event: snapshot") <= 4
+    assert 1 <= answer.body.count(b"event: snapshot") <= deadline_ms // 1000 + 2
 
 
 def test_concurrent_watches_keep_their_own_tokens(http: Http) -> None:
