@@ -3,7 +3,16 @@
 import pytest
 
 from zdynamo.errors import Malformed
-from zdynamo.protocol.pieces import PIECE_BYTES, WINDOW_BYTES, PieceReceiver, PieceSender, decode_piece, split
+from zdynamo.protocol.pieces import (
+    FIRST_ACK_MS,
+    PIECE_BYTES,
+    STALL_MS,
+    WINDOW_BYTES,
+    PieceReceiver,
+    PieceSender,
+    decode_piece,
+    split,
+)
 
 FRAME = bytes(range(250))
 
@@ -37,6 +46,28 @@ def test_pieces_beyond_the_window_wait_for_an_acknowledgement():
     sender.on_ack(decode_piece(receiver.ack()), 0)
 
     assert assemble(sender.release(0), receiver) == [frame]
+
+
+def test_the_pieces_of_each_burst_start_small_and_double():
+    sender, receiver = PieceSender(), PieceReceiver(2**30)
+    for now_ms in (0, 1):
+        sender.add(bytes(184 * 2**10), now_ms)
+        pieces = sender.release(now_ms)
+        assemble(pieces, receiver)
+        sender.on_ack(decode_piece(receiver.ack()), now_ms)
+
+        assert [len(decode_piece(piece).data) // 2**10 for piece in pieces] == [8, 16, 32, 64, 64]
+
+
+def test_the_first_acknowledgement_may_take_longer_than_later_ones():
+    sender, receiver = PieceSender(), PieceReceiver(2**30)
+    sender.add(FRAME, 0)
+    assemble(sender.release(0, 10)[:1], receiver)
+    assert (sender.has_stalled(STALL_MS), sender.has_stalled(FIRST_ACK_MS)) == (False, True)
+
+    sender.on_ack(decode_piece(receiver.ack()), 1)
+
+    assert (sender.has_stalled(STALL_MS), sender.has_stalled(STALL_MS + 1)) == (False, True)
 
 
 def test_the_encoding_of_pieces_never_changes():

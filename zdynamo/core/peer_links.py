@@ -24,7 +24,6 @@ from zdynamo.protocol.peer import Forward, Frame, PeerMessage
 from zdynamo.protocol.pieces import (
     DIRECT_BYTES_MAX,
     PIECE_BYTES,
-    STALL_MS,
     PieceAck,
     PieceReceiver,
     PieceSender,
@@ -109,7 +108,7 @@ class PeerLinks:
         ready = [Transmission(peer, each.ack(me), is_bulk=False) for peer, each in self._unacknowledged.items()]
         self._unacknowledged.clear()
         for peer, sender in list(self._senders.items()):
-            if not sender.backlog_bytes or now_ms - sender.progress_at_ms >= STALL_MS:
+            if not sender.backlog_bytes or sender.has_stalled(now_ms):
                 self.reset(peer)
                 continue
             self._queued[peer] = sender.backlog_bytes

@@ -20,10 +20,14 @@ MARKER = b"\xc1"  # The first byte of a piece or acknowledgement. MessagePack ne
 ACCEPTS_PIECES = b"pieces"  # A client sends this message part before a frame to request large responses in pieces.
 ANNOUNCE_MS = 10_000  # Interval at which an active client repeats `ACCEPTS_PIECES`.
 PIECE_BYTES = 64 * 2**10
+# The pieces of a burst start at this size and double, like TCP's congestion window. On a distant link, a full piece
+# would take several round trips, and outlast the heartbeat timeout.
+FIRST_PIECE_BYTES = 8 * 2**10
 WINDOW_BYTES = 4 * 2**20  # Maximum of unacknowledged bytes. Further pieces wait at the sender.
 WINDOW_PIECES = 512  # The same limit for small pieces.
 DIRECT_BYTES_MAX = 256 * 2**10  # With more unanswered bytes on a connection, small frames are sent as pieces too.
 STALL_MS = 5_000  # After this time without an acknowledgement, a sender discards its frames.
+FIRST_ACK_MS = 10_000  # Replaces STALL_MS at the start of a burst, when a peer's bulk connection may still be opening.
 CLOCK_DRIFT = 0.001  # The largest difference in rate between two monotonic clocks that frame ages allow for.
 NO_EXPIRY = 2**63
 
@@ -105,6 +109,7 @@ class PieceSender:
         self._sender = sender
         self._offset = 0  # Within the first queued frame.
         self._burst = 0
+        self._burst_bytes = 0  # Sent in this burst.
         self._acknowledged = 0
         self._in_flight: deque[_SentPiece] = deque()
         self._in_flight_bytes = 0
@@ -113,6 +118,7 @@ class PieceSender:
         """Queue a frame. Any part of it that is still unsent at `expires_at_ms` is discarded."""
         if not self.queue and not self._in_flight:
             self._burst = self.progress_at_ms = now_ms
+            self._burst_bytes = 0
         self.queue.append(_QueuedFrame(frame, now_ms, expires_at_ms))
         self.backlog_bytes += len(frame)
 
@@ -127,7 +133,7 @@ class PieceSender:
                 continue
             if self._in_flight_bytes >= WINDOW_BYTES or len(self._in_flight) >= WINDOW_PIECES:
                 break
-            data = frame[self._offset : self._offset + piece_bytes]
+            data = frame[self._offset : self._offset + min(piece_bytes, FIRST_PIECE_BYTES + self._burst_bytes)]
             sequence = self._acknowledged + len(self._in_flight) + 1
             piece = Piece(self._sender, self._burst, sequence, queued_at_ms, now_ms, len(frame), self._offset, data)
             pieces.append(encode_piece(piece))
@@ -135,6 +141,7 @@ class PieceSender:
             is_last = self._offset == len(frame)
             self._in_flight.append(_SentPiece(len(data), queued_at_ms, len(frame) if is_last else 0))
             self._in_flight_bytes += len(data)
+            self._burst_bytes += len(data)
             if is_last:
                 self._next_frame()
         return pieces
@@ -151,6 +158,11 @@ class PieceSender:
             self.backlog_bytes -= piece.completes_bytes
         self._acknowledged, self.progress_at_ms = ack.sequence, now_ms
         return age_ms
+
+    def has_stalled(self, now_ms: int) -> bool:
+        """Return True if the receiver has acknowledged nothing for so long that the pieces in flight must be lost."""
+        is_starting = self.progress_at_ms == self._burst
+        return now_ms - self.progress_at_ms >= (FIRST_ACK_MS if is_starting else STALL_MS)
 
     def _next_frame(self) -> None:
         self.queue.popleft()
