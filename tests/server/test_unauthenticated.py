@@ -22,8 +22,8 @@ from zdynamo.security.curve import set_curve_client
 from zdynamo.security.keys import ClusterKey
 from zdynamo.security.tokens import Grant, credentials_of, token_for
 
-CLOSED_S = 2.5  # Time limit for closing a connection with an invalid handshake. Less than the 3 s below.
-SILENT_S = 15.0  # Time limit for closing an idle connection. The node waits 3 s.
+CLOSED_S = 2.5  # Time limit for closing a connection with an invalid handshake. Less than the 10 s below.
+SILENT_S = 20.0  # Time limit for closing an idle connection. The node waits 10 s.
 PORTS = {"client": 0, "peer": 1, "gossip": 2}
 
 

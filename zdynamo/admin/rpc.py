@@ -15,6 +15,7 @@ from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
 from zdynamo.protocol.codec import decode_answers, encode
 from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import Credential, own_credentials
+from zdynamo.system.connections import bound_silence
 from zdynamo.system.resolver import NameResolver
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
@@ -83,6 +84,7 @@ def connect(dealer: "zmq.Socket[bytes]", address: str, deadline_ms: int, credent
     """Connect a socket to a node. Raise Unreachable if the host is not resolved before the deadline."""
     endpoint = resolve_endpoint(address, deadline_ms)
     dealer.linger = 0
+    bound_silence(dealer)
     set_curve_client(dealer, credential.port_key)
     dealer.setsockopt(zmq.IPV6, int("[" in endpoint))
     dealer.connect(endpoint)

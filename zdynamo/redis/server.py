@@ -18,7 +18,6 @@ from zdynamo.redis.session.state import Gateway
 FINISH_S = 0.9  # At shutdown, commands in progress get this long to finish.
 TLS_REQUIRED = b"-ERR this port requires TLS: use a rediss:// URL, or redis-cli --tls\r\n"
 ISOLATED = Error(b"TRYAGAIN this gateway cannot serve keys: reconnect")
-KEEPALIVE_S = 300  # Idle connections stay open, so TCP probes them after this long to detect vanished clients.
 
 
 class Server(GatewayServer[Connection]):
@@ -34,7 +33,6 @@ class Server(GatewayServer[Connection]):
         self.gateway.metrics.connections = self.gateway.metrics.isolated = (
             0  # The metrics outlive a process that crashed.
         )
-        _enable_keepalive(listening)
         await super().run(listening, tls)
 
     def _create_connection(self) -> Connection:
@@ -80,10 +78,3 @@ class Server(GatewayServer[Connection]):
 def create_server(client: LoopClient, settings: RedisSettings, metrics: Metrics, log: ProcessLog) -> Server:
     """Create a server that owns `client`. Call this in the event loop that will run the server."""
     return Server(Gateway(client, settings, metrics, log))
-
-
-def _enable_keepalive(listening: socket.socket) -> None:
-    """Enable TCP keepalive, which accepted sockets inherit."""
-    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    if hasattr(socket, "TCP_KEEPIDLE"):
-        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)

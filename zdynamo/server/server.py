@@ -51,7 +51,6 @@ if TYPE_CHECKING:
 
 LEFT = b"left"  # In a thread's exit message: the node has left the cluster, as requested.
 PROCESS = 1  # Index of the process thread, which follows the receive thread.
-HANDSHAKE_MS = 3_000  # A connection that does not complete the ZeroMQ handshake in this time is closed.
 CAUSE_MS = 200  # How long to wait for a failed thread's error after a dependent thread has exited.
 STOP_S = 1.9  # Shutdown timeout. The process then exits even if threads are still running.
 
@@ -272,7 +271,6 @@ class Server:
 
     def _create_socket(self, kind: int, message_bytes_max: int) -> Socket:
         socket = external_socket(self.context, kind, message_bytes_max=message_bytes_max)
-        socket.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
         socket.zap_domain = b"zdynamo"  # so ZeroMQ refuses ZMTP 1 and 2, which can abort the process when it stops
         if kind == zmq.ROUTER:
             # Close stalled connections, so that their messages are not delivered long after their deadlines.

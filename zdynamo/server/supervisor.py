@@ -18,6 +18,7 @@ from zdynamo.errors import ConfigError
 from zdynamo.server.log import Log
 from zdynamo.server.net.sockets import local_ip_address
 from zdynamo.system.addresses import joined
+from zdynamo.system.connections import bound_accepted_silence
 from zdynamo.system.processes import received_termination, signal_name
 
 BACKOFF_S = 0.2  # Initial restart delay. It doubles after each restart.
@@ -133,9 +134,12 @@ def listen(host_option: str, host: str, port_option: str, port: int) -> socket.s
     deadline_s = time.monotonic() + BIND_TIMEOUT_S
     while True:
         try:
-            return socket.create_server((ip, port), family=family, backlog=BACKLOG, dualstack_ipv6=ip == "::")
+            listening = socket.create_server((ip, port), family=family, backlog=BACKLOG, dualstack_ipv6=ip == "::")
         except OSError as error:
             problem = error
+        else:
+            bound_accepted_silence(listening)
+            return listening
         if problem.errno != errno.EADDRINUSE:
             option = host_option if problem.errno == errno.EADDRNOTAVAIL else port_option
             raise ConfigError(f"{option}: {address} cannot be bound ({problem.strerror}): choose another address")

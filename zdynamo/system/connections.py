@@ -1,21 +1,30 @@
-"""ZeroMQ reconnection and heartbeat options, shared by nodes and clients."""
+"""The bounds on the silence of every connection, and ZeroMQ helpers shared by nodes and clients.
 
+By default, TCP retransmits at intervals of up to two minutes, and an idle end never learns that the other end is gone.
+ZeroMQ reconnects only after an error. Every socket therefore fails once the remote kernel has acknowledged neither data
+nor keepalive probes for a given time. Data that waits for a full receive window counts as unacknowledged (tcp(7)).
+"""
+
+import socket
 from typing import Any
 
 import zmq
 
-HEARTBEAT_TIMEOUT_MS = 3_000  # A connection is closed if nothing arrives for this long after a heartbeat.
-POLLIN = int(zmq.POLLIN)  # Converting the enum on each use is slow.
+SILENCE_S = 5  # Between nodes and clients, which reconnect automatically.
+GATEWAY_SILENCE_S = 60  # HTTP and Redis clients may not reconnect, and get 30 s to resume reading.
+# A subscriber detects silence itself, except in release 0.3 and earlier. Those miss a close during an outage, and then
+# receive no gossip for two hours. So the publisher waits as long as TCP does by default.
+PUBLISHER_SILENCE_S = 900
+KEEPALIVE_PROBES = 3  # They are spread over the last three fifths of the silence.
 
-RECONNECTING = {
-    zmq.RECONNECT_IVL: 50,
-    zmq.RECONNECT_IVL_MAX: 500,
-    zmq.CONNECT_TIMEOUT: 1_000,  # If packets are dropped, the kernel would otherwise back off for two minutes.
-    zmq.TCP_KEEPALIVE: 1,
-}
+# TCP cannot tell whether the remote process runs. If no message arrives for this long after a heartbeat, the connection
+# is closed. This also bounds the delay of a request in transit, and the round-trip time of a usable link.
+HEARTBEAT_TIMEOUT_MS = 3_000
 HEARTBEATS = {zmq.HEARTBEAT_IVL: 1_000, zmq.HEARTBEAT_TIMEOUT: HEARTBEAT_TIMEOUT_MS}
+CONNECT_MS = HEARTBEAT_TIMEOUT_MS  # One round trip. A new attempt then begins, without the kernel's backoff.
+HANDSHAKE_MS = 10_000  # The ZeroMQ handshake takes up to four round trips.
 
-
+POLLIN = int(zmq.POLLIN)  # Converting the enum on each use is slow.
 SOCKETS_MAX = 5_000  # Per context: four for each member of the largest cluster. ZeroMQ's default is 1,023.
 
 
@@ -26,11 +35,49 @@ def new_context() -> "zmq.Context[Any]":
     return context
 
 
-def set_options(socket: "zmq.Socket[Any]", options: dict[zmq.SocketOption, int]) -> None:
+def bound_silence(target: "zmq.Socket[Any]", silence_s: int = SILENCE_S) -> None:
+    """Limit the silence of a socket's connections, and of its attempts to connect. Call this before bind or connect."""
+    idle_s, interval_s = _keepalive_s(silence_s)
+    options = {
+        zmq.TCP_MAXRT: silence_s * 1000,  # ZeroMQ's name for TCP_USER_TIMEOUT.
+        zmq.TCP_KEEPALIVE: 1,
+        zmq.TCP_KEEPALIVE_IDLE: idle_s,
+        zmq.TCP_KEEPALIVE_INTVL: interval_s,
+        zmq.TCP_KEEPALIVE_CNT: KEEPALIVE_PROBES,
+        zmq.CONNECT_TIMEOUT: CONNECT_MS,
+        zmq.HANDSHAKE_IVL: HANDSHAKE_MS,
+        zmq.RECONNECT_IVL: 50,
+        zmq.RECONNECT_IVL_MAX: 500,
+    }
+    set_options(target, options)
+
+
+def bound_accepted_silence(listening: socket.socket, silence_s: int = GATEWAY_SILENCE_S) -> None:
+    """Limit the silence of the connections that a TCP socket accepts. They inherit its options."""
+    idle_s, interval_s = _keepalive_s(silence_s)
+    options = {
+        "TCP_USER_TIMEOUT": silence_s * 1000,
+        "TCP_KEEPIDLE": idle_s,
+        "TCP_KEEPINTVL": interval_s,
+        "TCP_KEEPCNT": KEEPALIVE_PROBES,
+    }
+    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, setting in options.items():
+        if hasattr(socket, name):  # Only Linux has all of them.
+            listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), setting)
+
+
+def _keepalive_s(silence_s: int) -> tuple[int, int]:
+    """Return the idle time before the first probe, and the interval between probes."""
+    interval_s = silence_s // 5
+    return silence_s - KEEPALIVE_PROBES * interval_s, interval_s
+
+
+def set_options(target: "zmq.Socket[Any]", options: dict[zmq.SocketOption, int]) -> None:
     for option, setting in options.items():
-        socket.setsockopt(option, setting)
+        target.setsockopt(option, setting)
 
 
-def is_readable(socket: "zmq.Socket[bytes]") -> bool:
+def is_readable(source: "zmq.Socket[bytes]") -> bool:
     """Return True if a message is queued. This costs less than reading `zmq.EVENTS` or catching `zmq.Again`."""
-    return bool(zmq.zmq_poll([(socket, POLLIN)], 0))
+    return bool(zmq.zmq_poll([(source, POLLIN)], 0))

@@ -11,6 +11,7 @@ import zmq
 from support.clusters import WITHIN_S, eventually, leak_checked_context
 from support.dns import FakeDns
 
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.server.threads import send
 from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
 from zdynamo.server.threads.send import PeerAddress, Sender
@@ -194,10 +195,11 @@ def test_a_replaced_connection_may_have_a_monitor_event_in_the_same_turn() -> No
             address = f"b.test:{port_of(b)}"
             orders.send_multipart([send.PEERS, send.encode_peers([PeerAddress("b", 1, address)])])
             sending.turn()
-            orders.send_multipart([send.FRAMES, b"b", b"x"])
             select([resolver.fd], [], [], WITHIN_S)
-            sending.turn()
-            b.recv_multipart()  # The connection is established, so its monitor has an event.
+            with b.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED) as handshakes:
+                sending.turn()
+                assert handshakes.poll(WITHIN_S * 1000)  # The sender's monitor has an event too.
+                b.disable_monitor()
 
             with peer(context, f"tcp://127.0.0.3:{port_of(b)}"):
                 server.table["b.test"] = ["127.0.0.3"]
@@ -212,6 +214,32 @@ def test_a_replaced_connection_may_have_a_monitor_event_in_the_same_turn() -> No
             socket.close(0)
 
     assert goes_on
+
+
+@pytest.mark.parametrize("kind", [send.FRAMES, send.PIECES])
+def test_a_frame_that_waited_too_long_for_a_connection_is_never_delivered(kind: bytes) -> None:
+    now_ms, address = 0, f"tcp://127.0.0.1:{free_ports(1)}"
+    with leak_checked_context() as context:
+        channels = Channels(context, "a")
+        orders, told = channels.sink("outbox"), channels.source("failures")
+        sender = Sender(channels, process_id=b"a", resolver=NameResolver(FakeDns({})), clock=lambda: now_ms)
+        orders.send_multipart([send.PEERS, send.encode_peers([PeerAddress("b", 1, address)])])
+        sender.turn()
+        for frame in (b"stale", b"recent"):
+            orders.send_multipart([kind, b"b", frame])
+            sender.turn()
+            now_ms += send.HELD_MS_MAX // 2
+
+        with peer(context, address) as b:
+            sender.turn()  # Waits for the connection.
+            first = b.recv_multipart()[1]
+
+        orders.send(b"")
+        sender.run()
+        for socket in (orders, told):
+            socket.close(0)
+
+    assert first == b"recent"
 
 
 def port_of(bound: Socket) -> str:

@@ -23,7 +23,7 @@ from zdynamo.protocol import codec, pieces
 from zdynamo.protocol.client import ClientRequest, DataRequest, Delete, DescribeNode, Put, Touch
 from zdynamo.security.curve import HANDSHAKE_FAILED, set_curve_client
 from zdynamo.security.tokens import OPEN, Credential
-from zdynamo.system.connections import HEARTBEATS, RECONNECTING, set_options
+from zdynamo.system.connections import HEARTBEATS, bound_silence, set_options
 from zdynamo.system.monotonic import now_ms
 
 FRAME_BYTES = 2**20  # The target frame size.
@@ -76,7 +76,8 @@ class Connection:
             zmq.MAXMSGSIZE: ANSWER_BYTES_MAX,
             zmq.IPV6: int("[" in self.endpoint),
         }
-        set_options(self.socket, options | RECONNECTING | HEARTBEATS)  # Heartbeats detect a vanished host.
+        set_options(self.socket, options | HEARTBEATS)  # Heartbeats detect a paused node.
+        bound_silence(self.socket)
         set_curve_client(self.socket, self._credential.port_key)
         if not self.endpoint.startswith("inproc:"):
             self.monitor = self.socket.get_monitor_socket(CONNECTED | DISCONNECTED | HANDSHAKE_FAILED)

@@ -8,7 +8,7 @@ import zmq
 from zdynamo.errors import ConfigError
 from zdynamo.server.threads.channels import Context, Socket
 from zdynamo.system.addresses import bare, joined
-from zdynamo.system.connections import RECONNECTING, set_options
+from zdynamo.system.connections import PUBLISHER_SILENCE_S, SILENCE_S, bound_silence
 from zdynamo.system.resolver import system_lookup
 
 
@@ -38,7 +38,8 @@ def external_socket(context: Context, kind: int, *, message_bytes_max: int = -1)
     created = context.socket(kind)
     created.linger = 0
     created.sndhwm, created.rcvhwm = SEND_HWM, 0
-    set_options(created, {zmq.MAXMSGSIZE: message_bytes_max, **RECONNECTING})
+    created.maxmsgsize = message_bytes_max
+    bound_silence(created, PUBLISHER_SILENCE_S if kind == zmq.PUB else SILENCE_S)
     return created
 
 

@@ -1,9 +1,15 @@
-"""The send thread, which never waits for a peer. Each peer has a DEALER, and a second one for large transfers."""
+"""The send thread, which never waits for a peer. Each peer has a DEALER, and a second one for large transfers.
 
-from collections import Counter, defaultdict
-from dataclasses import dataclass
+A frame waits only briefly for a connection. ZeroMQ would queue it for the whole outage, and a forwarded write would
+then be applied long after its deadline. The protocol treats a discarded frame like any other lost message.
+"""
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from struct import unpack_from
+from typing import NamedTuple
 
 import msgspec
 import zmq
@@ -11,10 +17,10 @@ import zmq
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.security.curve import HANDSHAKE_FAILED as FAILED
 from zdynamo.security.curve import KeyChoice, is_key_rejected, set_curve_client
-from zdynamo.server.net.sockets import KEY_RETRY_MS, connect, external_socket
+from zdynamo.server.net.sockets import KEY_RETRY_MS, SEND_HWM, connect, external_socket
 from zdynamo.server.threads.channels import LINGER_MS, NOW, Channels, Readiness, Socket, frames_of, offer
 from zdynamo.system import monotonic
-from zdynamo.system.connections import HEARTBEATS, set_options
+from zdynamo.system.connections import HEARTBEAT_TIMEOUT_MS, HEARTBEATS, set_options
 from zdynamo.system.resolver import NameResolver
 
 PEERS, FRAMES, PIECES, NON_MEMBER = b"p", b"f", b"b", b"s"  # Message types on the outbox.
@@ -22,6 +28,7 @@ FULL, LOST = b"full", b"lost"  # Reports that a peer's queue is full, or that it
 KEY_REJECTED = b"away"  # Reports that a peer uses another key, or none.
 NON_MEMBERS_MAX = 8  # Concurrent connections to non-members. The oldest is evicted.
 NON_MEMBER_TIMEOUT_MS = 2_000  # Time allowed for delivering a message to a non-member.
+HELD_MS_MAX = HEARTBEAT_TIMEOUT_MS  # A frame that has waited longer for a connection is discarded.
 RECHECK_MS = 1_000  # Interval for checking DNS changes and retrying connections that lacked a descriptor.
 WATCHED = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | FAILED
 MESSAGES_MAX = 256  # Consecutive messages read from one socket.
@@ -39,6 +46,14 @@ _peers = msgspec.msgpack.Decoder(list[PeerAddress])
 encode_peers = msgspec.msgpack.Encoder().encode
 
 
+class HeldFrame(NamedTuple):
+    """A frame or piece that waits for a connection."""
+
+    frame: zmq.Frame
+    is_piece: bool
+    expires_at_ms: int
+
+
 @dataclass(slots=True)
 class Connection:
     """A DEALER to a peer, and its monitor socket."""
@@ -47,8 +62,14 @@ class Connection:
     endpoint: str  # The resolved address. Empty until the name resolves.
     dealer: Socket
     monitor: Socket
+    is_monitored: bool  # False for an inproc pipe or an invalid endpoint, which have no monitor events.
     is_up: bool = False
     bulk: Socket | None = None  # Carries pieces, so that they do not delay the frames on `dealer`.
+    held: deque[HeldFrame] = field(default_factory=deque)
+
+    def discard_expired(self, now_ms: int) -> None:
+        while self.held and self.held[0].expires_at_ms <= now_ms:
+            self.held.popleft()
 
     def close_bulk(self, linger_ms: int = 0) -> None:
         if self.bulk is not None:
@@ -60,8 +81,9 @@ class Sender:
     """Sends frames to peers. Reads their addresses and the frames from `outbox`, and reports errors on `failures`."""
 
     def __init__(
-        self, channels: Channels, *, process_id: bytes, resolver: NameResolver, port_keys: tuple[bytes, ...] = (b"",)
-    ) -> None:
+        self, channels: Channels, *, process_id: bytes, resolver: NameResolver, port_keys: tuple[bytes, ...] = (b"",),
+        clock: Callable[[], int] = monotonic.now_ms,
+    ) -> None:  # fmt: skip
         """Create the channel ends. `port_keys` are the public keys to try in handshakes (see `security.curve`).
 
         Routing IDs start with `process_id` and are never reused, because a ROUTER could otherwise confuse a closing
@@ -69,6 +91,7 @@ class Sender:
         """
         self._context = channels.context
         self._process_id = process_id
+        self._now_ms = clock
         self._connection_count = 0  # connections so far
         self._outbox = channels.source("outbox")
         self._failures = channels.sink("failures")
@@ -96,7 +119,7 @@ class Sender:
         """Run one event-loop iteration. Return False if the outbox is closed."""
         timeout_ms = NON_MEMBER_TIMEOUT_MS if self._non_members else None
         if self._recheck_at_ms is not None:
-            timeout_ms = max(0, self._recheck_at_ms - monotonic.now_ms())
+            timeout_ms = max(0, self._recheck_at_ms - self._now_ms())
         for ready in self._readiness.wait(timeout_ms):
             if isinstance(ready, int):
                 self._resolver.poll()
@@ -107,7 +130,7 @@ class Sender:
             if not parts[0].bytes:
                 return False
             self._handle(parts)
-        now_ms = monotonic.now_ms()
+        now_ms = self._now_ms()
         if self._recheck_at_ms is not None and now_ms >= self._recheck_at_ms:
             self._connect()
         while self._non_members and self._non_members[0][1] <= now_ms:
@@ -120,9 +143,9 @@ class Sender:
         kind = parts[0].bytes
         if kind == FRAMES:
             for peer, frame in zip(parts[1::2], parts[2::2], strict=True):
-                self._send(peer.bytes, frame)
+                self._send(peer.bytes, frame, is_piece=False)
         elif kind == PIECES:
-            self._send_piece(parts[1].bytes, parts[2])
+            self._send(parts[1].bytes, parts[2], is_piece=True)
         elif kind == PEERS:
             self._peers = {peer.id.encode(): peer for peer in _peers.decode(parts[1].bytes)}
             self._connect()
@@ -130,12 +153,33 @@ class Sender:
             for port_key in self._port_keys:
                 self._send_to_non_member(port_key, parts[1].bytes.decode(), parts[2].bytes)
 
-    def _send(self, peer: bytes, frame: zmq.Frame) -> None:
+    def _send(self, peer: bytes, frame: zmq.Frame, *, is_piece: bool) -> None:
         connection = self._connections.get(peer)
         if connection is None:
             if peer in self._peers:
                 self._lost.add(peer)
-            return
+        elif connection.is_monitored and not connection.is_up:
+            self._hold(peer, connection, HeldFrame(frame, is_piece, self._now_ms() + HELD_MS_MAX))
+        elif is_piece:
+            self._send_piece(peer, connection, frame)
+        else:
+            self._send_frame(peer, connection, frame)
+
+    def _hold(self, peer: bytes, connection: Connection, frame: HeldFrame) -> None:
+        connection.discard_expired(self._now_ms())
+        if len(connection.held) < SEND_HWM:
+            connection.held.append(frame)
+        else:
+            self._full[peer] += 1
+
+    def _send_held(self, peer: bytes, connection: Connection) -> None:
+        connection.dealer.getsockopt(zmq.EVENTS)  # Lets the socket see a connection that has only just been made.
+        connection.discard_expired(self._now_ms())
+        while connection.held:
+            held = connection.held.popleft()
+            self._send(peer, held.frame, is_piece=held.is_piece)
+
+    def _send_frame(self, peer: bytes, connection: Connection, frame: zmq.Frame) -> None:
         try:
             connection.dealer.send(frame, NOW, copy=False)
         except zmq.Again:
@@ -144,11 +188,7 @@ class Sender:
             else:
                 self._full[peer] += 1
 
-    def _send_piece(self, peer: bytes, piece: zmq.Frame) -> None:
-        connection = self._connections.get(peer)
-        if connection is None:
-            self._send(peer, piece)  # Reports the peer as lost.
-            return
+    def _send_piece(self, peer: bytes, connection: Connection, piece: zmq.Frame) -> None:
         try:
             if connection.bulk is None:
                 connection.bulk = external_socket(self._context, zmq.DEALER)
@@ -179,7 +219,7 @@ class Sender:
             endpoint = known[0] if known else ""
             if connection is None or (connection.target, connection.endpoint) != (target, endpoint):
                 complete &= self._replace(peer, target, endpoint)
-        self._recheck_at_ms = None if complete and not self._resolver.in_use else monotonic.now_ms() + RECHECK_MS
+        self._recheck_at_ms = None if complete and not self._resolver.in_use else self._now_ms() + RECHECK_MS
 
     def _replace(self, peer: bytes, target: PeerAddress, endpoint: str) -> bool:
         """Open or replace the connection to a peer. Return False if no descriptor is available."""
@@ -189,6 +229,7 @@ class Sender:
         try:
             dealer = external_socket(self._context, zmq.DEALER)
             set_curve_client(dealer, self._port_keys[self._choices[peer].place])
+            dealer.immediate = True  # Discard the queue when the connection is lost.
             self._connection_count += 1
             dealer.routing_id = b"%s-%d" % (self._process_id, self._connection_count)
             monitor = dealer.get_monitor_socket(WATCHED)
@@ -198,8 +239,9 @@ class Sender:
             self._lost.add(peer)
             return False
         monitor.linger = 0
-        connect(dealer, endpoint)  # If this fails, sends report a full queue.
-        self._connections[peer] = Connection(target, endpoint, dealer, monitor)
+        is_valid = connect(dealer, endpoint)  # Otherwise, sends report a full queue.
+        is_monitored = is_valid and not endpoint.startswith("inproc:")
+        self._connections[peer] = Connection(target, endpoint, dealer, monitor, is_monitored)
         self._readiness.watch(monitor)
         return True
 
@@ -221,6 +263,7 @@ class Sender:
             connection.is_up = event == zmq.EVENT_HANDSHAKE_SUCCEEDED
             if connection.is_up:
                 choice.on_success()
+                self._send_held(peer, connection)
                 continue
             self._lost.add(peer)
             connection.close_bulk()  # Its queued pieces must not be delivered after a reconnection.
@@ -238,7 +281,7 @@ class Sender:
             return
         if peer in self._connections:
             self._disconnect(peer)
-        self._recheck_at_ms = monotonic.now_ms() + KEY_RETRY_MS
+        self._recheck_at_ms = self._now_ms() + KEY_RETRY_MS
         if choice.is_first_failed_cycle:
             offer(self._failures, [KEY_REJECTED, peer, target.address.encode()])
 
@@ -258,7 +301,7 @@ class Sender:
         except zmq.Again:
             dealer.close(0)
             return
-        self._non_members.append((dealer, monotonic.now_ms() + NON_MEMBER_TIMEOUT_MS))
+        self._non_members.append((dealer, self._now_ms() + NON_MEMBER_TIMEOUT_MS))
 
     def _close(self) -> None:
         for peer in list(self._connections):
