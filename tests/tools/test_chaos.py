@@ -1,6 +1,7 @@
 """Chaos plans, verdicts, and each kind of fault on a small cluster."""
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -40,6 +41,7 @@ from fault_tests.workloads.clients import clients_of
 from fault_tests.workloads.workers import working
 from harness.cluster import wait_until
 from msgspec.structs import replace
+from support.hosts import needs_hosts
 
 from zdynamo import Client
 
@@ -139,6 +141,28 @@ def test_slow_or_failed_calls_around_a_fault_violate_service() -> None:
     assert violations(run, kill, slow) == {"service": 1}
     assert violations(run, kill, failed) == {"service": 1}
     assert violations(Header("kills", 1, 3), kill, slow, failed) == {}
+
+
+def test_a_late_rejoin_violates_resume_only_after_link_faults() -> None:
+    cut = FaultRecord(kind="cut", what="a and b cut", at_ms=0, ended_ms=1, rejoined_s=10.1, must_rejoin_s=10)
+
+    assert violations(cut) == {"resume": 1}
+    assert violations(replace(cut, rejoined_s=9.9)) == violations(replace(cut, must_rejoin_s=0)) == {}
+
+
+def test_without_nftables_the_command_says_so_and_uses_the_relay(tmp_path: Path) -> None:
+    plan = tmp_path / "cut.toml"
+    plan.write_text("steps = 1\nmemory = true\ncalm_s = [0.2, 0.2]\nfault_s = [0.5, 0.5]\n[faults.cut]\n")
+    command = [sys.executable, CHAOS, f"--plan={plan}", "--rate=100"]
+
+    relayed, refused = (
+        subprocess.run([*command, *flags], env=os.environ | {"PATH": ""}, capture_output=True, text=True, check=False)
+        for flags in ([], ["--network=namespaces"])
+    )
+
+    assert relayed.returncode == 0
+    assert "nftables, util-linux, so link faults use a TCP relay" in relayed.stderr.splitlines()[0]
+    assert (refused.returncode, refused.stderr.count("\n")) == (2, 1)
 
 
 def test_only_a_disk_fault_explains_a_node_exit() -> None:
@@ -311,10 +335,13 @@ def test_command_rejects_an_invalid_plan_in_one_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_each_kind_of_fault_is_injected_without_violations(tmp_path: Path) -> None:
+@pytest.mark.parametrize("network", ["relay", pytest.param("namespaces", marks=needs_hosts)])
+def test_each_kind_of_fault_is_injected_without_violations(tmp_path: Path, network: str) -> None:
     kinds = sorted(set(KINDS) - {"kill", "full-disk", "lost-disk", "stuck"})
+    kinds = [kind for kind in kinds if network == "relay" or KINDS[kind].needs == "relay"]
     plan = Plan(
-        steps=1, calm_s=(0.2, 0.2), fault_s=(0.6, 0.6), detect_s=1.0, load=SMALL, faults={kind: {} for kind in kinds}
+        steps=1, calm_s=(0.2, 0.2), fault_s=(0.6, 0.6), detect_s=1.0, load=SMALL, faults={kind: {} for kind in kinds},
+        network=network,
     )  # fmt: skip
     recorder = Recorder()
 

@@ -9,6 +9,7 @@ reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan
     tools/chaos.py --plan resize --rounds 1 three nodes join, and three leave; also --rate
     tools/chaos.py --plan watch-and-types      watches, counters, sets and maps, with kills, a join and a leave
     tools/chaos.py --plan release --seconds 1800    upgrade from 0.2, then all features, a backup and a restore
+    tools/chaos.py --plan outages           drop packets for up to 100 s at a time; requires root
     tools/chaos.py --list
     tools/chaos.py --kills 3 --seed 7 --json
     tools/chaos.py --nodes 5 --history history.jsonl
@@ -18,6 +19,9 @@ reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan
 
 The linearizable workload uses compare-and-set, counters and locks in an additional bucket. A plan's [linearizable]
 table also enables the workload. With "eventual", the workload only puts and gets, in an eventually consistent bucket.
+
+With link faults, each node runs in its own network namespace, and nftables drops packets between them. That requires
+root, nft and ip. Otherwise, and with --network relay, connections pass through a TCP relay, which hides TCP's backoff.
 
 With --storage memory, a killed node loses its data. Until the node recovers, only the other replicas have that data.
 
@@ -42,6 +46,7 @@ from typing import IO, Annotated, Literal
 
 from harness.background import background_thread
 from harness.cluster import run_folder
+from harness.hosts import why_unavailable
 from harness.output import Progress
 from harness.runner import Seed, exit_with_list, random_seed, replay_command
 from msgspec import Struct, field
@@ -49,7 +54,7 @@ from msgspec import Struct, field
 from fault_tests.experiment import plan as plans
 from fault_tests.experiment.history import FaultRecord, Line, Recorder, check_complete, read
 from fault_tests.experiment.linearizable_verdict import operations_in
-from fault_tests.experiment.plan import LinearizablePlan, Plan, PlanError
+from fault_tests.experiment.plan import LinearizablePlan, Network, Plan, PlanError
 from fault_tests.experiment.run import run_plan
 from fault_tests.experiment.verdict import Verdict, judge, show
 from fault_tests.faults.tmpfs import may_mount, reexec_in_mount_namespace
@@ -70,6 +75,7 @@ class Options(Struct):
     seconds: Annotated[float | None, "start no new step after N seconds, and soak until then"] = None
     nodes: Annotated[int | None, "number of nodes"] = None
     storage: Annotated[Literal["rocksdb", "memory"] | None, "storage engine"] = None
+    network: Annotated[Network | None, "how to inject link faults (default: namespaces, if possible)"] = None
     workers: Annotated[int | None, "number of load threads"] = None
     rate: Annotated[float | None, "total operations per second"] = None
     linearizable: Annotated[
@@ -90,6 +96,7 @@ def load_plan(options: Options) -> tuple[str, Plan]:
     plan.steps = options.steps or plan.steps
     plan.seconds = options.seconds or plan.seconds
     plan.nodes = options.nodes or plan.nodes
+    plan.network = options.network or plan.network
     plan.load.workers = options.workers or plan.load.workers
     plan.load.rate = options.rate or plan.load.rate
     if options.storage:
@@ -120,6 +127,10 @@ def record_history(options: Options) -> list[Line]:
     if any(kind.needs == "mounts" for kind in plan.kinds()) and not may_mount():
         reexec_in_mount_namespace()
         note("full-disk faults will be SKIPPED: mounting requires root or unprivileged user namespaces")
+    if plan.wants_hosts and (reason := why_unavailable()):
+        if options.network:
+            raise PlanError(f"--network namespaces: {reason}")
+        note(f"{reason}, so link faults use a TCP relay, which hides TCP's backoff")
     note(f"to repeat this run: {replay_command('tools/chaos.py', options, omit=('history', 'export', 'keep'))}")
     with run_folder("chaos", options.keep) as folder, ExitStack() as stack, progress_bar(name, plan.steps) as progress:
         file = stack.enter_context(_open_output("--history", options.history, "wb")) if options.history else None

@@ -14,6 +14,7 @@ import ctypes
 import json
 import os
 import shutil
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
@@ -33,6 +34,7 @@ DELAY_TABLE = 7  # The routing table that leads to the delay line.
 PROGRAMS = {"ip": "iproute2", "nft": "nftables", "nsenter": "util-linux"}  # With their Debian packages.
 CLONE_NEWNET = 0x40000000
 OWN_NAMESPACE = "/proc/thread-self/ns/net"
+ESTABLISHED = "01"  # In /proc/net/tcp.
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -48,6 +50,7 @@ class Link(Struct, frozen=True, kw_only=True):
 
 
 Links = Mapping[tuple[str, str], Link]  # By source and target.
+Address = tuple[str, int]
 
 
 def why_unavailable() -> str:
@@ -56,6 +59,8 @@ def why_unavailable() -> str:
         return f"network namespaces require root and the packages {', '.join(missing)}"
     try:
         os.close(_create_namespace())
+        with open(OWN_NAMESPACE, "rb") as own:  # The root of a user namespace could not return.
+            _check(_libc.setns(own.fileno(), CLONE_NEWNET))
     except OSError as error:
         return f"network namespaces require root ({error.strerror})"
     return ""
@@ -117,6 +122,16 @@ class Hosts:
         """Change one of a host's `net.ipv4` kernel settings, such as `tcp_retries2`."""
         with self.entered(name):
             Path("/proc/sys/net/ipv4", setting).write_text(str(value))
+
+    def connections(self, name: str) -> set[tuple[Address, Address]]:
+        """Return the local and remote address of a host's TCP connections that are established and not backing off."""
+        with self.entered(name):
+            rows = [line.split() for line in Path("/proc/thread-self/net/tcp").read_text().splitlines()[1:]]
+        return {
+            (_parse_address(local), _parse_address(remote))
+            for _, local, remote, state, _, _, retransmissions, *_ in rows
+            if state == ESTABLISHED and not int(retransmissions, 16)
+        }
 
     def links_of(self, name: str, link: Link, *, clients: bool = False) -> Links:
         """Return both directions between a host and the other hosts, and optionally the clients."""
@@ -206,6 +221,11 @@ def _create_namespace() -> int:
 
     with ThreadPoolExecutor(1) as thread:  # Only the thread that calls `unshare` moves.
         return thread.submit(create).result()
+
+
+def _parse_address(text: str) -> Address:
+    ip, port = (int(part, 16) for part in text.split(":"))
+    return socket.inet_ntoa(ip.to_bytes(4, sys.byteorder)), port
 
 
 def _check(result: int) -> None:

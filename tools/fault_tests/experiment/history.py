@@ -153,7 +153,8 @@ class FaultRecord(Struct, tag="fault", kw_only=True):
     ended_ms: int = -1
     waited: bool = False  # Whether the run waited for the victim to be marked down.
     detected_s: float | None = None  # Time until all other nodes marked the victim down.
-    rejoined_s: float | None = None  # Time from the fault's end until all nodes saw each other alive.
+    rejoined_s: float | None = None  # Time from the fault's end until replication and gossip worked between all nodes.
+    must_rejoin_s: float = 0.0  # If set, the limit on `rejoined_s`.
     skipped: str = ""  # Reason why the fault was not injected.
 
 

@@ -39,6 +39,7 @@ Seconds = Annotated[float, Meta(ge=0, le=86_400)]
 Span = tuple[Seconds, Seconds]  # Bounds of a uniform distribution.
 Plain = bool | int | float | str
 Setting = Plain | list[Plain] | dict[str, Plain | list[Plain]]
+Network = Literal["namespaces", "relay"]
 T = TypeVar("T")
 
 
@@ -135,6 +136,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     about: str = ""
     nodes: Annotated[int, Meta(ge=1, le=26)] = 3
     memory: bool = False
+    network: Network = "namespaces"  # For link faults. Without root, the relay is used instead.
     steps: Annotated[int, Meta(ge=0)] = 10  # Maximum number of steps.
     seconds: Seconds = 0  # No step starts after this time. If zero, all steps run.
     joining: Annotated[int, Meta(ge=0)] = 0  # Number of nodes that join, and that leave, in each step.
@@ -166,6 +168,11 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     def has_sidecars(self) -> bool:
         """Whether the nodes run their HTTP and Redis sidecars."""
         return bool(self.upgrade_from or (self.linearizable and self.linearizable.redis_workers))
+
+    @property
+    def wants_hosts(self) -> bool:
+        """Whether the plan has link faults that should drop real packets."""
+        return self.network == "namespaces" and any(kind.needs == "relay" for kind in self.kinds())
 
     def kinds(self) -> list[Fault]:
         """Return the plan's faults with their settings. Raises: PlanError."""

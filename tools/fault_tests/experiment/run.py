@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.cluster import wait_until
+from harness.hosts import why_unavailable
 from harness.output import Progress
 from msgspec.structs import replace
 
@@ -44,6 +45,7 @@ from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import ClusterFailed
 
 REJOIN_SECONDS = 60.0  # Timeout for all nodes to see each other alive after the faults.
+RESUME_SECONDS = 10.0  # After link faults alone, replication and gossip must resume within this time.
 RECOVERED_SECONDS = 120.0  # Timeout for refilling a lost disk.
 CHANGE_SECONDS = 180.0  # Timeout for rebalancing after a join or leave.
 POLL_SECONDS = 0.1  # Polling interval during rebalancing.
@@ -239,14 +241,16 @@ class Experiment:
         started = time.monotonic()
         self._restart_exited(*ended)
         deadline = started + REJOIN_SECONDS
-        while not self._cluster.all_alive():
+        while not self._cluster.has_resumed():
             self._restart_exited(*ended)
             if time.monotonic() > deadline:
                 raise ClusterFailed(
                     f"some nodes have not rejoined {REJOIN_SECONDS:.0f} s after the faults were cleared"
                 )
             time.sleep(0.05)
+        only_links = all(KINDS[record.kind].needs == "relay" for record in ended)
         for record in ended:
+            record.must_rejoin_s = RESUME_SECONDS if only_links else 0.0
             record.rejoined_s = round(time.monotonic() - started, 3)
             self._recorder.add(record)
         if self._cluster.lost_disk:
@@ -324,10 +328,13 @@ def _run_under_load(
 
 
 def cluster_of(plan: Plan, seed: int, folder: Path) -> ChaosCluster:
-    """Create a cluster with the TCP relay, adjustable clocks, resizable disks and sidecars that the plan requires."""
+    """Create a cluster with the network, adjustable clocks, resizable disks and sidecars that the plan requires."""
     needs: set[Facility] = {kind.needs for kind in plan.kinds() if kind.needs}
     if plan.has_sidecars:
         needs.add("sidecars")
+    if plan.wants_hosts and not why_unavailable():
+        needs.remove("relay")
+        needs.add("hosts")
     return ChaosCluster(
         nodes=plan.nodes,
         clients=plan.load.clients,

@@ -56,6 +56,7 @@ GUARANTEES = (
     "nothing-left-over",
     "no-crash",
     "service",
+    "resume",
 )
 SHOWN = 10  # Violations in the human-readable output. --json lists up to VIOLATIONS_MAX.
 VIOLATIONS_MAX = 100
@@ -135,7 +136,7 @@ def judge(lines: Sequence[Line]) -> Verdict:
         *check(history_of(lines)), *type_violations, *watch_violations, *resource_violations,
         *_convergence(convergence, header, injected), *_unreadable(unreadable),
         *_hints_drain(convergence), *_no_crash(exits), *_service(header, around),
-        *_left_over(lines), *_service_in_changes(header, changing, calm),
+        *_left_over(lines), *_service_in_changes(header, changing, calm), *_resume(injected),
     ]  # fmt: skip
     after_restore = _check_restored(lines, restored)
     coverage, stalls = judge_coverage(header.required, lines, violations, after_restore)
@@ -339,6 +340,13 @@ def _service_in_changes(header: Header, changing: Latency | None, calm: Latency 
         yield Violation("service", what)
     if changing.failed:
         yield Violation("service", f"{changing.failed} requests failed during rebalancing")
+
+
+def _resume(injected: Iterable[FaultRecord]) -> Iterator[Violation]:
+    for fault in injected:
+        if 0 < fault.must_rejoin_s < (fault.rejoined_s or 0):
+            late = f"{fault.rejoined_s:.1f} s after '{fault.what}', later than {fault.must_rejoin_s:g} s"
+            yield Violation("resume", f"replication and gossip resumed {late}")
 
 
 def _no_crash(exits: Iterable[NodeExit]) -> Iterator[Violation]:

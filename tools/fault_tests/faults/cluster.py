@@ -17,8 +17,10 @@ from typing import Any, Literal
 from harness.background import background_thread
 from harness.cluster import KillableCluster, kill, leave, owners_in
 from harness.disks import records_on
+from harness.hosts import Hosts
 from harness.observer import Observer
 
+from fault_tests.faults import namespaces
 from fault_tests.faults.tmpfs import FREE_MIN_MIB, SmallDisks
 from fault_tests.relay.links import SOURCE_VARIABLE, ImpairedLink
 from fault_tests.relay.process import PORT, REDIS_PORT, LoopbackNetwork, RelayProcess
@@ -32,7 +34,7 @@ TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is kille
 HAS_LEFT = "has left the cluster"  # A node's last message after a successful leave.
 NOT_VOTING = ("linearizable.catching_up", "linearizable.owners_incomplete")  # Counters of partitions.
 
-Facility = Literal["relay", "clocks", "mounts", "gateways", "sidecars"]  # Facilities that a run can require.
+Facility = Literal["relay", "hosts", "clocks", "mounts", "gateways", "sidecars"]  # Facilities that a run can require.
 
 
 class ChaosCluster(KillableCluster):
@@ -47,6 +49,7 @@ class ChaosCluster(KillableCluster):
 
         `settings` applies to all nodes, by section and key. `needs` lists the facilities that the planned faults
         require. `joining` is the number of nodes that may join later. `names` replaces the default node names.
+        With "hosts", the calling thread is in the cluster's private network until `stop`.
         """
         all_names = list(names) or node_names(nodes + joining)
         super().__init__(nodes=nodes, folder=folder, memory=memory, http="sidecars" in needs, names=all_names)
@@ -63,9 +66,12 @@ class ChaosCluster(KillableCluster):
         self._exits: list[str] = []  # Unrequested exits and unclean shutdowns.
         self._relay: RelayProcess | None = None
         folder.mkdir(parents=True, exist_ok=True)
-        for child in self.children:
-            self._prepare(child)
-        self._observer = Observer({child.name: child.address for child in self.children})
+        with ExitStack() as stack:
+            self.hosts = stack.enter_context(Hosts(all_names, self.network.clients)) if "hosts" in needs else None
+            for child in self.children:
+                self._prepare(child)
+            self._observer = Observer({child.name: child.address for child in self.children})
+            self._cleanup = stack.pop_all()
 
     @property
     def names(self) -> list[str]:
@@ -75,6 +81,12 @@ class ChaosCluster(KillableCluster):
     @property
     def has_relay(self) -> bool:
         return "relay" in self._needs
+
+    def source_of(self, client: str) -> str:
+        """Return the host that identifies a client's links, or an empty string if links cannot be impaired."""
+        if self.hosts:
+            return self.hosts.ip(client)
+        return self.network.client(client) if self.has_relay else ""
 
     def start(self) -> None:
         """Start the relay if one is needed, and all nodes. Raises: ClusterFailed."""
@@ -106,11 +118,14 @@ class ChaosCluster(KillableCluster):
         if self._relay:
             self._relay.close()
         self.disks.unmount()
+        self._cleanup.close()
 
     def impair(self, links: Iterable[ImpairedLink]) -> None:
         """Impair the given links and restore all other links."""
         if self._relay:
             self._relay.impair(links)
+        if self.hosts:
+            namespaces.impair(self.hosts, links)
 
     def child(self, name: str) -> Child:
         return next(child for child in self.children if child.name == name)
@@ -273,6 +288,10 @@ class ChaosCluster(KillableCluster):
         seen = self._observer.states(self.names)
         return all(seen.get(at, {}).get(name) == "alive" for at in self.names for name in self.names)
 
+    def has_resumed(self) -> bool:
+        """Return True if replication and gossip work between all nodes. Only hosts reveal the state of gossip."""
+        return self.all_alive() and (self.hosts is None or namespaces.are_connected(self.hosts, self.names))
+
     def _total(self, count: Callable[[NodeDescription], int]) -> int | None:
         names = self.names
         statuses = self._observer.descriptions(names)
@@ -313,6 +332,10 @@ class ChaosCluster(KillableCluster):
             if self.network.has_gateways:
                 node["redis_port"] = REDIS_PORT
                 child.environment[SOURCE_VARIABLE] = child.name
+        if self.hosts:
+            child.port, child.address = PORT, f"{self.hosts.ip(child.name)}:{PORT}"
+            child.program = [*self.hosts.command(child.name), *child.program]
+            settings.setdefault("node", {}).update(host=self.hosts.ip(child.name), insecure=True)
         if "sidecars" in self._needs:
             child.redis_port = child.port + PORTS_USED
         if "clocks" in self._needs:

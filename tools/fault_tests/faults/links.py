@@ -8,7 +8,7 @@ from fault_tests.relay.links import ImpairedLink, Impairment, both_ways
 
 
 class LinkFault(Fault):
-    """A network fault, which requires all links to pass through the relay."""
+    """A network fault, which requires all links to pass through the relay, or through the router of the namespaces."""
 
     needs: ClassVar[Facility | None] = "relay"
 
@@ -105,15 +105,18 @@ class SlowLinks(LinkFault):
 
 
 class LossyLinks(LinkFault):
-    """Resets and stalls a node's links at random, which is how packet loss appears over TCP."""
+    """Drops a share of a node's packets. The relay cannot do that, and resets and stalls connections instead."""
 
+    loss: Share = 0.05
     resets_per_s: NonNegative = 0.2  # Per connection.
     stalls_per_s: NonNegative = 1.0
     stall_ms: Positive = 200.0
 
     def inject(self, targets: Targets) -> ActiveFault:
         victim = targets.victim()
-        lossy = Impairment(resets_per_s=self.resets_per_s, stalls_per_s=self.stalls_per_s, stall_ms=self.stall_ms)
+        lossy = Impairment(
+            loss=self.loss, resets_per_s=self.resets_per_s, stalls_per_s=self.stalls_per_s, stall_ms=self.stall_ms
+        )
         return ActiveFault(f"links of {victim} lossy", links=_all_links(victim, targets, lossy))
 
 

@@ -20,6 +20,7 @@ class Impairment(Struct, frozen=True, forbid_unknown_fields=True):
     resets_per_s: float = 0.0  # Mean rate per connection.
     stalls_per_s: float = 0.0
     stall_ms: float = 0.0  # Duration of a stall, which models the retransmission of a lost packet.
+    loss: float = 0.0  # Share of dropped packets. It replaces resets and stalls in network namespaces.
 
     def __add__(self, other: "Impairment") -> "Impairment":
         """Combine two impairments of the same link."""
@@ -31,6 +32,7 @@ class Impairment(Struct, frozen=True, forbid_unknown_fields=True):
             resets_per_s=self.resets_per_s + other.resets_per_s,
             stalls_per_s=self.stalls_per_s + other.stalls_per_s,
             stall_ms=max(self.stall_ms, other.stall_ms),
+            loss=max(self.loss, other.loss),
         )
 
 

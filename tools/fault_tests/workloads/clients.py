@@ -39,7 +39,7 @@ def clients_of(cluster: ChaosCluster, deadline_ms: int) -> list[LoadClient]:
 
 def client_at(cluster: ChaosCluster, name: str, deadline_ms: int) -> LoadClient:
     """Create a client. With network faults, `name` selects the source address that identifies the client's links."""
-    return LoadClient(name, cluster.addresses, deadline_ms, cluster.network.client(name) if cluster.has_relay else "")
+    return LoadClient(name, cluster.addresses, deadline_ms, cluster.source_of(name))
 
 
 class RetryTracker(zmq.Context[Any]):
