@@ -186,6 +186,7 @@ def test_the_backup_and_the_dumps_of_created_buckets_still_work(version):
     expected = unpack(version, Path())
     level = membership_in(Path("a")).level
     del expected["values"]["default/unflushed"]
+    flags = ["--full-speed", f"--timeout-ms={SETUP_MS}"]
     environment = {"ZDYNAMO_NODES": address("a"), "ZDYNAMO_TOKEN": expected["token"]}
 
     assert zdynamo("restore", "backups", "--data=.", "--force").returncode == 0
@@ -194,9 +195,9 @@ def test_the_backup_and_the_dumps_of_created_buckets_still_work(version):
         assert read_created_buckets(client) == expected["created"]
         for bucket in CREATED_BUCKETS:
             old_dump = Path(f"dump-{bucket}.jsonl").read_bytes()
-            assert zdynamo("dump", "--full-speed", f"--bucket={bucket}", **environment).stdout == old_dump
+            assert zdynamo("dump", *flags, f"--bucket={bucket}", **environment).stdout == old_dump
             client.clear(bucket=bucket)
-            assert zdynamo("load", "--full-speed", stdin=old_dump, **environment).returncode == 0
+            assert zdynamo("load", *flags, stdin=old_dump, **environment).returncode == 0
         loaded = {name: value for name, (value, *_) in read_created_buckets(client).items()}
 
     assert loaded == {name: value for name, (value, *_) in expected["created"].items()}

@@ -4,13 +4,13 @@ import re
 import subprocess
 import sys
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import pytest
 from generate import interface, redis_interface
 from harness.releases import COMMITS
 from support.http_server import http_server
 from support.ipc_cluster import ipc_cluster
+from support.redis_gateway import BUCKET_SETTINGS, redis_gateway
 
 from zdynamo.compat.names import FORMER_LOG_EVENTS
 
@@ -72,13 +72,17 @@ def test_the_interface_contains_the_interface_of_every_release(tmp_path, monkeyp
     """This leaves out only the output that needs a disk or another process."""
     commands = [command for command in interface.COMMANDS if not re.match(SLOW_COMMANDS, command)]
 
-    with ipc_cluster(3) as cluster, http_server(cluster) as http:
-        address, redis_port = cluster.address("a"), urlsplit(cluster.start_redis_gateway()).port
+    with (
+        ipc_cluster(3, buckets=BUCKET_SETTINGS) as cluster,
+        http_server(cluster) as http,
+        redis_gateway(cluster) as redis,
+    ):
+        address = cluster.address("a")
         monkeypatch.setenv("ZDYNAMO_NODES", address)
         monkeypatch.setenv("ZDYNAMO_NODE_HTTP_PORT", str(http.port))
         facts = [*interface.source_facts(), *interface.client_facts(address), *interface.http_facts(http.port)]
         facts += interface.output_facts(commands, str(tmp_path))
-        facts += redis_interface.gateway_facts(redis_port, address)
+        facts += redis_interface.gateway_facts(redis.port, address)
 
     assert_nothing_is_lost(facts, skipping=rf"^(json |exit `)({SLOW_COMMANDS})")
 

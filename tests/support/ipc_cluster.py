@@ -43,7 +43,7 @@ class IpcCluster(InProcessCluster):
 
 
 @contextmanager
-def ipc_cluster(nodes: int) -> Iterator[IpcCluster]:
-    with tempfile.TemporaryDirectory() as folder, IpcCluster(folder, Shape(nodes=nodes)) as cluster:
+def ipc_cluster(nodes: int, **shape) -> Iterator[IpcCluster]:
+    with tempfile.TemporaryDirectory() as folder, IpcCluster(folder, Shape(nodes=nodes, **shape)) as cluster:
         cluster.wait_until_ready()
         yield cluster

@@ -72,6 +72,7 @@ COMMANDS = (
     "load {directory}/lines.jsonl", "delete --prefix loaded --yes", "bucket recover --accept-data-loss", "join c",
     "upgrade status", "upgrade finalize", "compact", "health", "check-merge zdynamo.merge:maximum --examples 5",
 )  # fmt: skip
+WITHOUT_TIMEOUT = ("bench", "check-merge", "restore", "simulate")  # The other commands accept --timeout-ms.
 LINES = '{"key": "loaded", "value": 1}\n'  # The input of `load`.
 PATHS = ("/healthz", "/readyz", "/kvstore/expiring", "/v1/buckets/default/keys", "/v1/buckets/default/keys/missing")
 VARIABLE_FIELDS = re.compile(
@@ -261,8 +262,9 @@ def output_facts(commands: Iterable[str], directory: str) -> Facts:
         if arguments[0] not in program.commands or ("--bucket" in arguments and "bucket" not in program.commands):
             continue
         end = arguments.index("--") if "--" in arguments else len(arguments)
+        flags = ["--json"] + [f"--timeout-ms={TIMEOUT_S * 1000}"] * (arguments[0] not in WITHOUT_TIMEOUT)
         with redirect_stdout(io.TextIOWrapper(io.BytesIO())) as output:
-            code = cli.main([*arguments[:end], "--json", *arguments[end:]])
+            code = cli.main([*arguments[:end], *flags, *arguments[end:]])
         if arguments[0] != "safe":  # Its verdict depends on timing.
             yield f"exit `{command}` {code}"
         output.seek(0)

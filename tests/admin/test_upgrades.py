@@ -1,0 +1,37 @@
+"""The document of `zdynamo upgrade status`."""
+
+import pytest
+from msgspec.structs import replace
+from support.snapshots import description, snapshot
+
+from zdynamo.admin.upgrades import upgrade_document
+from zdynamo.protocol.levels import FeatureLevel
+
+
+def node(name, active, prepared, *, version="0.4.0", highest_level=3):
+    level = FeatureLevel(active, prepared)
+    return replace(description(name), level=level, version=version, highest_level=highest_level)
+
+
+@pytest.mark.parametrize(
+    ("levels", "finalized", "can_roll_back", "oldest_release"),
+    [
+        ([(1, 1), (1, 1)], False, True, "0.2"),
+        ([(1, 1), (1, 2)], False, True, "0.3"),
+        ([(2, 2), (2, 2)], False, True, "0.3"),
+        ([(2, 2), (2, 3)], False, False, "0.4"),
+        ([(3, 3), (3, 3)], True, False, "0.4"),
+        ([(4, 4), (4, 4)], True, False, None),
+    ],
+)
+def test_the_highest_prepared_level_limits_a_rollback(levels, finalized, can_roll_back, oldest_release):
+    document = upgrade_document(snapshot(node("a", *levels[0]), node("b", *levels[1])))
+
+    assert (document["finalized"], document["can_roll_back"]) == (finalized, can_roll_back)
+    assert document["oldest_release"] == oldest_release
+
+
+def test_a_node_of_the_previous_release_is_an_obstacle():
+    nodes = node("a", 2, 2), node("b", 2, 2, version="0.3.0", highest_level=2)
+
+    assert upgrade_document(snapshot(*nodes))["obstacles"] == ["b runs zdynamo 0.3.0: upgrade it to 0.4 or later"]
