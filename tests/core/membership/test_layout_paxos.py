@@ -204,6 +204,18 @@ def test_a_lost_vote_cannot_lead_to_a_second_layout(forgets: Callable[[Voters, N
     assert {voters.number(name) for name in "abc"} == {2}
 
 
+def test_half_of_the_voters_decide_nothing() -> None:
+    voters = Voters("abcd", 1)
+    voters.talk("abcd")
+
+    voters.propose("a")
+    voters.talk("ab")
+    assert voters.number("a") == 1
+
+    voters.talk("abc")
+    assert voters.number("a") == 2
+
+
 def test_a_rejection_is_not_applied_to_a_later_proposal() -> None:
     """Both proposals have the same proposer, and the first is delayed."""
     voters = Voters("abc", 1)
