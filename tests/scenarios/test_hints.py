@@ -53,6 +53,18 @@ def test_with_two_of_three_owners_down_writes_are_accepted_read_and_handed_off(s
     assert [stored_values(simulation, name, b"k") for name in FIVE if name not in (here, *gone)] == [set(), set()]
 
 
+def test_a_coordinator_that_is_the_only_fallback_counts_towards_a_read() -> None:
+    simulation = cluster(names=FIVE[:4])
+    here, *gone = owners(simulation, b"k")
+    (fallback,) = {*FIVE[:4]} - {here, *gone}
+    put(simulation, here, b"k", b"v", w=3)
+
+    take_down(simulation, *gone)
+
+    assert values(get(simulation, fallback, b"k")) == {b"v"}
+    assert isinstance(get(simulation, fallback, b"k", pr=2), QuorumNotMet)
+
+
 def test_with_all_owners_down_two_fallbacks_accept_a_write() -> None:
     simulation = five()
     gone = owners(simulation, b"k")

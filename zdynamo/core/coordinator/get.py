@@ -170,7 +170,7 @@ class Reads(Service):
             if not (is_get and entry.origin in budget.exhausted):
                 local = self._replica.read_as_coordinator(entry.key, placement) or NO_LOCAL_COPY
                 if entry.needed_min and local is NO_LOCAL_COPY:  # A fallback counts even before it has a copy.
-                    local = ReplicaFetched(0, False, self._partitions[entry.partition].round, b"")
+                    local = self._empty_copy(entry)
                 size = len(local.record)
                 if size <= SMALL_BYTES or not is_get or budget.reserve(entry.origin, size, free_bytes):
                     entry.local, entry.record = local, decode_stored(local.record) if size else EMPTY
@@ -180,6 +180,10 @@ class Reads(Service):
             effects += self.shed(entry)
         self._pending.bytes_in_flight += read.buffered_bytes
         return effects
+
+    def _empty_copy(self, entry: ReadEntry) -> ReplicaFetched:
+        """Return this node's response as a fallback that does not have the key."""
+        return ReplicaFetched(0, False, self._partitions[entry.partition].round, b"")
 
     def shed(self, entry: ReadEntry) -> list[Effect]:
         """Ask the client to retry a get that exceeds a budget."""
@@ -197,6 +201,8 @@ class Reads(Service):
         if not is_strict and (self._peer_timeouts.lost or len(others) + is_owner < len(owners)):
             others, fallbacks = self._preference_list.read_targets(entry.key, placement)
         available = len(others) + (is_owner if is_strict else len(fallbacks) + has_copy)
+        if others and available + 1 == needed and not (has_copy or is_strict):  # This node is the last fallback.
+            entry.local, available = self._empty_copy(entry), needed
         if 0 < entry.needed_min <= available < needed:
             needed = available
         read.quorum = ReadQuorum(needed, is_strict, fallbacks, entry.needed_min > 0)
