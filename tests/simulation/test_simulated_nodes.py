@@ -8,8 +8,10 @@ from support.scenarios import NAMES, cluster, get, put, request_id, send_request
 from zdynamo.client.api.validation import make_put
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome
 from zdynamo.core.store import DiskSpace
-from zdynamo.protocol.client import ClientAnswer, Done, Put, Refused
+from zdynamo.protocol.client import ChangeBucket, ClientAnswer, Done, Put, Refused
+from zdynamo.protocol.layouts import LayoutPromise
 from zdynamo.simulation.network import QUEUE_MAX
+from zdynamo.simulation.node import SAVE_SYNCS, SYNC_MS
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VANISHED_MS, VirtualDriver
 
@@ -202,3 +204,34 @@ def test_a_value_is_read_back_over_slow_links() -> None:
     put(simulation, "a", KEY, b"v", w=3)
 
     assert values(get(simulation, "c", KEY, r=3)) == {b"v"}
+
+
+def test_a_slow_fsync_delays_only_commits_that_sync() -> None:
+    simulation = cluster()
+    simulation.run(SYNC_MS)
+    disk, answers = simulation.disks["a"], []
+    disk.sync_ms = 400
+
+    write(simulation, "a", answers, w=1)
+    simulation.run(20)
+    assert len(answers) == 1
+    simulation.run_until(lambda: not disk.store.unsynced)
+    disk.store.durability = "always"
+    write(simulation, "a", answers, w=1)
+    simulation.run(390)
+
+    assert len(answers) == 1
+    simulation.run_until(lambda: len(answers) == 2, 100)
+
+
+def test_a_vote_is_announced_only_after_its_slow_save() -> None:
+    simulation = cluster()
+    for name in "bc":
+        simulation.disks[name].sync_ms = 400
+    promises = simulation.messages[LayoutPromise]
+
+    simulation.request("a", ChangeBucket(request_id(), "", 60_000, "new", "create", conflict="lww"), lambda _: None)
+    simulation.run(SAVE_SYNCS * 400)
+
+    assert simulation.messages[LayoutPromise] == promises
+    simulation.run_until(lambda: simulation.messages[LayoutPromise] > promises, 1_000)

@@ -66,6 +66,11 @@ class SimulatedStore(MemoryStore):
     def has_staged(self) -> bool:
         return bool(self._staged)
 
+    @property
+    def will_sync(self) -> bool:
+        """True if the next commit includes an fsync."""
+        return bool(self._staged) and (self._synced or self.durability == "always")
+
     def discard_staged(self) -> None:
         """Discard the staged changes, as a crash before the commit does."""
         self._staged.clear()
@@ -117,6 +122,7 @@ class Disk:
     kept: SavedMembership = field(default_factory=SavedMembership)
     machine_boot: str = "first boot"
     slow_ms: tuple[int, int] = (0, 0)  # Minimum and maximum duration of a commit.
+    sync_ms: int = 0  # The duration of an fsync.
 
     def copy(self, *, snapshot: bool = False) -> "Disk":
         """Copy the data directory. A `snapshot` keeps the directory's identity, so the node cannot detect it."""

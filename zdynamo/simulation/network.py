@@ -79,6 +79,10 @@ class Network:
         elif link not in self.cut and not (self.loss and self._random.random() < self.loss):
             deliver()
 
+    def connects(self, one: str, other: str) -> bool:
+        """Return True if the links between two machines are neither cut nor stalled, in either direction."""
+        return not any(link in self.cut or link in self._held for link in ((one, other), (other, one)))
+
     def isolate(self, name: str, others: Iterable[str]) -> None:
         """Cut all links between one machine and others."""
         self.cut |= between([name], others)

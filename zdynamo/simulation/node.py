@@ -1,8 +1,8 @@
 """A simulated node: the `Node` and `Membership` state machines, with a model of the threads that drive them.
 
 Messages that arrive while the node is busy form a batch. The node steps through the batch, commits once, and then
-executes the effects, batching the messages for each peer. A slow disk keeps the node busy. A paused node queues all
-input.
+executes the effects, batching the messages for each peer. A slow commit or fsync keeps the node busy, and a slow save
+keeps its membership thread busy. A paused node queues all input.
 """
 
 from collections import deque
@@ -42,6 +42,7 @@ from zdynamo.simulation.disk import Disk
 from zdynamo.system.backlog import Backlog
 
 SYNC_MS = 1_000  # Interval between fsyncs.
+SAVE_SYNCS = 2  # Saving the membership syncs its file, and then the directory.
 BUFFERED_MS = 50  # A resumed node receives its backlog within this time.
 QUEUE_MAX = 10_000  # Capacity of each input queue. Further messages are lost.
 
@@ -118,6 +119,7 @@ class SimulatedNode:
         self._requests: deque[tuple[bytes, bytes]] = deque()
         self._gossip: deque[MembershipEvent] = deque()
         self._committing = False  # A slow commit is in progress, and its effects wait for it.
+        self._saving = False  # A slow save of the membership is in progress, and its later effects wait for it.
         self._turn_due_ms = -1  # -1 if no iteration is scheduled.
         self._tick_due_ms = -1
         self._router_due_ms = -1
@@ -182,9 +184,7 @@ class SimulatedNode:
         buffered, self._buffered = self._buffered, []
         for handler in buffered:
             self._world.at(self._world.time_ms + self._world.random.randint(0, BUFFERED_MS), handler)
-        while self._gossip and self.alive:
-            self._step_router(self._gossip.popleft())
-        self._router_tick(self._router_due_ms)
+        self._resume_router()
         self._wake()
 
     def die(self) -> None:
@@ -229,13 +229,21 @@ class SimulatedNode:
             world.kill(self.name)
             return
         low, high = self.disk.slow_ms
-        if not high or not self.disk.store.has_staged:
+        delay_ms = world.random.randint(low, high) if high and self.disk.store.has_staged else 0
+        if self.disk.sync_ms and self.disk.store.will_sync:
+            delay_ms += self.disk.sync_ms
+        if delay_ms:
+            self._block(delay_ms, self._finish)
+        else:
             self._finish()
-            return
+
+    def _block(self, for_ms: int, then: Callable[[], None]) -> None:
+        """Wait for the disk, without reading any input."""
+        world = self._world
         self._committing = True
         if self._stalled_since_ms is None:
             self._stalled_since_ms = world.time_ms
-        world.at(world.time_ms + world.random.randint(low, high), self._on_slow_commit)
+        world.at(world.time_ms + for_ms, self._on_disk_done, then)
 
     def _drain_input(self, waited_ms: int) -> Incoming:
         view, self._new_view = self._new_view, None
@@ -262,11 +270,11 @@ class SimulatedNode:
             arrived.requests.append((client, codec.decode_requests(encoded)))
         return arrived
 
-    def _on_slow_commit(self) -> None:
+    def _on_disk_done(self, then: Callable[[], None]) -> None:
         if not self.alive:
             return
         self._committing = False
-        self._finish()
+        then()
         self._wake()
 
     def _interrupt(self, rest: Callable[[], None]) -> None:
@@ -286,12 +294,18 @@ class SimulatedNode:
             return
         if outgoing.effects or self.links.is_active:
             self._execute(outgoing)
-        now_ms = self._world.time_ms
+        now_ms, store = self._world.time_ms, self.disk.store
         if now_ms >= self._sync_due_ms:
-            self._sync_due_ms = now_ms + SYNC_MS
-            if self.disk.store.durability != "never":
-                self.disk.store.sync()
+            if self.disk.sync_ms and store.unsynced and store.durability != "never":
+                self._block(self.disk.sync_ms, self._sync)
+            else:
+                self._sync()
         self._schedule_tick(now_ms)
+
+    def _sync(self) -> None:
+        self._sync_due_ms = self._world.time_ms + SYNC_MS
+        if self.disk.store.durability != "never":
+            self.disk.store.sync()
 
     def _schedule_tick(self, now_ms: int) -> None:
         """Schedule the next tick. An earlier tick that is already scheduled is harmless and stays."""
@@ -329,9 +343,10 @@ class SimulatedNode:
         for addressed in outgoing.to_addresses:
             frame = codec.encode(self.node.frame("", (addressed.message,)))
             world.send(name, addressed.address.removesuffix(":peer"), frame)
-        for peer, messages in outgoing.to_peers.items():
+        for peer, batch in outgoing.to_peers.items():
             target = self.members.get(peer)
-            if target is not None:
+            messages = [each for each in batch if type(each) not in world.withheld] if world.withheld else batch
+            if target is not None and messages:
                 first, *others = self.links.send(peer, messages, partial(self._encode, peer), world.time_ms) or [b""]
                 world.send(name, target, first, messages)
                 for frame in others:
@@ -350,15 +365,28 @@ class SimulatedNode:
     def _step_router(self, event: MembershipEvent) -> None:
         if not self.alive:
             return
-        if not self.paused:
+        if not self.paused and not self._saving:
             self._execute_router_effects(self.membership.step(event, self._world.now(self.name)))
             self._schedule_router_tick()
         elif len(self._gossip) < QUEUE_MAX:
             self._gossip.append(event)
 
+    def _resume_router(self) -> None:
+        while self._gossip and self.alive and not self._saving:
+            self._step_router(self._gossip.popleft())
+        self._router_tick(self._router_due_ms)
+
+    def _on_saved(self, effects: list[MembershipEffect]) -> None:
+        if self.paused:
+            self._buffered.append(partial(self._on_saved, effects))
+        elif self.alive:
+            self._saving = False
+            self._execute_router_effects(effects, is_saved=True)
+            self._resume_router()
+
     def _router_tick(self, due_ms: int) -> None:
         """Tick the membership if it is due, unless this timer has been superseded."""
-        if not self.alive or self.paused or due_ms != self._router_due_ms:
+        if not self.alive or self.paused or self._saving or due_ms != self._router_due_ms:
             return
         now = self._world.now(self.name)
         if now.monotonic_ms >= self.membership.next_due_ms:
@@ -373,10 +401,15 @@ class SimulatedNode:
             self._router_due_ms = due_ms
             self._world.at(due_ms, self._router_tick, due_ms)
 
-    def _execute_router_effects(self, effects: list[MembershipEffect]) -> None:
+    def _execute_router_effects(self, effects: list[MembershipEffect], *, is_saved: bool = False) -> None:
+        """Execute effects in order. `is_saved` means that the first one is a slow save whose time has passed."""
         world, kept = self._world, True
-        for effect in effects:
+        for index, effect in enumerate(effects):
             match effect:
+                case Persist(saved) if self.disk.sync_ms and saved != self.disk.kept and (index or not is_saved):
+                    self._saving = True
+                    world.at(world.time_ms + SAVE_SYNCS * self.disk.sync_ms, self._on_saved, effects[index:])
+                    return
                 case Persist(saved):
                     waits = self.disk.store.disk_space == "none" and saved.can_defer_save(self.disk.kept)
                     kept = not waits or saved.vote == self.disk.kept.vote

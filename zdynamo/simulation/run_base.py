@@ -11,10 +11,13 @@ from random import Random
 from typing import Literal
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
+from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.cluster import FIRST
 from zdynamo.protocol.levels import BUCKETS_LEVEL
+from zdynamo.simulation.availability.phase import AvailabilityPhase
 from zdynamo.simulation.backups import SimulatedBackup
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -23,18 +26,22 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
+from zdynamo.simulation.faults.lasting import LASTING_KINDS
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.votes import VOTE_KINDS
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 from zdynamo.simulation.upgrades import SimulatedUpgrade
 
-ALL_KINDS = KINDS | VOTE_KINDS
+SHORT_KINDS = KINDS | VOTE_KINDS  # The faults during the workload.
+ALL_KINDS = SHORT_KINDS | LASTING_KINDS
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
 FORMING_MS = 20_000
 CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
 REAPED_MS = 900_000  # An owner whose clock stepped back may delay reaping by ten minutes.
 POLL_MS = 500
 FUTURE_MS = 3_000
+# Some runs set these so low that nodes are right to refuse calls. Availability is checked with their defaults.
+REFUSING_LIMITS = ("requests_max", "hint_count_max", "receipt_ms", "receipts_max")
 
 RunKind = Literal["eventual", "linearizable", "convergent"]
 
@@ -87,8 +94,8 @@ class Run(ABC):
         """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
         simulation = self.simulation
         with self._reporting_errors():
-            if self.form() and self.exercise():
-                self._finish_upgrade_and_backup()
+            if self.form() and self.exercise() and self._finish_upgrade_and_backup():
+                self._check_availability()
             self.violations += [*self.check(), *self._late_detections()]
             self.violations += [*cluster_invariants.answered_once(simulation), *cluster_invariants.no_crash(simulation)]
         operations = Counter(self.outcomes())
@@ -152,13 +159,27 @@ class Run(ABC):
         self.upgrade.begin(for_ms)
         self.backup.begin_after(for_ms // 3)
 
-    def _finish_upgrade_and_backup(self) -> None:
+    def _finish_upgrade_and_backup(self) -> bool:
         if not self._until([self.upgrade.finished, self.backup.finished], CONVERGENCE_MS):
-            return
+            return False
         if (accepted_ms := self.upgrade.accepted_ms) is not None:
             self.coverage[f"upgrades from level {self.simulation.bootstrap_level.active}"] += 1
             self.coverage["upgrades during a fault"] += self.faults.was_active(accepted_ms, accepted_ms)
         self.coverage["backups during a fault"] += self.faults.was_active(self.backup.began_ms, self.backup.ended_ms)
+        return True
+
+    def _check_availability(self) -> None:
+        kinds = [name for name in self.plan.faults if name in LASTING_KINDS]
+        if not kinds:
+            return
+        usual = replace(self.simulation.limits, **{name: getattr(NodeLimits(), name) for name in REFUSING_LIMITS})
+        if usual != self.simulation.limits:
+            self.simulation.limits = usual
+            self._restart_all()
+        phase = AvailabilityPhase(self.faults, self._fork(), self._until)
+        phase.run(kinds)
+        self.violations += phase.violations
+        self.coverage.update(phase.counts)
 
     def _fork(self) -> Random:
         return Random(self._random.getrandbits(64))

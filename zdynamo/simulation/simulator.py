@@ -51,7 +51,7 @@ class Simulation:
         self.on_message: Callable[[str, PeerMessage], None] | None = None  # Receives the sender and a peer message.
         self.on_send: Callable[[str, str, object], None] | None = None  # Receives the sender, target and any message.
         self.on_start: Callable[[SimulatedNode], None] | None = None  # Receives each new process.
-        self.withheld: frozenset[type] = frozenset()  # Types of membership messages that nodes never send.
+        self.withheld: frozenset[type] = frozenset()  # Types of peer and gossip messages that nodes never send.
         self.frame_filters: list[FrameFilter] = []
         self.tick_ms = 10  # Polling interval of `run_until`.
         self.clock_skew_ms: dict[str, int] = {}
@@ -87,14 +87,21 @@ class Simulation:
         If `listen` is True, a node without seeds waits for an existing cluster to contact it before bootstrapping one.
         `replaces` identifies the member that the node replaces.
         """
+        return self.launch(self.build(name, *seeds, listen=listen, replaces=replaces))
+
+    def build(self, name: str, *seeds: str, listen: bool = False, replaces: str = "") -> SimulatedNode:
+        """Open a node's disk and construct its state machines, as `start` does. It runs only after `launch`."""
         replaces = self._replaces[name] = replaces or self._replaces.get(name, "")
         disk = self.disks.get(name)
         if disk is None:
             disk = self.disks[name] = self.make_disk(name)
         addresses = tuple(f"{seed}:client" for seed in seeds)
         self.without_power.discard(name)
-        node = SimulatedNode(self, name, disk, _profile(name, addresses, self, not seeds and not listen, replaces))
-        self.nodes[name] = node
+        return SimulatedNode(self, name, disk, _profile(name, addresses, self, not seeds and not listen, replaces))
+
+    def launch(self, node: SimulatedNode) -> SimulatedNode:
+        """Let a node take its first step and receive messages."""
+        self.nodes[node.name] = node
         if self.on_start:
             self.on_start(node)
         node.start()

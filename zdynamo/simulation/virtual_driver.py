@@ -123,7 +123,7 @@ class VirtualDriver(Driver):
             if process is None:
                 vanished_ms = CONNECTING_MS if connected is None else VANISHED_MS
                 self._lose(name, vanished_ms if name in self.simulation.without_power else 0)
-            elif connected is None and self._reaches(name):
+            elif connected is None and self.reaches(name):
                 self._up[name] = process
                 self._unreachable_since_ms.pop(name, None)
                 self._step(Connected(address_of(name)))
@@ -148,7 +148,8 @@ class VirtualDriver(Driver):
             self._broken[name] += 1
             self._lose(name, 0)
 
-    def _reaches(self, name: str) -> bool:
+    def reaches(self, name: str) -> bool:
+        """Return True if the links between this client and a machine work in both directions."""
         cut = self.simulation.network.cut
         return (self._beside, name) not in cut and (name, self._beside) not in cut and name not in self.unreachable
 

@@ -26,11 +26,12 @@ SEEDS_PER_WEEK = 1_000_000  # Seeds reserved for each week.
 CHUNK = 4  # Maximum seeds sent to a worker at a time.
 VIOLATIONS_MAX = 5  # Maximum violations printed per run.
 FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simulator for the help text.
-    "kill, kill-in-turn, pause, pause-in-turn, pause-all, outage, restart,"
+    "kill, kill-in-turn, pause, pause-in-turn, pause-all, outage, restart, slow-start,"
     " join, leave, remove, replace, replaced-wakes, reweigh,"
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
     "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
-    "stall-accept, vote-and-lose-disk, blackout, lost-majority"
+    "stall-accept, vote-and-lose-disk, blackout, lost-majority, "
+    "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-sync"
 )
 RUN_KINDS = ("eventual", "linearizable", "convergent")
 CONSISTENCIES = ("mixed", *RUN_KINDS)
@@ -55,7 +56,7 @@ def simulate(
             "--seconds",
             metavar="T",
             parser=duration_parser("s", 1, 86_400),
-            help="Virtual seconds of load and faults in each run. Linearizable runs use 1/4, convergent runs 1/8.",
+            help="Virtual seconds of load and short faults per run. Linearizable runs use 1/4, convergent runs 1/8.",
         ),
     ] = 20.0,
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,
@@ -76,12 +77,15 @@ def simulate(
 ) -> None:
     """Inject faults into simulated clusters and check invariants.
 
-    Clusters run in virtual time, and the seed determines the whole run. If an invariant is violated, the output
-    includes an event trace and the command to reproduce the run, and the exit code is 1.
+    Clusters run in virtual time, and the seed determines the whole run. Each run applies a workload under faults,
+    finalizes an upgrade, checks availability while a fault lasts, and restores a backup. If an invariant is violated,
+    the output includes an event trace and the command to reproduce the run, and the exit code is 1.
 
     Example: zdynamo simulate --seeds 100 --jobs 2
 
     Example: zdynamo simulate --seed 7 --seeds 1 --nodes 5 --faults kill,pause
+
+    Example: zdynamo simulate --faults long-bridge,long-pause --seconds 1
 
     Example: zdynamo simulate --consistency linearizable --seeds 100 --histories histories
     """

@@ -14,6 +14,7 @@ from zdynamo.core.coordinator.get import HEALS_MAX, LINGERING_MAX
 from zdynamo.core.coordinator.read_repair import REPAIRS_MAX
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Sibling, decode_record, strip
+from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.tombstones import KEY as INDEX
 from zdynamo.core.ring.ring import ring_of
@@ -48,7 +49,8 @@ class DotRegistry:
             if encoded in self._seen:
                 continue
             self._seen.add(encoded)
-            for stored_sibling in decode_record(encoded).siblings:
+            record = decode_record(encoded)
+            for stored_sibling in () if stamp_of(record) else record.siblings:  # A register has a stamp, not a dot.
                 sibling = replace(stored_sibling, expires_ms=0)
                 known = self._known.get(sibling.dot)
                 if known is None:

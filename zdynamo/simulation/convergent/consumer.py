@@ -16,8 +16,8 @@ from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.trace import Line
 from zdynamo.simulation.checks.watch_invariants import Delivery, WatchHistory, ordered
-from zdynamo.simulation.clients import UnreliableDriver, connect
 from zdynamo.simulation.simulator import Simulation
+from zdynamo.simulation.virtual_driver import VirtualDriver
 
 POLL_MS = 100  # Interval between connection checks. A watch always has calls in flight, so a shorter one is costly.
 DEADLINES_MS = (150, 400, 1_000)  # Of reads. They are shorter than most faults, so that reads fail.
@@ -30,7 +30,15 @@ FAULT_GAP_MS = 3_000  # The longest time between two faults of a consumer.
 class Consumer:
     """A process that follows one key or prefix. The periodic resync is off, so that it cannot hide a missed change."""
 
-    def __init__(self, simulation: Simulation, random: Random, cluster: str, history: WatchHistory) -> None:
+    def __init__(
+        self,
+        simulation: Simulation,
+        random: Random,
+        connect: Callable[[], VirtualDriver],
+        history: WatchHistory,
+        deadlines_ms: tuple[int, ...] = DEADLINES_MS,
+    ) -> None:
+        """Start to watch. `connect` returns the client of each new process."""
         self.history = history
         self.violations: list[Violation] = []
         self.counts: Counter[str] = Counter()
@@ -38,7 +46,8 @@ class Consumer:
         self.is_faulty = False
         self._simulation = simulation
         self._random = random
-        self._cluster = cluster
+        self._connect = connect
+        self._deadlines_ms = deadlines_ms
         self._lines: list[tuple[bytes, Line]] = []  # Each with its key, which is empty if it concerns all keys.
         self._outcomes: deque[tuple[Submission[Any], Any]] = deque()
         self._is_paused = False
@@ -77,20 +86,20 @@ class Consumer:
     def _start(self) -> None:
         history, random = self.history, self._random
         key, prefix = (None, history.key) if history.is_prefix else (history.key, None)
-        self._driver = connect(self._simulation, random, self._cluster, is_faulty=True)
+        self._driver = self._connect()
         self._driver.poll_ms = POLL_MS
         self._watcher = Watcher(
             scope_of(key, prefix, history.bucket, None, None),
             id=random.randbytes(16),
             jitter=random.random,
             known=_known(history),
-            deadline_ms=random.choice(DEADLINES_MS),
+            deadline_ms=random.choice(self._deadlines_ms),
             resync_ms=None,
         )
         self._outcomes.clear()
         self._continue()
 
-    def _restart_if_current(self, driver: UnreliableDriver) -> None:
+    def _restart_if_current(self, driver: VirtualDriver) -> None:
         if driver is self._driver and not self._is_paused:
             driver.close()
             self._start()
@@ -104,7 +113,7 @@ class Consumer:
             self._wakes_at_ms = at_ms
             self._simulation.at(at_ms, self._consume, at_ms)
 
-    def _on_outcome(self, driver: UnreliableDriver, submission: Submission[Any], outcome: Any) -> None:
+    def _on_outcome(self, driver: VirtualDriver, submission: Submission[Any], outcome: Any) -> None:
         if driver is self._driver:
             self._outcomes.append((submission, outcome))
             self._wake_at(self._simulation.time_ms)

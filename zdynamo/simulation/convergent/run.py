@@ -36,7 +36,7 @@ from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
-from zdynamo.simulation.run_base import ALL_KINDS, CONVERGENCE_MS, FORMING_MS, REAPED_MS, Run, RunPlan
+from zdynamo.simulation.run_base import CONVERGENCE_MS, FORMING_MS, REAPED_MS, SHORT_KINDS, Run, RunPlan
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.simulator import Simulation
 
@@ -85,9 +85,9 @@ class ConvergentRun(Run):
         self.durability = random.choice(("always", "interval"))
         # These faults would destroy more replicas than the durability guarantee tolerates.
         excessive = {LOST_MAJORITY} if self.durability == "always" else {LOST_MAJORITY, "blackout"}
-        allowed = [name for name in plan.faults if name not in excessive]
+        allowed = [name for name in plan.faults if name in SHORT_KINDS and name not in excessive]
         kinds = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
-        chosen = {name: ALL_KINDS[name] for name in kinds}
+        chosen = {name: SHORT_KINDS[name] for name in kinds}
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=w - 1, lanes=LANES, pace=FAULT_PACE)
         super().__init__(plan, random, simulation, faults, count)
         self.recorder = TypeRecorder(simulation)
@@ -150,17 +150,18 @@ class ConvergentRun(Run):
         if not self._until([_no_records], REAPED_MS):
             return False
         self.coverage["emptied keys reaped"] += len(live)
-        self.consumers += [Consumer(self.simulation, self._fork(), self._cluster, history) for history in saved]
+        self.consumers += map(self._consumer, saved)
         self.coverage["deletions reported after reaping"] += sum(len(history.view()) for history in saved)
         self._values.clear()
-        return self._until([self._watches_converged], CAUGHT_UP_MS)
+        has_converged = self._until([self._watches_converged], CAUGHT_UP_MS)
+        for consumer in self.consumers:
+            consumer.close()
+        return has_converged
 
     def begin_from_backup(self) -> None:
         """Restore the backup. Counters, sets and maps must continue from a point during the backup."""
-        for consumer in self.consumers:
-            consumer.close()
-        for driver in (self._driver, *self._writers):
-            driver.close()
+        for client in (self._driver, *self._writers, *self.consumers):
+            client.close()
         self.backup.restore()
         self.recorder.rewind(self.backup.began_ms, self.backup.ended_ms)
         if not self._until(CONVERGED, CONVERGENCE_MS):
@@ -191,7 +192,7 @@ class ConvergentRun(Run):
     def _watch(self, number: int, bucket: str, until_ms: int) -> None:
         key = self._random.choice((b"", b"", b"a/", b"a/", self._random.choice(KEYS)))
         history = WatchHistory(name=f"w{number}", bucket=bucket, key=key, is_prefix=key not in KEYS)
-        self.consumers.append(Consumer(self.simulation, self._fork(), self._cluster, history))
+        self.consumers.append(self._consumer(history))
         if self.plan.faults:
             self.consumers[-1].disturb(until_ms)
 
@@ -292,6 +293,11 @@ class ConvergentRun(Run):
         for steps in scripts:
             self._scripts.start(steps, self._driver)
         return self._until([self._scripts.finished], CONVERGENCE_MS)
+
+    def _consumer(self, history: WatchHistory) -> Consumer:
+        simulation, random = self.simulation, self._fork()
+        new_client = partial(connect, simulation, random, self._cluster, is_faulty=True)
+        return Consumer(simulation, random, new_client, history)
 
     def _session(self, name: str) -> Session:
         return Session(name, self.simulation, self.recorder, self._fork())

@@ -17,6 +17,7 @@ from zdynamo.simulation.node import PausePoint
 
 REJOIN_RATIO = 0.5  # The share of stale copies restored with `zdynamo restore --rejoin`, not as plain directories.
 MEMBERS_MAX = 10  # No node joins a cluster of this size.
+START_DELAYS_MS = (5_000,) * 9 + (60_000,)  # Upper limits. The long ones are costly to simulate.
 JOINING = "joining"
 REMOVE_RETRY_MS = 1_000
 ALL_PAUSED = "all paused"
@@ -111,6 +112,24 @@ def _restart(faults: FaultSchedule) -> ActiveFault:
     faults.down.add(name)
     faults.simulation.stop(name)
     return ActiveFault(name, faults.span(10, 2_000), partial(faults.up, name))
+
+
+def _slow_start(faults: FaultSchedule) -> ActiveFault:
+    """Restart a node, and delay its first step after its construction. The delay can outlast the other faults."""
+    simulation, name = faults.simulation, faults.victim()
+    if name in faults.leaving or simulation.disks[name].store.disk_space != "enough":
+        raise FaultSkipped
+    faults.down.add(name)
+    simulation.kill(name)
+    node = simulation.build(name, *sorted(simulation.disks.keys() - {name}))
+    delay_ms = faults.random.randint(1, faults.random.choice(START_DELAYS_MS))
+
+    def launch() -> None:
+        faults.down.discard(name)
+        simulation.launch(node)
+
+    simulation.at(simulation.time_ms + delay_ms, launch)
+    return ActiveFault(f"{name}, {delay_ms} ms", delay_ms, lambda: None)
 
 
 def _join(faults: FaultSchedule) -> ActiveFault:
@@ -250,13 +269,13 @@ def _limit_bandwidth(faults: FaultSchedule) -> ActiveFault:
 
 def _one_way(faults: FaultSchedule) -> ActiveFault:
     one, other = faults.random.sample(sorted(faults.simulation.disks), 2)
-    return _bad_links(faults, f"{one} to {other}", {(one, other)})
+    return bad_links(faults, f"{one} to {other}", {(one, other)})
 
 
 def _isolate(faults: FaultSchedule) -> ActiveFault:
     names = sorted(faults.simulation.disks)
     one = faults.random.choice(names)
-    return _bad_links(faults, one, between([one], [name for name in names if name != one]))
+    return bad_links(faults, one, between([one], [name for name in names if name != one]))
 
 
 def _halves(faults: FaultSchedule, bridges: int = 0) -> ActiveFault:
@@ -267,10 +286,10 @@ def _halves(faults: FaultSchedule, bridges: int = 0) -> ActiveFault:
     at = len(others) // 2
     by = f" by {''.join(names[:bridges])}" if bridges else ""
     description = f"{''.join(others[:at])} and {''.join(others[at:])}{by}"
-    return _bad_links(faults, description, between(others[:at], others[at:]))
+    return bad_links(faults, description, between(others[:at], others[at:]))
 
 
-def _bad_links(faults: FaultSchedule, description: str, links: set[OneWayLink]) -> ActiveFault:
+def bad_links(faults: FaultSchedule, description: str, links: set[OneWayLink]) -> ActiveFault:
     """Either drop or delay all messages on these network links, chosen at random."""
     faults.claim("links")
     network, stalls = faults.simulation.network, faults.random.random() < 0.5
@@ -440,6 +459,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "pause-all": _pause_all,
     "outage": _outage,
     "restart": _restart,
+    "slow-start": _slow_start,
     "join": _join,
     "leave": _leave,
     "remove": _remove,

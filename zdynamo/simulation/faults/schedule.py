@@ -208,30 +208,42 @@ class FaultSchedule:
     def span(self, low_ms: int, high_ms: int) -> int:
         return int(self.random.randint(low_ms, high_ms) * self._pace)
 
+    def inject(self, name: str, kind: FaultKind) -> tuple[int, End]:
+        """Start and log a fault. Return its usual duration, and the function that ends it. Raises FaultSkipped."""
+        claims: list[str] = []
+        self._new_claims = claims
+        try:
+            active = kind(self)
+        except FaultSkipped:
+            self._claimed.difference_update(claims)
+            raise
+        record = FaultRecord(name, active.what, self.simulation.time_ms)
+        self.log.append(record)
+
+        def end() -> None:
+            active.end()
+            self._claimed.difference_update(claims)
+            record.end_ms = self.simulation.time_ms
+
+        return active.for_ms, end
+
     def _next(self) -> None:
         """Start a random fault, or retry later if that fault is skipped."""
         simulation = self.simulation
         if simulation.time_ms >= self._until_ms:
             return
         kind = self.random.choice(list(self._kinds))
-        claims: list[str] = []
-        self._new_claims = claims
         try:
-            active = self._kinds[kind](self)
+            for_ms, end_fault = self.inject(kind, self._kinds[kind])
         except FaultSkipped:
-            self._claimed.difference_update(claims)
             simulation.at(simulation.time_ms + RETRY_MS, self._next)
             return
-        record = FaultRecord(kind, active.what, simulation.time_ms)
-        self.log.append(record)
 
         def end() -> None:
-            active.end()
-            self._claimed.difference_update(claims)
-            record.end_ms = simulation.time_ms
+            end_fault()
             simulation.at(simulation.time_ms + self.span(0, 2_000), self._next)
 
-        self.later(active.for_ms, end)
+        self.later(for_ms, end)
 
     def _poll(self) -> None:
         if self.simulation.time_ms < self._until_ms:

@@ -24,7 +24,7 @@ from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.linearizable.administrator import Administrator
 from zdynamo.simulation.linearizable.workload import BUCKET, KEYS, LinearizablePlan, LinearizableWorkload
-from zdynamo.simulation.run_base import ALL_KINDS, CONVERGENCE_MS, REAPED_MS, Run, RunPlan, RunResult
+from zdynamo.simulation.run_base import CONVERGENCE_MS, REAPED_MS, SHORT_KINDS, Run, RunPlan, RunResult
 from zdynamo.simulation.scripts import until_answered
 from zdynamo.simulation.simulator import Simulation
 
@@ -69,8 +69,9 @@ class LinearizableRun(Run):
         )
         if random.random() < SLOW_GOSSIP_RATIO:
             simulation.timing = replace(simulation.timing, heartbeat_ms=600, ping_ms=1_500)
-        kinds = [name for name in plan.faults if random.random() < KINDS_RATIO] or plan.faults
-        chosen = {name: ALL_KINDS[name] for name in kinds}
+        allowed = [name for name in plan.faults if name in SHORT_KINDS]
+        kinds = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
+        chosen = {name: SHORT_KINDS[name] for name in kinds}
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=n // 2, lanes=LANES, pace=PACE)
         super().__init__(plan, random, simulation, faults, count)
         self.durability = random.choice(("always", "interval", "never"))

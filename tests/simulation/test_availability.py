@@ -1,0 +1,119 @@
+"""The availability check knows which calls can succeed, checks them under every lasting fault, and detects failures."""
+
+from collections import Counter
+
+import pytest
+from support.scenarios import cluster
+
+from zdynamo.protocol.layouts import LayoutAccept
+from zdynamo.protocol.peer import ListReplica
+from zdynamo.simulation.availability.quorums import has_quorum
+from zdynamo.simulation.faults.lasting import LASTING_KINDS
+from zdynamo.simulation.network import between
+from zdynamo.simulation.runs import RUNS, RunPlan, run
+from zdynamo.simulation.simulator import CLIENT
+
+CALLS = (
+    "gets", "gets of absent keys", "puts", "updates", "listings", "counter increments",
+    "linearizable gets", "linearizable writes", "linearizable listings", "watches",
+)  # fmt: skip
+OWNERS = ("a", "b", "c")
+
+
+def plan(seed, *faults, kind="linearizable", nodes=3):
+    return RunPlan(seed=seed, nodes=nodes, faults=faults, seconds=1, kind=kind)
+
+
+def coordinators(simulation, quorum):
+    return "".join(name for name in sorted(simulation.disks) if has_quorum(simulation, name, OWNERS, quorum))
+
+
+def test_quorums_follow_from_the_links_before_any_node_notices_them():
+    simulation = cluster(names=tuple("abcde"))
+
+    simulation.network.cut |= between("ad", "bce")
+
+    assert [coordinators(simulation, each) for each in ("write", "read")] == ["abcde"] * 2
+    assert [coordinators(simulation, each) for each in ("absence", "update", "majority")] == ["bce"] * 3
+
+
+def test_a_bridge_that_is_no_owner_can_read_but_not_propose():
+    simulation = cluster(names=tuple("abcd"))
+
+    simulation.kill("c")
+    simulation.network.stall({("a", "b")})
+
+    assert (coordinators(simulation, "absence"), coordinators(simulation, "majority")) == ("d", "")
+
+
+@pytest.mark.parametrize(
+    ("impair", "expected"),
+    [
+        (lambda simulation: simulation.pause("a"), "bc"),
+        (lambda simulation: setattr(simulation.disks["a"], "sync_ms", 400), "bc"),
+        (lambda simulation: simulation.network.slow.update({(CLIENT, "a"): (1_000, 1_000)}), "bc"),
+        (lambda simulation: simulation.network.slow.update({(CLIENT, "a"): (200, 200)}), "abc"),
+    ],
+    ids=["paused", "slow syncs", "very slow links", "slow links"],
+)
+def test_only_a_responsive_node_is_counted_on(impair, expected):
+    simulation = cluster()
+
+    impair(simulation)
+
+    assert coordinators(simulation, "write") == expected
+
+
+def violations_if_withheld(message, fault):
+    """Return the violations of a run whose nodes stop sending a message when the fault begins."""
+    broken = RUNS["linearizable"](plan(1, fault), None)
+
+    def withhold(sender, messages):
+        if broken.faults.log:
+            broken.simulation.withheld = frozenset({message})
+        return 0
+
+    broken.simulation.frame_filters.append(withhold)
+    return broken.result().violations
+
+
+def test_a_call_that_fails_despite_its_quorum_is_a_violation():
+    violations = violations_if_withheld(ListReplica, "long-kill")
+
+    assert violations and all(each.promise == "availability" and "listings" in each.what for each in violations)
+
+
+@pytest.mark.slow
+def test_a_change_that_never_finishes_is_a_violation():
+    violations = violations_if_withheld(LayoutAccept, "slow-sync")
+
+    assert violations and all("does not finish" in each.what for each in violations)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", LASTING_KINDS)
+def test_every_kind_of_call_is_checked_under_every_lasting_fault(fault):
+    wanted = {f"available {call}" for call in CALLS}
+    if fault == "slow-sync":
+        wanted |= {"bucket changes with slow syncs", "membership changes with slow syncs"}
+    if fault == "power-cut-all":
+        wanted |= {"available calls during recovery"}
+    reached = Counter()
+
+    for seed in range(1, 20):  # A few are enough.
+        result = run(plan(seed, fault, nodes=4))
+        assert (result.violations, result.faults[0].name) == ([], fault)
+        reached += result.coverage
+        if wanted <= reached.keys():
+            break
+
+    assert wanted <= reached.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", RUNS)
+def test_every_kind_of_run_checks_availability(kind):
+    result = run(plan(1, "long-isolate", kind=kind))
+
+    assert result.violations == []
+    assert result.coverage["available puts"] > 0

@@ -1,0 +1,1 @@
+"""The phase of every run in which faults last, and calls must succeed nevertheless."""

@@ -1,0 +1,214 @@
+"""Checks that every call that can succeed does, while a fault lasts.
+
+The phase begins with a converged cluster, and uses its own buckets. Clients in different places make occasional calls
+while the nodes notice the fault. After ten seconds, each client makes every kind of call. A call must succeed if its
+client reaches a node that reaches the quorum.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from random import Random
+
+from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.validation import UNSENT, make_get, make_put
+from zdynamo.client.values import encode_value
+from zdynamo.errors import RequestError
+from zdynamo.keyspace import partition_of
+from zdynamo.protocol.client import BucketChanged, ChangeBucket
+from zdynamo.simulation.availability.probes import (
+    BUCKET_CREATIONS,
+    DEADLINE_MS,
+    EXACT,
+    PLAIN,
+    STORED_KEYS,
+    VALUE,
+    WATCHED,
+    LocatedClient,
+    Probe,
+    Probes,
+)
+from zdynamo.simulation.availability.quorums import has_quorum
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.checks.client_invariants import Violation, text
+from zdynamo.simulation.checks.cluster_invariants import Audit
+from zdynamo.simulation.checks.register_invariants import all_vote
+from zdynamo.simulation.checks.watch_invariants import WatchHistory
+from zdynamo.simulation.convergent.consumer import Consumer
+from zdynamo.simulation.faults.kinds import KINDS
+from zdynamo.simulation.faults.lasting import LASTING_KINDS, POWER_CUT_ALL, POWER_RETURNS_MS, SLOW_SYNC
+from zdynamo.simulation.faults.schedule import End, FaultSchedule, FaultSkipped
+from zdynamo.simulation.scripts import RETRY_MS, Scripts, call, until_answered
+from zdynamo.simulation.simulator import Simulation
+
+NOTICED_MS = 10_000  # How long a fault may cause calls to fail that could succeed.
+RESTARTED_MS = 1_000  # The same after the last node has restarted from a power cut.
+SPREAD_MS = 1_000  # The checked calls start within this time.
+EARLY_CALLS = (0, 3, 10)  # How many unchecked calls a client makes before that.
+TWO_FAULTS_RATIO = 0.3  # The share of faults that get a second, concurrent one.
+REPEAT_RATIO = 0.2  # The share of runs in which another fault follows, which meets clients that have adapted.
+ALONE = (SLOW_SYNC, POWER_CUT_ALL)  # These faults have their own checks, and are not combined with others.
+PREPARED_MS = 60_000
+CHANGE_DEADLINE_MS = 60_000  # That of `zdynamo bucket create`.
+CHANGE_SYNCS_MAX = 400  # A bucket or membership change must finish within the duration of this many fsyncs.
+
+Until = Callable[[list[Audit], int], bool]  # Runs until the audits pass. At the time limit, it reports violations.
+
+
+class AvailabilityPhase:
+    """The lasting faults of a run, and the clients that must not notice them."""
+
+    def __init__(self, faults: FaultSchedule, random: Random, until: Until) -> None:
+        self.violations: list[Violation] = []
+        self.counts: Counter[str] = Counter()
+        self._simulation = simulation = faults.simulation
+        self._faults = faults
+        self._random = random
+        self._until = until
+        self._probes = Probes(simulation, random)
+        self._required = Scripts(simulation)  # The calls that must succeed.
+        self._optional = Scripts(simulation)
+        self._clients: dict[str, LocatedClient] = {}  # By description.
+        self._operator = LocatedClient(simulation, random, tuple(sorted(simulation.disks)))
+
+    def run(self, kinds: list[str]) -> None:
+        """Inject lasting faults of the given kinds, check the calls, and end the faults."""
+        if self._prepare():
+            watcher = self._random.choice(list(self._clients))
+            history = WatchHistory(name="probe", bucket=EXACT, key=WATCHED, is_prefix=self._random.random() < 0.5)
+            consumer = Consumer(self._simulation, self._random, lambda: self._clients[watcher], history, (DEADLINE_MS,))
+            for _ in range(1 + (self._random.random() < REPEAT_RATIO)):
+                if not self._is_healthy() or not self._endure(kinds, watcher, history):
+                    break
+            self.violations += consumer.check()
+            consumer.close()
+        self._optional.abandon()
+        for client in (self._operator, *self._clients.values()):
+            client.close()
+
+    def _prepare(self) -> bool:
+        """Create the buckets, store the keys on all owners' disks, and connect the clients."""
+        simulation, stored = self._simulation, encode_value(VALUE)
+
+        def steps() -> Steps:
+            for creation in BUCKET_CREATIONS:
+                yield from _until_changed(creation)
+            for key in STORED_KEYS:
+                self._required.start(until_answered(make_put(key, stored, PLAIN, pw=simulation.n)), self._operator)
+                self._required.start(until_answered(make_put(key, stored, EXACT)), self._operator)
+
+        self._required.start(steps(), self._operator)
+        self._connect()
+        if not self._until([self._required.finished], PREPARED_MS) or not self._is_healthy():
+            return False
+        for disk in simulation.disks.values():
+            disk.store.sync()
+        return True
+
+    def _is_healthy(self) -> bool:
+        return self._until([cluster_invariants.one_view, cluster_invariants.settled, all_vote], PREPARED_MS)
+
+    def _connect(self) -> None:
+        """Place two clients outside the cluster's network, which reach all nodes or only some, and two beside nodes."""
+        random, names = self._random, sorted(self._simulation.disks)
+        some = sorted(random.sample(names, random.randint(1, len(names) - 1)))
+        places = {"a client of all nodes": ("", names), f"a client of only {', '.join(some)}": ("", some)}
+        places |= {f"a client beside {name}": (name, names) for name in random.sample(names, 2)}
+        for description, (beside, reached) in places.items():
+            seeds = random.choice((reached, [beside or random.choice(reached)]))
+            client = self._clients[description] = LocatedClient(self._simulation, random, tuple(seeds), beside)
+            client.unreachable.update({*names} - {*reached})
+            self._required.start(until_answered(make_get(b"absent", PLAIN)), client)  # It learns the other addresses.
+
+    def _endure(self, kinds: list[str], watcher: str, history: WatchHistory) -> bool:
+        """Check the calls, and the watch of the client `watcher`, under one or two faults. Return True if all pass."""
+        simulation, random = self._simulation, self._random
+        kind, others = random.choice(kinds), [each for each in kinds if each not in ALONE]
+        ends: list[End] = [self._faults.inject(kind, LASTING_KINDS[kind])[1]]
+        if kind not in ALONE and random.random() < TWO_FAULTS_RATIO:
+            second = random.choice(others)
+            with suppress(FaultSkipped):
+                ends.append(self._faults.inject(second, LASTING_KINDS[second])[1])
+        after_ms = POWER_RETURNS_MS + RESTARTED_MS if kind == POWER_CUT_ALL else NOTICED_MS
+        self._schedule_calls(after_ms)
+        watch = self._probes.watch(history)
+        simulation.at(simulation.time_ms + after_ms, self._call, watcher, self._clients[watcher], "watches", watch)
+        simulation.run(after_ms + SPREAD_MS)
+        has_passed = self._until([self._required.finished], PREPARED_MS)
+        if has_passed and kind == SLOW_SYNC:
+            has_passed = self._change_cluster()
+        for end in ends:
+            end()
+        return has_passed and not self.violations
+
+    def _schedule_calls(self, after_ms: int) -> None:
+        simulation, random, kinds = self._simulation, self._random, self._probes.kinds
+        for description, client in self._clients.items():
+            for kind in random.choices(list(kinds), k=random.choice(EARLY_CALLS)):
+                steps = self._checked(description, kind, kinds[kind](), coordinators=[])
+                simulation.at(simulation.time_ms + random.randrange(after_ms), self._optional.start, steps, client)
+            for kind, probe in kinds.items():
+                at_ms = simulation.time_ms + after_ms + random.randrange(SPREAD_MS)
+                simulation.at(at_ms, self._call, description, client, kind, probe())
+        new = LocatedClient(simulation, random, tuple(sorted(simulation.disks)))  # Its first call connects it.
+        kind = random.choice(list(kinds))
+        simulation.at(simulation.time_ms + after_ms, self._call, "a new client", new, kind, kinds[kind]())
+
+    def _call(self, description: str, client: LocatedClient, kind: str, probe: Probe) -> None:
+        simulation = self._simulation
+        partition = partition_of(probe.bucket.encode(), probe.key, simulation.partitions)
+        owners = cluster_invariants.owners_by_partition(simulation)[partition]
+        reached = filter(client.reaches, sorted(simulation.nodes))
+        coordinators = [name for name in reached if has_quorum(simulation, name, owners, probe.quorum)]
+        if coordinators:
+            self.counts[f"available {kind}"] += 1
+            self.counts["available calls during recovery"] += any(cluster_invariants.settled(simulation))
+        else:
+            self.counts["calls without a quorum"] += 1
+        scripts = self._required if coordinators else self._optional
+        scripts.start(self._checked(f"{description} (owners {', '.join(owners)})", kind, probe, coordinators), client)
+
+    def _checked(self, client: str, kind: str, probe: Probe, coordinators: list[str]) -> Steps:
+        """Make a call. Its result must be right, and it must not fail if any of the `coordinators` has its quorum."""
+        place, begin_ms = (probe.bucket, probe.key), self._simulation.time_ms
+        what = f"one of the {kind}, on {text(probe.key)} at {begin_ms} ms by {client},"
+        try:
+            if not (yield from probe.steps):
+                self.violations.append(Violation("regular-reads", f"{what} had a wrong result", place))
+        except RequestError as error:
+            if coordinators:
+                description = f"{what} failed although {', '.join(coordinators)} could serve it: {error}"
+                self.violations.append(Violation("availability", description, place))
+
+    def _change_cluster(self) -> bool:
+        """Return True if a join, a leave or a bucket change finishes, although every vote takes seconds."""
+        simulation, kind = self._simulation, self._random.choice(("join", "leave", "bucket", "bucket"))
+        at_most_ms = CHANGE_SYNCS_MAX * max(disk.sync_ms for disk in simulation.disks.values())
+        if kind in KINDS:
+            with suppress(FaultSkipped):
+                _, end = self._faults.inject(kind, KINDS[kind])
+                end()
+                self.counts["membership changes with slow syncs"] += 1
+                return self._until([self._rebalanced], at_most_ms)
+        creation = ChangeBucket(UNSENT, "", 0, f"slow-{simulation.time_ms}", "create", conflict="lww")
+        self._required.start(_until_changed(creation), self._operator)
+        self.counts["bucket changes with slow syncs"] += 1
+        return self._until([self._bucket_created], at_most_ms)
+
+    def _bucket_created(self, simulation: Simulation) -> Iterator[Violation]:
+        if any(self._required.finished(simulation)):
+            yield Violation("availability", "a bucket change does not finish while syncs are slow")
+
+    def _rebalanced(self, simulation: Simulation) -> Iterator[Violation]:
+        staying = simulation.disks.keys() - self._faults.leaving
+        for name in sorted(staying):
+            node = simulation.nodes.get(name)
+            layout = node.view.layout if node and node.view else None
+            owners = {node.members.get(id) for id in layout.voters} if node and layout and layout.step == "rest" else {}
+            if owners != staying:
+                yield Violation("availability", f"a membership change does not finish on {name} while syncs are slow")
+
+
+def _until_changed(request: ChangeBucket) -> Steps:
+    while not isinstance((yield call(request, CHANGE_DEADLINE_MS)), BucketChanged):
+        yield Pause(RETRY_MS)

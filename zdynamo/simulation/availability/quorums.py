@@ -1,0 +1,39 @@
+"""Which calls can succeed now. This follows from the simulated machines and links, never from what a node believes."""
+
+from typing import Literal
+
+from zdynamo.simulation.simulator import CLIENT, Simulation
+
+Quorum = Literal["write", "read", "absence", "update", "majority"]
+
+DELAY_MS_MAX = 200  # Each way. Over a slower link, the round trips of one call may not fit within its deadline.
+VOTE_DELAY_MS_MAX = 50  # The same for linearizable calls, whose proposers may compete for several rounds.
+
+
+def has_quorum(simulation: Simulation, coordinator: str, owners: tuple[str, ...], quorum: Quorum) -> bool:
+    """Return True if a node can reach the replicas that a call on a partition with these owners needs."""
+    responsive = _responsive(simulation, VOTE_DELAY_MS_MAX if quorum == "majority" else DELAY_MS_MAX)
+
+    def reached_by(name: str) -> set[str]:
+        return {other for other in responsive if name in responsive and simulation.network.connects(name, other)}
+
+    limits, reached = simulation.limits, reached_by(coordinator)
+    reached_owners = reached.intersection(owners)
+    match quorum:
+        case "write":
+            return len(reached) >= limits.w
+        case "read":  # Fallbacks count once an owner has found the value.
+            return bool(reached_owners) and len(reached) >= limits.r
+        case "absence":
+            return len(reached_owners) >= limits.r
+        case "update":
+            return len(reached_owners) >= limits.r and len(reached) >= limits.w
+        case "majority":  # Only an owner can propose, so any other node must also reach a proposer.
+            with_majority = {name for name in reached if 2 * len(reached_by(name) & {*owners}) > len(owners)}
+            return coordinator in with_majority and not with_majority.isdisjoint(owners)
+
+
+def _responsive(simulation: Simulation, delay_ms_max: int) -> set[str]:
+    """Return the running nodes that a call can count on: those without a pause, slow syncs or very slow links."""
+    slow = {name for name in simulation.nodes if simulation.network.slow.get((CLIENT, name), (0, 0))[0] > delay_ms_max}
+    return {name for name, node in simulation.nodes.items() if not node.paused and not node.disk.sync_ms} - slow
