@@ -340,7 +340,7 @@ PEER: dict[PeerMessage, str] = {
         "95094e91930102cd012cc291949301020304c4017291c40167"
     ),
     FetchReplica(79, 4000, 300, b"\x00\x01\x07defaultkey", 5): "960a4fcd0fa0cd012cc40d00010764656661756c746b657905",
-    ReplicaFetched(79, True, 3, b"record"): "960b4fc303c4067265636f7264c2",
+    ReplicaFetched(79, True, 3, b"record"): "970b4fc303c4067265636f7264c2c2",
     ReplicaRefused(79, "stale layout", 5, 300): "950c4fac7374616c65206c61796f757405cd012c",
     StoreReplicas(
         90, 4000, 300, (BatchedRecord(3, b"\x00\x01\x07defaultkey", b"record"),)
@@ -370,7 +370,7 @@ PEER: dict[PeerMessage, str] = {
     ): "971552cd0fa0c40d00010764656661756c746b6579c4020002cd03e8cd012c",
     ReplicaListed(
         82, True, 3, ((b"\x00\x01\x07defaultkey", 2**64 - 1),), b"\x00\x01\x07defaultkey", False
-    ): "971652c3039192c40d00010764656661756c746b6579cfffffffffffffffffc40d00010764656661756c746b6579c2",
+    ): "981652c3039192c40d00010764656661756c746b6579cfffffffffffffffffc40d00010764656661756c746b6579c2c2",
     Inspect(83, 4000, b"\x00\x01\x07defaultkey"): "941753cd0fa0c40d00010764656661756c746b6579",
     Inspected(83, STATE): (
         "9318539ab030313233343536373839616263646566c3c303cfffffffffffffffff91930102cd012c91930708099198930102"

@@ -160,6 +160,7 @@ class ReplicaFetched(Struct, array_like=True, tag=11, frozen=True):
     round: int
     record: bytes
     same: bool = False  # The record matches the request's `known` digest and is omitted.
+    comparing: bool = False  # The sender is a recovering owner that has no records in quarantine.
 
 
 class ReplicaRefused(Struct, array_like=True, tag=12, frozen=True):
@@ -245,6 +246,7 @@ class ReplicaListed(Struct, array_like=True, tag=22, frozen=True):
     entries: tuple[tuple[bytes, int], ...]
     reached: bytes  # The last storage key scanned.
     last: bool  # True on the final page.
+    comparing: bool = False  # As in `ReplicaFetched`. There are no entries unless this or `settled` is true.
 
 
 class Inspect(Struct, array_like=True, tag=23, frozen=True):

@@ -503,7 +503,7 @@ class TestReplica:
         replies = replica.receive("a", FetchReplicas(7, 1000, 1, (BatchedKey(round, replica.key(b"no"), 0),)))
 
         assert sent(replies, ReplicasAgreed) == [("a", ReplicasAgreed(7, (0,)))]
-        assert sent(replies, ReplicaFetched) == [("a", ReplicaFetched(8, not took_over, 0, b""))]
+        assert sent(replies, ReplicaFetched) == [("a", ReplicaFetched(8, not took_over, 0, b"", False, took_over))]
 
     def test_a_non_owner_stores_nothing(self) -> None:
         coordinator, other = LoneNode(), LoneNode(view("d", "abc", layout="abc"))

@@ -53,6 +53,28 @@ def test_the_quorum_is_not_met_with_too_few_settled_owners() -> None:
     ]
 
 
+@pytest.mark.parametrize("pr", [0, 2, 3])
+@pytest.mark.parametrize(("is_comparing", "expected"), [(True, Absent), (False, QuorumNotMet)], ids=["", "quarantined"])
+def test_all_owners_together_confirm_absence_unless_one_has_a_quarantined_copy(pr, is_comparing, expected) -> None:
+    node = LoneNode(view(took_over=True))
+
+    begun = node.submit(get(pr=pr))
+    first = node.receive("b", ReplicaFetched(fetch_of(begun), False, 0, b"", comparing=True))
+    last = node.receive("c", ReplicaFetched(fetch_of(begun), False, 0, b"", comparing=is_comparing))
+
+    assert responses(first) == []
+    assert [type(answer) for answer in responses(last)] == [expected]
+
+
+def test_an_owner_with_a_quarantined_copy_does_not_report_that_it_is_comparing() -> None:
+    node = LoneNode()
+    node.node.replica.partitions.of(node.key(b"k")).quarantine(5, "a stale replica was restored")
+
+    ((_, fetched),) = sent(node.receive("b", FetchReplica(7, 1000, 1, node.key(b"k"))), ReplicaFetched)
+
+    assert (fetched.settled, fetched.comparing) == (False, False)
+
+
 def test_a_recovering_owner_counts_if_another_response_has_the_key() -> None:
     node = LoneNode(view(took_over=True, down="c"))
 
@@ -143,7 +165,7 @@ def test_a_wiped_owner_reports_that_it_is_not_settled() -> None:
 
     effects = node.receive("b", FetchReplica(7, 1000, 1, node.key(b"k")))
 
-    assert [message for _, message in sent(effects, ReplicaFetched)] == [ReplicaFetched(7, False, 0, b"")]
+    assert [message for _, message in sent(effects, ReplicaFetched)] == [ReplicaFetched(7, False, 0, b"", False, True)]
 
 
 def test_a_recovering_owner_with_an_older_record_does_not_count_in_a_strict_read() -> None:

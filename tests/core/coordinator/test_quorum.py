@@ -43,7 +43,9 @@ def test_a_moving_key_needs_a_quorum_of_the_old_and_of_the_new_owners() -> None:
 def test_an_empty_fallback_counts_only_with_a_value_and_without_a_pending_owner() -> None:
     responses = {"a": SETTLED, "d": EMPTY_FALLBACK}
 
-    found, absent = (ReadQuorum(2, fallbacks=("d",), responses=responses, has_value=each) for each in (True, False))
+    found, absent = (
+        ReadQuorum(2, ("a", "b", "c"), fallbacks=("d",), responses=responses, has_value=each) for each in (True, False)
+    )
 
     assert (found.votes({"b"}), found.votes(set()), absent.votes(set())) == (1, 2, 1)
     assert (absent.is_reachable({"b"}), absent.is_reachable(set())) == (True, False)

@@ -668,9 +668,30 @@ def test_an_owner_returns_its_live_keys_to_a_peer() -> None:
     )
 
 
-@pytest.mark.parametrize("seen", [view(took_over=True), view(others="bcd", layout="bcd")])
-def test_a_replica_reports_that_it_is_not_settled(seen: object) -> None:
-    node = LoneNode(seen)  # type: ignore[arg-type]
+def test_the_list_of_a_recovering_owner_is_ignored_if_r_others_are_settled() -> None:
+    node = LoneNode(view(took_over=True))
+    (name,) = names(1)
+
+    begun = node.submit(list_keys())
+    node.receive("b", listed(number_of(begun), (name, 5)))
+    done = node.receive("c", listed(number_of(begun), (name, 5)))
+
+    assert responses(done) == page(name)
+
+
+def test_a_recovering_owner_lists_its_keys_and_reports_its_state() -> None:
+    node = LoneNode(view(took_over=True))
+    replicate(node, *names(2))
+
+    ((_, response),) = sent(
+        node.receive("b", ListReplica(7, 1000, *range_of(b"default", PARTITION), 2, 1)), ReplicaListed
+    )
+
+    assert (response.settled, response.comparing, len(response.entries)) == (False, True, 2)
+
+
+def test_a_non_owner_lists_nothing() -> None:
+    node = LoneNode(view(others="bcd", layout="bcd"))
     replicate(node, *names(2))
     start, end = range_of(b"default", PARTITION)
 

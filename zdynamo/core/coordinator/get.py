@@ -133,7 +133,11 @@ class Reads(Service):
             return []
         self._healing += 1
         read = Read(ReadEntry(b"", b"", key, partition, now.monotonic_ms + self._linger_ms, Quorum(0), SIBLINGS))
-        read.entries[0], read.quorum, read.is_repair_only = read.entry, ReadQuorum(0), True
+        read.entries[0], read.quorum, read.is_repair_only = (
+            read.entry,
+            ReadQuorum(0, placement.writers[partition]),
+            True,
+        )
         self._read_locally(read, placement)
         effects = self._query(read, others, read.deadline_at_ms, now)
         self._pending.mark_answered(read)
@@ -205,7 +209,7 @@ class Reads(Service):
             entry.local, available = self._empty_copy(entry), needed
         if 0 < entry.needed_min <= available < needed:
             needed = available
-        read.quorum = ReadQuorum(needed, is_strict, fallbacks, entry.needed_min > 0)
+        read.quorum = ReadQuorum(needed, owners, is_strict, fallbacks, entry.needed_min > 0)
         if available < needed:
             return QuorumNotMet(entry.request, needed, available, f"down: {placement.names_of_down(owners)}")
         if needed == 1 and (entry.local.settled or (not is_strict and self._has_value(entry))):

@@ -3,7 +3,8 @@
 The trackers replace their containers instead of modifying them, so a shallow copy is independent of the original.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from typing import Protocol
 
 from msgspec import Struct
 
@@ -60,16 +61,38 @@ class WriteQuorum(Struct):
         return len(owners) - len(missing), on_owners
 
 
+class Response(Protocol):
+    """A replica's response to a read or a listing."""
+
+    @property
+    def settled(self) -> bool: ...
+
+    @property
+    def comparing(self) -> bool: ...
+
+
+def owner_votes(responses: Mapping[NodeId, Response], owners: Nodes, assuming: Collection[NodeId] = ()) -> int:
+    """Return the number of responses that can prove a key absent, if the owners in `assuming` also respond as settled.
+
+    A recovering owner may have lost the last write, so it counts only together with all other owners: recovery can
+    produce no more than the merge of their copies. That excludes an owner whose quarantined copy may be restored.
+    """
+    copies = {node for node, response in responses.items() if response.settled or response.comparing}
+    settled = sum(response.settled for response in responses.values()) + len(assuming)
+    return max(settled, len(owners)) if copies.union(assuming).issuperset(owners) else settled
+
+
 class ReadQuorum(Struct):
     """Counts the responses to a read.
 
-    *Absent* requires R owners that are not recovering the partition, even if some responses contain a tombstone. A
-    recovering owner may have lost the last write, and a fallback may never have received it. An empty response from
-    either counts only if another replica returned a value and no owner is still within its timeout.
+    *Absent* requires R `owner_votes`, even if some responses contain a tombstone. A recovering owner may have lost the
+    last write, and a fallback may never have received it. An empty response from either otherwise counts only if
+    another replica returned a value and no owner is still within its timeout.
     """
 
     needed: int  # R, capped at the number of owners.
-    is_strict: bool = False  # Only settled owners count (PR > 0).
+    owners: Nodes
+    is_strict: bool = False  # Only `owner_votes` count (PR > 0).
     fallbacks: Nodes = ()  # The nodes queried in place of unavailable owners.
     is_partial: bool = False  # The result need not prove absence, so responses count as if one had a value.
     agreed: Nodes = ()  # The settled owners that have the coordinator's record.
@@ -82,13 +105,15 @@ class ReadQuorum(Struct):
         if not self.responses:
             return len(self.agreed)
         if self.is_strict or not (self.has_value or self.is_partial):
-            return sum(response.settled for response in self.responses.values())
+            return owner_votes(self.responses, self.owners)
         if self.has_timed_out or waiting.issubset(self.fallbacks):
             return len(self.responses)
         return sum(response.settled or bool(response.record) for response in self.responses.values())
 
     def is_reachable(self, waiting: set[NodeId]) -> bool:
         """Return True if the quorum can still be reached with responses from the replicas in `waiting`."""
-        if self.is_strict or not waiting:
-            return self.votes(waiting) + len(waiting.difference(self.fallbacks)) >= self.needed
+        if not waiting:
+            return self.votes(waiting) >= self.needed
+        if self.is_strict:
+            return len(self.agreed) + owner_votes(self.responses, self.owners, waiting) >= self.needed
         return len(self.responses or self.agreed) + len(waiting) >= self.needed

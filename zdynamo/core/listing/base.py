@@ -24,6 +24,7 @@ class Listing(Operation):
 
     answer_type = ReplicaListed
     needed = 0  # R, capped at the number of owners.
+    owners: tuple[NodeId, ...] = ()
 
     def __init__(self, client: bytes, request: ListKeys, key_range: KeyRange, due_ms: int) -> None:
         super().__init__()
@@ -32,17 +33,12 @@ class Listing(Operation):
         self.range = key_range
         self.key = key_range.start
         self.due_ms = due_ms
-        self.responses: dict[NodeId, ReplicaListed] = {}  # Responses from settled owners.
-        self.unsettled = 0  # Number of recovering or stale owners that responded.
+        self.responses: dict[NodeId, ReplicaListed] = {}  # The lists that may count towards the quorum.
+        self.responded = 0  # The number of owners that have responded, including recovering and stale ones.
         self.keys: list[bytes] = []  # The page's storage keys, unsorted.
         self.reads: list[Any] = []  # Reads in progress.
         self.last = b""  # The last storage key that the page spans, or b"" if there is none.
         self.more = False
-
-    @property
-    def has_failed(self) -> bool:
-        """True if R responses from non-recovering owners are no longer possible."""
-        return len(self.responses) + len(self.waiting) < self.needed
 
 
 def compare(listing: Listing) -> list[bytes]:

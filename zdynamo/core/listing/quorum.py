@@ -1,14 +1,15 @@
 """Quorum listing of a bucket's keys, one page of one partition at a time.
 
-Every live owner returns the visible keys in a range, with digests, and the lists of R non-recovering owners are
-compared. The page ends where the shortest incomplete list ends. A key with the same digest in all lists is included.
-Any other key is read from R owners and included if the merged record has a visible value.
+Every live owner returns the visible keys in a range, with digests, and the lists are compared once there are R
+`owner_votes`. The page ends where the shortest incomplete list ends. A key with the same digest in all lists is
+included. Any other key is read from R owners and included if the merged record has a visible value.
 """
 
-from collections.abc import Iterable
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterable
+from typing import Any
 
 from zdynamo.core.coordinator.get import response_for
+from zdynamo.core.coordinator.quorum import owner_votes
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.listing.base import Listing, Listings, compare
 from zdynamo.core.listing.pages import KeyRange, is_valid_page, visible_keys
@@ -22,13 +23,6 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed
 
 
-class KnownRecord(NamedTuple):
-    """One owner's record for a key, with the owner's tombstone GC round."""
-
-    round: int
-    record: Record
-
-
 class KeyRead(Operation):
     """An internal read of a key on which the owners' lists differ."""
 
@@ -39,12 +33,18 @@ class KeyRead(Operation):
         self.listing = listing
         self.key = key
         self.due_ms = listing.due_ms
-        self.responses: dict[NodeId, KnownRecord] = {}  # Responses from settled owners.
+        self.needed, self.owners = listing.needed, listing.owners
+        self.responses: dict[NodeId, ReplicaFetched] = {}
+        self.records: dict[NodeId, Record] = {}  # The decoded records of the responses.
 
-    @property
-    def has_failed(self) -> bool:
-        """True if R responses from non-recovering owners are no longer possible."""
-        return len(self.responses) + len(self.waiting) < self.listing.needed
+
+def _is_reached(operation: Listing | KeyRead, assuming: Collection[NodeId] = ()) -> bool:
+    """Return True if enough owners have responded, or would have if those in `assuming` did."""
+    return owner_votes(operation.responses, operation.owners, assuming) >= operation.needed
+
+
+def _has_failed(operation: Listing | KeyRead) -> bool:
+    return not _is_reached(operation, assuming=operation.waiting)
 
 
 class QuorumListings(Listings):
@@ -67,7 +67,7 @@ class QuorumListings(Listings):
         """Stop waiting for a replica, and fail the listing if its quorum is no longer reachable."""
         listing = operation if isinstance(operation, Listing) else operation.listing
         operation.waiting.discard(replica)
-        return self._fail(listing) if operation.has_failed and not listing.answered else []
+        return self._fail(listing) if _has_failed(operation) and not listing.answered else []
 
     def on_timeout(self, operation: Listing | KeyRead, placement: Placement, now: Now) -> list[Effect]:
         """Fail the listing at its deadline."""
@@ -80,7 +80,7 @@ class QuorumListings(Listings):
         number, me = partition_of_storage_key(key_range.start), placement.me
         owners, others = placement.readers[number], placement.readers_up[number]
         bucket = self._buckets.of(request.bucket)
-        listing.needed = min(request.r or max(bucket.r, bucket.pr), len(owners))
+        listing.needed, listing.owners = min(request.r or max(bucket.r, bucket.pr), len(owners)), owners
         listing.waiting = {me, *others} if me in owners else set(others)
         available = len(listing.waiting)
         if available < listing.needed:
@@ -101,26 +101,28 @@ class QuorumListings(Listings):
         return [*effects, *(Send(owner, message) for owner in others)]
 
     def _list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
-        """List the visible local keys in a range, or none if the partition is recovering or not served here."""
+        """List the visible local keys in a range, or none if the partition has a stale copy or is not served here."""
         partition = self._replica.partitions.of(key_range.start)
-        if partition.number not in placement.read_here or not partition.is_settled:
+        if partition.number not in placement.read_here or partition.state not in ("settled", "comparing"):
             return ReplicaListed(number, False, partition.round, (), b"", last=True)
         found = visible_keys(self._replica, key_range, limit, self._buckets.type_of_key(key_range.start))
-        return ReplicaListed(number, True, partition.round, *found)
+        return ReplicaListed(number, partition.is_settled, partition.round, *found, not partition.is_settled)
 
     def _on_listed(
         self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Record an owner's list, and compare the lists once R non-recovering owners have responded."""
+        """Record an owner's list, and compare the lists once the quorum is reached."""
         listing.waiting.discard(replica)
-        if message.settled:
+        listing.responded += 1
+        if message.settled or message.comparing:
             listing.responses[replica] = message
-            listing.unsettled += drop_stale_replicas(listing.responses)
-        else:
-            listing.unsettled += 1
-        if len(listing.responses) < listing.needed:
-            return self._fail(listing) if listing.has_failed else []
+            drop_stale_replicas(listing.responses)
+        if not _is_reached(listing):
+            return self._fail(listing) if _has_failed(listing) else []
         listing.waiting.clear()
+        settled = {owner: listed for owner, listed in listing.responses.items() if listed.settled}
+        if len(settled) >= listing.needed:  # The list of an owner that lost its disk would differ in every key.
+            listing.responses = settled
         differing = compare(listing)
         return self._read(listing, differing, placement, now) if differing else self._respond(listing)
 
@@ -141,32 +143,32 @@ class QuorumListings(Listings):
             if me in read.waiting:
                 local = self._replica.read_for_peer(read.number, read.key)
                 effects += self._on_fetched(me, local, read, placement, now)
-            elif read.has_failed and not listing.answered:
+            elif _has_failed(read) and not listing.answered:
                 effects += self._fail(listing)
         return effects
 
     def _on_fetched(
         self, replica: NodeId, message: ReplicaFetched, read: KeyRead, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Record an owner's copy of a differing key, and resolve the key after R non-recovering owners respond."""
+        """Record an owner's copy of a differing key, and resolve the key once the quorum is reached."""
         listing = read.listing
         if listing.answered:
             return []
         read.waiting.discard(replica)
-        if message.settled:
+        if message.settled or message.comparing:
             try:
-                record = decode_record(message.record) if message.record else EMPTY
+                read.records[replica] = decode_record(message.record) if message.record else EMPTY
             except Malformed:
                 return self.on_failure(replica, read, placement, now)
-            read.responses[replica] = KnownRecord(message.round, record)
+            read.responses[replica] = message
             drop_stale_replicas(read.responses)
-        if len(read.responses) < listing.needed:
-            return self._fail(listing) if read.has_failed else []
+        if not _is_reached(read):
+            return self._fail(listing) if _has_failed(read) else []
         self._pending.drop(read)
         listing.reads.remove(read)
         merged = EMPTY
-        for response in read.responses.values():
-            merged = merge(merged, response.record)
+        for owner in read.responses:
+            merged = merge(merged, read.records[owner])
         if not self._replica.is_dead(read.key, merged):
             listing.keys.append(read.key)
         return [] if listing.reads else self._respond(listing)
@@ -178,6 +180,7 @@ class QuorumListings(Listings):
         return response_for(request, key, decode_stored(encoded), self._buckets.type_of_key(key), self._clock.wall_ms)
 
     def _fail(self, listing: Listing) -> list[Effect]:
-        got = min((len(read.responses) for read in listing.reads), default=len(listing.responses))
-        reason = f"{listing.unsettled} replicas are recovering or stale" if listing.unsettled else ""
+        got = min(owner_votes(each.responses, each.owners) for each in listing.reads or [listing])
+        unsettled = listing.responded - sum(listed.settled for listed in listing.responses.values())
+        reason = f"{unsettled} replicas are recovering or stale" if unsettled else ""
         return self._finish(listing, QuorumNotMet(listing.request.request, listing.needed, got, reason))

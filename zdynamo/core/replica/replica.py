@@ -138,9 +138,8 @@ class Replica:
         partition = self.partitions[key[0] << 8 | key[1]]
         settled = partition.state == "settled" and partition.owned
         record = ((self.store.get(key) if settled else self._stored(key)) or b"")[BIRTH_BYTES:]
-        if known and digest_of(record) == known:
-            return ReplicaFetched(request, settled, partition.round, b"", same=True)
-        return ReplicaFetched(request, settled, partition.round, record)
+        same, comparing = known != 0 and digest_of(record) == known, partition.state == "comparing" and partition.owned
+        return ReplicaFetched(request, settled, partition.round, b"" if same else record, same, comparing)
 
     def read_as_coordinator(self, key: bytes, placement: Placement) -> ReplicaFetched | None:
         """Return the local response to a read, or None if this node neither serves the key nor has a hint for it."""
