@@ -193,7 +193,7 @@ class Node:
         return [
             replica_handlers, dispatcher, dispatcher.direct_reads, self._proposer, Acceptor(context, on_peer_round),
             catch_up, Recovery(context, catch_up), Voters(context),
-            ListingRouter(context, self._admission, self._proposer), Subscriptions(context),
+            ListingRouter(context, self._admission, dispatcher.route), Subscriptions(context),
         ]  # fmt: skip
 
     def _heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
@@ -338,12 +338,12 @@ class Node:
         if not self._dispatcher.arrivals.is_new(origin):
             return []
         if self.stopping:
-            return [answer(origin, Refused(request.request, STOPPING, retry=True))]
+            return answer(origin, Refused(request.request, STOPPING, retry=True))
         if self.clock_monitor.refusal and not self.clock_monitor.is_last_resort(request, placement):
-            return [answer(origin, self._clock_refusal(request))]
+            return answer(origin, self._clock_refusal(request))
         due_ms = self._admission.due_ms(request, placement, now, deadline_ms=message.deadline_ms)
         if not isinstance(due_ms, int):
-            return [answer(origin, due_ms)]
+            return answer(origin, due_ms)
         return self._dispatcher.route(origin, request, due_ms, placement, now, hops=message.hops)
 
     def _clock_refusal(self, request: ClientRequest) -> Refused:

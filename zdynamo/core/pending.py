@@ -5,7 +5,7 @@ keeps the backlog of a slow peer known and bounded.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol, TypeVar
 
 from zdynamo.core.congestion import LARGE_BYTES, Congestion
@@ -19,7 +19,8 @@ from zdynamo.protocol.client import Explained, KeysListed
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, Forwarded
 
-Origin = bytes | tuple[NodeId, int]  # A client connection, or a forwarding peer and its operation number.
+Callback = Callable[[DataAnswer], list[Effect]]  # Receives the response to a request that the node made itself.
+Origin = bytes | tuple[NodeId, int] | Callback  # A client connection, or a forwarding peer and its operation number.
 LocalAnswer = KeysListed | Explained  # Responses to requests that are never forwarded.
 
 
@@ -80,13 +81,15 @@ def drop_stale_replicas(responses: dict[NodeId, Any]) -> int:
     return len(stale)
 
 
-def answer(origin: Origin, message: DataAnswer | LocalAnswer, *, is_committed: bool = False) -> Effect:
-    """Return the effect that sends a response to the client or to the forwarding peer."""
+def answer(origin: Origin, message: DataAnswer | LocalAnswer, *, is_committed: bool = False) -> list[Effect]:
+    """Return the effects that deliver a response to its origin."""
     if isinstance(origin, bytes):
-        return Reply(origin, message, is_committed)
-    peer, number = origin
+        return [Reply(origin, message, is_committed)]
     assert not isinstance(message, LocalAnswer)
-    return Send(peer, Forwarded(number, message))
+    if isinstance(origin, tuple):
+        peer, number = origin
+        return [Send(peer, Forwarded(number, message))]
+    return origin(message)
 
 
 Kind = TypeVar("Kind", bound=Operation)

@@ -115,7 +115,7 @@ class Explanations(Service):
         explained, states = operation.explained, operation.states
         owners = [states.get(owner) or ReplicaState(owner, reachable=False) for owner in explained.owners]
         fallbacks = [states[node] for node in explained.fallbacks if node in states and states[node].digest]
-        return [answer(operation.client, replace(explained, replicas=(*owners, *fallbacks)))]
+        return answer(operation.client, replace(explained, replicas=(*owners, *fallbacks)))
 
 
 def _register_state(record: Record) -> tuple[SiblingState, ...]:

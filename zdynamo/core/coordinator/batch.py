@@ -44,7 +44,7 @@ class Entry(Struct):
     def reject(self, refusal: DataAnswer) -> list[Effect]:
         """Respond with `refusal`, or with `OutcomeUnknown` if an earlier attempt may have been stored."""
         unknown = OutcomeUnknown(self.request, self.quorum.needed, 0)
-        return [answer(self.origin, unknown if self.may_be_stored else refusal)]
+        return answer(self.origin, unknown if self.may_be_stored else refusal)
 
 
 E = TypeVar("E", bound=Entry)

@@ -111,7 +111,7 @@ class ConvergentWrites(Service):
         if self._partitions[entry.partition].is_stale_round(read.reaping_round):
             return entry.reject(Refused(entry.request, STALE_READ, retry=True))
         if isinstance(change.message, Delete) and not read.record.siblings and not entry.is_retry:
-            return [answer(entry.origin, Done(entry.request, b"", changed=False))]
+            return answer(entry.origin, Done(entry.request, b"", changed=False))
         return self._write(change, read.record, read.reaping_round, placement, now)
 
     def _write(

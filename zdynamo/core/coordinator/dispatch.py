@@ -34,6 +34,7 @@ from zdynamo.protocol.traces import is_sampled
 
 UNAVAILABLE = ("disk", "limit", "stale layout", "recovering")  # Refusals after which a fallback may be used.
 
+Route = Callable[[Origin, DataRequest, int, Placement, Now], list[Effect]]  # The type of `Dispatcher.route`.
 BeginRequest = Callable[[Origin, DataRequest, bytes, int, int, int, Placement, Now], list[Effect]]
 
 
@@ -72,15 +73,16 @@ class Dispatcher(Service):
     ) -> list[Effect]:
         """Check an admitted request against its bucket, choose its coordinator, and begin it.
 
-        `hops` is the number of times that the request was forwarded.
+        `hops` is the number of times that the request was forwarded. To read a key in any kind of bucket, a component
+        passes a `Get` with a `Callback` as its origin.
         """
         if placement.forming:
-            return [answer(origin, Refused(message.request, placement.forming, retry=True))]
+            return answer(origin, Refused(message.request, placement.forming, retry=True))
         self._peer_timeouts.requests += 1
         kind = self._buckets.kind_of(message.bucket)
         if refusal := bucket_refusal(message, kind, self._buckets):
             self._counters["requests.refused"] += 1
-            return [answer(origin, refusal)]
+            return answer(origin, refusal)
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
         partition = key[0] << 8 | key[1]  # `partition_of_storage_key`, inlined because every request passes here.
         if kind == "linearizable":
@@ -183,7 +185,7 @@ class Dispatcher(Service):
         if refusal or kind == "linearizable":
             self._counters["requests.refused"] += 1
             refusal = refusal or Refused(message.request, NEWLY_LINEARIZABLE, retry=True)
-            return [answer(origin, OutcomeUnknown(message.request, 1, 0) if may_be_stored else refusal)]
+            return answer(origin, OutcomeUnknown(message.request, 1, 0) if may_be_stored else refusal)
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
         begin, partition, due_ms = self._begin_write[kind], partition_of_storage_key(key), forward.deadline_at_ms
         return begin(origin, message, key, partition, due_ms, placement, now, may_be_stored=may_be_stored)
@@ -215,7 +217,7 @@ class Dispatcher(Service):
             reason = f"no coordinator is reachable; down: {placement.names(to)}"
             if hops >= HOPS_MAX:
                 reason = "the nodes do not agree yet on the key's owners: retry"
-            return [answer(operation.origin, Refused(message.request, reason, retry=True))]
+            return answer(operation.origin, Refused(message.request, reason, retry=True))
         self._counters["requests.forwarded"] += 1
         is_ordered = operation.is_conditional or type(message) is Modify  # Each coordinator adds an actor to the key.
         start = 0 if is_ordered else self._counters["requests.forwarded"] % len(up)

@@ -109,7 +109,7 @@ class Forwards(Service):
         is_recorded = operation.is_linearizable and isinstance(message, Mutated | ConditionFailed | WrongType)
         if is_recorded or isinstance(message, Done | Modified | Found | Absent):
             self._pending.drop(operation)
-            return [answer(operation.origin, message)]
+            return answer(operation.origin, message)
         if isinstance(message, OutcomeUnknown):
             operation.may_be_stored = True
         if operation.waiting:
@@ -119,7 +119,7 @@ class Forwards(Service):
         if operation.may_be_stored and not isinstance(message, OutcomeUnknown):
             return self._fail(operation)
         self._pending.drop(operation)
-        return [answer(operation.origin, message)]
+        return answer(operation.origin, message)
 
     def on_failure(
         self, replica: NodeId, operation: Forwarding, placement: Placement, now: Now, *, gone: bool = False
@@ -191,7 +191,7 @@ class Forwards(Service):
         failure: QuorumNotMet | OutcomeUnknown = OutcomeUnknown(operation.request, 1, 0)
         if isinstance(operation.message, Get):
             failure = QuorumNotMet(operation.request, 1, 0, "no coordinator responded")
-        return [answer(operation.origin, failure)]
+        return answer(operation.origin, failure)
 
 
 def _should_try_next(operation: Forwarding, failure: DataAnswer) -> bool:

@@ -192,7 +192,7 @@ class Reads(Service):
     def shed(self, entry: ReadEntry) -> list[Effect]:
         """Ask the client to retry a get that exceeds a budget."""
         self._counters["requests.overloaded"] += 1
-        return [answer(entry.origin, Overloaded(entry.request, RETRY_READ_MS))]
+        return answer(entry.origin, Overloaded(entry.request, RETRY_READ_MS))
 
     def _choose_replicas(self, read: Read, placement: Placement) -> Nodes | QuorumNotMet:
         """Return the other owners and fallbacks to query, or an error if they cannot form a quorum."""
@@ -332,10 +332,11 @@ class Reads(Service):
             self._drop(read)
             round = min((each.round for each in read.quorum.responses.values()), default=read.entry.local.round)
             return read.entry.continuation(ReadResult(read.entry.record, round), placement, now)
-        effects, wall_ms, is_committed = [], self._replica.clock.wall_ms, self._replica.store.commits > read.commits
+        effects: list[Effect] = []
+        wall_ms, is_committed = self._replica.clock.wall_ms, self._replica.store.commits > read.commits
         for entry in read.entries.values():
             response = response_for(entry.request, entry.key, entry.record, entry.bucket_type, wall_ms)
-            effects.append(answer(entry.origin, response, is_committed=is_committed))
+            effects += answer(entry.origin, response, is_committed=is_committed)
         has_capacity = self._pending.bytes_in_flight <= self._limits.in_flight_bytes_max // 2
         if read.waiting and has_capacity and self._lingering <= LINGERING_MAX:
             self._pending.reschedule(read, now.monotonic_ms + self._linger_ms)

@@ -66,7 +66,7 @@ class PlainWrites(Service):
         try:
             seen = decode_context(message.context, key) if message.context else None
         except Malformed as error:
-            return [answer(origin, Refused(message.request, str(error)))]
+            return answer(origin, Refused(message.request, str(error)))
         bucket = self._buckets.of(message.bucket)
         quorum = quorum_of(message.w or bucket.w, (type(message) is Put and message.pw) or bucket.pw)
         entry = WriteEntry(origin, message.request, key, partition, due_ms, quorum, type_of(bucket), may_be_stored)
@@ -124,8 +124,8 @@ class PlainWrites(Service):
             return self._write(entry, records.join(seen, record.clock), placement, now)
         self._counters["conditions.failed"] += 1
         if entry.is_retry:  # An earlier attempt may have succeeded and then been overwritten.
-            return [answer(entry.origin, OutcomeUnknown(entry.request, entry.quorum.needed, 0))]
-        return [answer(entry.origin, ConditionFailed(entry.request, encode_context(record.clock, entry.key)))]
+            return answer(entry.origin, OutcomeUnknown(entry.request, entry.quorum.needed, 0))
+        return answer(entry.origin, ConditionFailed(entry.request, encode_context(record.clock, entry.key)))
 
     def _delete(
         self,
@@ -152,7 +152,7 @@ class PlainWrites(Service):
         """
         record = read.record
         if not record.siblings and not entry.is_retry:
-            return [answer(entry.origin, Done(entry.request, b"", changed=False))]
+            return answer(entry.origin, Done(entry.request, b"", changed=False))
         if attempt := records.written_by(record, entry.request):
             entry.context = context_after(record, attempt, NOTHING_SEEN, entry.request)
             return self._write_back(entry, record, read.reaping_round, placement, now)
@@ -196,7 +196,7 @@ class PlainWrites(Service):
         record, wall_ms = read.record, self._clock.wall_ms + self._clock.skew_ms
         has_changed = seen is not None and not all(covers(seen, sibling.dot) for sibling in record.siblings)
         if has_changed or entry.bucket_type.is_dead(record, wall_ms):
-            return [answer(entry.origin, Done(entry.request, b"", changed=False))]
+            return answer(entry.origin, Done(entry.request, b"", changed=False))
         local = self._replica.load(entry.key).record
         entry.changed = all(covers(record.clock, sibling.dot) for sibling in local.siblings)
         extended = records.extend_ttl(record, entry.bucket_type.candidates(record), expires_ms, wall_ms)

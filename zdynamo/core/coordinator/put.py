@@ -248,10 +248,11 @@ class Writes(Service):
     def respond(self, write: Write) -> list[Effect]:
         """Report success to each client of a batch."""
         self._pending.mark_succeeded(write)
-        effects, is_committed = [], self._replica.store.commits > write.commits
+        effects: list[Effect] = []
+        is_committed = self._replica.store.commits > write.commits
         for entry in write.entries.values():
             done = entry.response or Done(entry.request, encode_context(entry.context, entry.key), entry.changed)
-            effects.append(answer(entry.origin, done, is_committed=is_committed))
+            effects += answer(entry.origin, done, is_committed=is_committed)
         return effects
 
     def _fail(self, write: Write) -> list[Effect]:
@@ -388,4 +389,4 @@ def context_after(record: Record, sibling: Sibling, seen: VersionVector, request
 
 def outcome_unknown(write: Write, copies: int) -> list[Effect]:
     """Report to the client of a batch of one that only `copies` replicas are known to have its write."""
-    return [answer(write.entry.origin, OutcomeUnknown(write.entry.request, write.quorum.needed, copies))]
+    return answer(write.entry.origin, OutcomeUnknown(write.entry.request, write.quorum.needed, copies))

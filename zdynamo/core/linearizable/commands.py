@@ -14,11 +14,9 @@ from struct import Struct as Layout
 import msgspec
 from msgspec import Struct
 
-from zdynamo.core.events import Effect, Now
 from zdynamo.core.pending import Origin
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.register import TIME_BYTES, Register, issued_ms_of
-from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
     ANY_VERSION,
@@ -61,19 +59,18 @@ REASONS = {
     Status.TOO_LARGE: "the value would exceed {result} bytes: append to another key",
 }
 
-Continuation = Callable[[DataAnswer, Placement, Now], list[Effect]]
-
 
 class Command(Struct):
-    """One attempt of a client request, or an internal read or rewrite, waiting for a proposal."""
+    """One attempt of a client request, or a rewrite for tombstone GC, waiting for a proposal."""
 
-    origin: Origin | Continuation | None  # Receives the response. None for a rewrite.
+    origin: Origin
     request: bytes
     key: bytes
     partition: int
     deadline_at_ms: int
     mutate: Mutate | None = None  # None for a read or a rewrite. The TTL is resolved and therefore never -1.
     expects_done: bool = False  # The client sent a `Put`, `Delete` or `Touch`.
+    is_rewrite: bool = False
     may_be_applied: bool = False  # The command has entered an `Accept`, on this node or on another.
     response: DataAnswer | None = None  # Valid once the current proposal commits.
 

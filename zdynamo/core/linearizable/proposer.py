@@ -14,7 +14,7 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Randomness, Send
-from zdynamo.core.linearizable.commands import Command, Continuation, Executor, read
+from zdynamo.core.linearizable.commands import Command, Executor, read
 from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Proposal, Term, clock_term
 from zdynamo.core.pending import answer
 from zdynamo.core.records.register import decode_register, encode_register
@@ -75,21 +75,19 @@ class Proposer(Service):
             self._pending.reschedule(proposal, command.deadline_at_ms)
         return []
 
-    def read(
-        self, key: bytes, deadline_at_ms: int, continuation: Continuation, placement: Placement, now: Now
-    ) -> list[Effect]:
-        """Read a storage key, and pass the response that a client would receive to `continuation`."""
-        command = Command(continuation, bytes(16), key, partition_of_storage_key(key), deadline_at_ms)
-        return self.submit(command, placement, now)
-
     def rewrite(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
         """Store a register on all voters under a new stamp, deleting an expired value, so that it can be reaped."""
         if self._rewrites >= REWRITES_MAX:
             self._counters["repairs.skipped"] += 1
             return []
         self._rewrites += 1
-        command = Command(None, b"", key, partition_of_storage_key(key), now.monotonic_ms + REWRITE_DEADLINE_MS)
+        partition, deadline_at_ms = partition_of_storage_key(key), now.monotonic_ms + REWRITE_DEADLINE_MS
+        command = Command(self._on_rewritten, b"", key, partition, deadline_at_ms, is_rewrite=True)
         return self.submit(command, placement, now)
+
+    def _on_rewritten(self, response: DataAnswer) -> list[Effect]:
+        self._rewrites -= 1
+        return []
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Give up all terms on a new layout, because votes count only under one layout number."""
@@ -256,23 +254,18 @@ class Proposer(Service):
             assert response is not None
             if type(response) is Stale and command.may_be_applied:
                 response = OutcomeUnknown(command.request, majority_of(proposal.term.replica_sets[0]), 0)
-            effects += self._respond(command, response, placement, now)
+            effects += self._respond(command, response)
         return effects
 
-    def _respond(self, command: Command, response: DataAnswer, placement: Placement, now: Now) -> list[Effect]:
+    def _respond(self, command: Command, response: DataAnswer) -> list[Effect]:
         self._pending.unanswered -= 1
         self._pending.bytes_in_flight -= command.size
         origin = command.origin
-        if origin is None:
-            self._rewrites -= 1
-            return []
-        if not isinstance(origin, bytes | tuple):
-            return origin(response, placement, now)
-        size = len(response.siblings[0].value) if type(response) is Found else 0
+        size = len(response.siblings[0].value) if type(response) is Found and not callable(origin) else 0
         if size > SMALL_BYTES and not self._congestion.clients.reserve(origin, size, self._limits.in_flight_bytes_max):
             self._counters["requests.overloaded"] += 1
             response = Overloaded(command.request, RETRY_READ_MS)
-        return [answer(origin, response)]
+        return answer(origin, response)
 
     # Failures. The register of a failed proposal stays, so a later proposal may still commit its commands.
 
@@ -305,7 +298,7 @@ class Proposer(Service):
             proposal.deadline_at_ms = min(command.deadline_at_ms for command in proposal.batch + proposal.queue)
             self._pending.reschedule(proposal, min(proposal.retry_at_ms, proposal.deadline_at_ms))
         for command, failure in failures:
-            effects += self._respond(command, failure, placement, now)
+            effects += self._respond(command, failure)
         return effects
 
     def _fail(self, proposal: Proposal, placement: Placement, now: Now, refusal: str = "") -> list[Effect]:
@@ -315,7 +308,7 @@ class Proposer(Service):
         proposal.batch, proposal.queue = [], []
         effects = self._abandon(proposal, placement, now)
         for command, failure in failures:
-            effects += self._respond(command, failure, placement, now)
+            effects += self._respond(command, failure)
         return effects
 
     def _abandon(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
@@ -368,7 +361,7 @@ class Proposer(Service):
 
 
 def _has_writes(proposal: Proposal) -> bool:
-    return any([command.mutate or command.origin is None for command in proposal.batch])  # noqa: C419 - faster
+    return any([command.mutate or command.is_rewrite for command in proposal.batch])  # noqa: C419 - faster
 
 
 def _merge_report(proposal: Proposal, voter: NodeId, vote: RegisterVote) -> bool:

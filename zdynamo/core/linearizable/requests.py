@@ -60,7 +60,7 @@ class LinearizableRequests(Service):
         """Refuse, forward or propose an admitted request. `hops` is the number of times that it was forwarded."""
         if reason := self._error(message, key):
             self._counters["requests.refused"] += 1
-            return [answer(origin, Refused(message.request, reason))]
+            return answer(origin, Refused(message.request, reason))
         owners, me = placement.readers[partition], placement.me
         if self._proposer.can_propose(partition, placement):
             is_first_attempt = not hops and owners[0] != me and (isinstance(message, Get) or message.attempt == 1)
@@ -69,13 +69,13 @@ class LinearizableRequests(Service):
                 return self._propose(Command(origin, message.request, key, partition, due_ms), message, placement, now)
             candidates = [*preceding, me]
         elif hops >= HOPS_MAX or (hops and me in owners):
-            return [answer(origin, Refused(message.request, NOT_VOTING, retry=True))]
+            return answer(origin, Refused(message.request, NOT_VOTING, retry=True))
         else:
             others = tuple(owner for owner in owners if owner != me and not placement.is_down(owner))
             candidates = self._available(others, placement) or list(others)
         if not candidates:
             reason = f"no voting owner is reachable; down: {placement.names_of_down(owners) or 'none'}"
-            return [answer(origin, QuorumNotMet(message.request, majority_of(owners), 0, reason))]
+            return answer(origin, QuorumNotMet(message.request, majority_of(owners), 0, reason))
         self._counters["requests.forwarded"] += 1
         forwarding = Forwarding(origin, message, hops, due_ms)
         forwarding.is_conditional = forwarding.is_linearizable = True
@@ -101,10 +101,7 @@ class LinearizableRequests(Service):
         mutate = message if isinstance(message, Mutate) else _as_mutate(message)
         if self._store.disk_space != "enough" and mutate.operation not in ("delete", "touch"):
             refusal = Refused(message.request, NEARLY_FULL, retry=True)
-            assert isinstance(command.origin, bytes | tuple)
-            return [
-                answer(command.origin, OutcomeUnknown(message.request, 1, 0) if command.may_be_applied else refusal)
-            ]
+            return answer(command.origin, OutcomeUnknown(message.request, 1, 0) if command.may_be_applied else refusal)
         if mutate.ttl_ms < 0:
             mutate = replace(mutate, ttl_ms=self._buckets.of(mutate.bucket).expiry_ms)
         self._counters["linearizable.writes"] += 1

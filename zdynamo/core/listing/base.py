@@ -78,11 +78,11 @@ class Listings(Service, Handler):
         bucket = request.bucket.encode()
         key_range = range_of(bucket, request.partition, prefix=request.prefix, after=request.after)
         if placement.forming:
-            return [answer(client, Refused(request.request, placement.forming, retry=True))]
+            return answer(client, Refused(request.request, placement.forming, retry=True))
         if key_range.start >= key_range.end:
-            return [answer(client, KeysListed(request.request, (), request.after, more=False))]
+            return answer(client, KeysListed(request.request, (), request.after, more=False))
         if self._in_progress >= LISTINGS_MAX:
-            return [answer(client, self._admission.overloaded(request.request))]
+            return answer(client, self._admission.overloaded(request.request))
         self._counters["listings"] += 1
         operation = Listing(client, request, key_range, due_ms)
         return self._query(operation, placement, now)
@@ -147,7 +147,7 @@ class Listings(Service, Handler):
 
     def _finish(self, listing: Listing, response: KeysListed | QuorumNotMet | Refused) -> list[Effect]:
         self._drop(listing)
-        return [answer(listing.client, response)]
+        return answer(listing.client, response)
 
     def _drop(self, listing: Listing) -> None:
         self._in_progress -= 1

@@ -85,7 +85,7 @@ class QuorumListings(Listings):
         available = len(listing.waiting)
         if available < listing.needed:
             reason = f"down: {placement.names_of_down(owners)}"
-            return [answer(listing.client, QuorumNotMet(request.request, listing.needed, available, reason))]
+            return answer(listing.client, QuorumNotMet(request.request, listing.needed, available, reason))
         self._pending.add(listing, self)
         self._in_progress += 1
         effects: list[Effect] = []

@@ -6,17 +6,16 @@ or expired on all of them: the tombstone may be uncommitted, and expiry takes ef
 """
 
 from functools import partial
-from typing import Any
 
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.admission import Admission
+from zdynamo.core.coordinator.dispatch import Route
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.linearizable import commands
-from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.linearizable.requests import NO_QUORUMS
 from zdynamo.core.listing.base import Listing, Listings, compare
 from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, KeyRange, is_valid_page
-from zdynamo.core.pending import Operation, answer
+from zdynamo.core.pending import answer
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.records.register import decode_register
@@ -26,37 +25,23 @@ from zdynamo.errors import Malformed
 from zdynamo.keyspace import split_storage_key
 from zdynamo.protocol.client import Absent, Found, Get, ListKeys, QuorumNotMet, Refused
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import DataAnswer, Forward, Forwarded, ListReplica, ReplicaListed, ReplicaRefused
+from zdynamo.protocol.peer import DataAnswer, ListReplica, ReplicaListed, ReplicaRefused
 
 NOT_LIVE = 0  # Reported in place of the digest of a deleted or expired register.
-
-
-class Confirmation(Operation):
-    """The linearizable read of one key. It goes to the owners in order, so that the first one keeps its term."""
-
-    answer_type = Forwarded
-    requests = 0
-
-    def __init__(self, listing: Listing, key: bytes, owners: list[NodeId]) -> None:
-        super().__init__()
-        self.number = 0
-        self.listing = listing
-        self.key = key
-        self.owners = owners  # The owners that have not been tried.
 
 
 class RegisterListings(Listings):
     """The listings of linearizable buckets."""
 
-    def __init__(self, context: NodeContext, admission: Admission, proposer: Proposer) -> None:
+    def __init__(self, context: NodeContext, admission: Admission, route: Route) -> None:
         super().__init__(context, admission)
-        self._proposer = proposer
+        self._route = route
 
     def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
         if reason := self._buckets.unavailable(request.bucket):
-            return [answer(client, Refused(request.request, reason, retry=True))]
+            return answer(client, Refused(request.request, reason, retry=True))
         if request.r:
-            return [answer(client, Refused(request.request, NO_QUORUMS))]
+            return answer(client, Refused(request.request, NO_QUORUMS))
         return super().begin(client, request, due_ms, placement, now)
 
     def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
@@ -114,18 +99,12 @@ class RegisterListings(Listings):
             listing.responses[replica] = message
         if not _is_quorum(set(listing.responses), listing, placement):
             return self._fail_if_impossible(listing, placement)
-        silent, listing.waiting = listing.waiting, set()
+        listing.waiting.clear()
         unconfirmed = compare(listing)
         not_live = {key for each in listing.responses.values() for key, digest in each.entries if digest == NOT_LIVE}
         unconfirmed += [key for key in listing.keys if key in not_live]
         listing.keys = [key for key in listing.keys if key not in not_live]
-        absent = self._peer_timeouts.lost | placement.suspects
-        readers = placement.readers[listing.request.partition]
-        owners = [owner for owner in readers if owner in listing.responses or owner in silent - absent]
-        confirmations = [Confirmation(listing, key, owners.copy()) for key in unconfirmed]
-        listing.reads += confirmations
-        effects = [effect for each in confirmations for effect in self._confirm(each, placement, now)]
-        return effects if confirmations else self._respond(listing)
+        return self._confirm(listing, unconfirmed, placement, now) if unconfirmed else self._respond(listing)
 
     def _fail_if_impossible(self, listing: Listing, placement: Placement) -> list[Effect]:
         if listing.answered or _is_quorum(listing.waiting | listing.responses.keys(), listing, placement):
@@ -140,58 +119,45 @@ class RegisterListings(Listings):
 
     # Step 2: read the keys that the lists do not prove to exist.
 
-    def _confirm(self, read: Confirmation, placement: Placement, now: Now) -> list[Effect]:
-        """Ask the next owner to read the key, or fail the listing if none remains."""
-        listing = read.listing
-        self._pending.drop(read)
+    def _confirm(self, listing: Listing, keys: list[bytes], placement: Placement, now: Now) -> list[Effect]:
+        """Read the keys as a client would, so that the proposer of the partition keeps its term."""
+        request = listing.request
+        header = request.request, request.cluster, request.deadline_ms, request.bucket
+        on_read = partial(self._on_read, listing, set(keys))
+        effects: list[Effect] = []
+        for key in keys:
+            if not listing.answered:
+                get = Get(*header, split_storage_key(key)[2])
+                effects += self._route(partial(on_read, key), get, listing.due_ms, placement, now)
+        return effects
+
+    def _on_read(self, listing: Listing, unconfirmed: set[bytes], key: bytes, response: DataAnswer) -> list[Effect]:
         if listing.answered:
             return []
-        if not read.owners:
+        if not isinstance(response, Found | Absent):
             return self._refuse(listing, "no owner could confirm a key")
-        owner = read.owners.pop(0)
-        if owner == placement.me:
-            return self._proposer.read(read.key, listing.due_ms, partial(self._on_read, read), placement, now)
-        timeout_ms = 2 * self._limits.replica_timeout_ms
-        read.waiting, read.answered = {owner}, False
-        read.due_ms = min(listing.due_ms, now.monotonic_ms + timeout_ms) if read.owners else listing.due_ms
-        self._pending.add(read, self)
-        request, remaining_ms = listing.request, listing.due_ms - now.monotonic_ms
-        get = Get(request.request, request.cluster, request.deadline_ms, request.bucket, split_storage_key(read.key)[2])
-        return [Send(owner, Forward(read.number, remaining_ms, 1, get))]
-
-    def _on_read(self, read: Confirmation, response: DataAnswer, placement: Placement, now: Now) -> list[Effect]:
-        listing = read.listing
-        if listing.answered or not isinstance(response, Found | Absent):
-            return self._confirm(read, placement, now)
-        self._pending.drop(read)
-        listing.reads.remove(read)
+        unconfirmed.remove(key)
         if isinstance(response, Found):
-            listing.keys.append(read.key)
-        return [] if listing.reads else self._respond(listing)
+            listing.keys.append(key)
+        return [] if unconfirmed else self._respond(listing)
 
     def on_response(
-        self, replica: NodeId, message: Any, operation: Any, placement: Placement, now: Now
+        self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
     ) -> list[Effect]:
-        if not isinstance(operation, Confirmation):
-            if replica in operation.waiting and is_valid_page(message, operation.range, operation.request.limit):
-                return self._on_listed(replica, message, operation, placement, now)
-            return self.on_failure(replica, operation, placement, now)
-        return self._on_read(operation, message.answer, placement, now) if replica in operation.waiting else []
+        if replica in listing.waiting and is_valid_page(message, listing.range, listing.request.limit):
+            return self._on_listed(replica, message, listing, placement, now)
+        return self.on_failure(replica, listing, placement, now)
 
     def on_failure(
-        self, replica: NodeId, operation: Any, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, listing: Listing, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        if replica not in operation.waiting:
+        if replica not in listing.waiting:
             return []
-        if isinstance(operation, Confirmation):
-            return self._confirm(operation, placement, now)
-        operation.waiting.remove(replica)
-        return self._fail_if_impossible(operation, placement)
+        listing.waiting.remove(replica)
+        return self._fail_if_impossible(listing, placement)
 
-    def on_timeout(self, operation: Any, placement: Placement, now: Now) -> list[Effect]:
-        if isinstance(operation, Confirmation):
-            return self._confirm(operation, placement, now)
-        return [] if operation.answered else self._refuse(operation, "the voters did not respond in time")
+    def on_timeout(self, listing: Listing, placement: Placement, now: Now) -> list[Effect]:
+        return [] if listing.answered else self._refuse(listing, "the voters did not respond in time")
 
 
 def _is_quorum(nodes: set[NodeId], listing: Listing, placement: Placement) -> bool:

@@ -3,8 +3,8 @@
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
+from zdynamo.core.coordinator.dispatch import Route
 from zdynamo.core.events import Effect, Now
-from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.listing.quorum import QuorumListings
 from zdynamo.core.listing.registers import RegisterListings
 from zdynamo.core.ring.placement import Placement
@@ -17,10 +17,10 @@ from zdynamo.protocol.peer import ListReplica, ReplicaListed
 class ListingRouter(Service):
     """The component that serves all listings."""
 
-    def __init__(self, context: NodeContext, admission: Admission, proposer: Proposer) -> None:
+    def __init__(self, context: NodeContext, admission: Admission, route: Route) -> None:
         super().__init__(context)
         self._quorum = QuorumListings(context, admission)
-        self._registers = RegisterListings(context, admission, proposer)
+        self._registers = RegisterListings(context, admission, route)
 
     def handlers(self) -> Handlers:
         return {ListKeys: self.begin, ListReplica: self.list_replica, ReplicaListed: self._pending.on_response}
