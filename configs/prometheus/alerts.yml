@@ -141,6 +141,14 @@ groups:
           summary: "{{ $labels.instance }} has differed from another owner for {{ $value | humanizeDuration }}"
           action: Check whether a disk is full.
 
+      - alert: ZdynamoPeerSlow
+        expr: max by (instance, peer_name) (zdynamo_peer_slow) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.peer_name }} responds slowly to {{ $labels.instance }}"
+          action: Check the network, disk and load of the node that these alerts have in common.
+
       - alert: ZdynamoHintsStay
         expr: max by (instance, target_name) (zdynamo_hints_held_seconds) > 3600
         labels: {severity: ticket}

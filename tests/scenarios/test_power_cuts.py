@@ -23,7 +23,7 @@ def recovering():
         for name in "abc":
             cluster.cut_power(name)
         cluster.heal()
-        cluster._simulation.frame_filters.append(lambda _, messages: 3_600_000 * (PartitionPage in map(type, messages)))
+        cluster.simulation.frame_filters.append(lambda _, messages: 3_600_000 * (PartitionPage in map(type, messages)))
         yield cluster
 
 

@@ -5,13 +5,14 @@ import json
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.http.routes.metrics import METRICS, exposition, redis_exposition
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, LayoutMember, MemberRecord, MemberView
-from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCounts, Statistics, StoreSizes
+from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCounts, RoundTrip, Statistics, StoreSizes
 
 ROOT = Path(__file__).resolve().parents[2]
 MARKDOWN = ROOT / "docs" / "reference" / "metrics.md"
@@ -243,7 +244,8 @@ def example() -> tuple[Topology, NodeDescription]:
     store, digests = StoreSizes(0, 0, 0), Digests(0, 0, 0)
     statistics = Statistics(2, 2, bounds_us, kinds, histogram, store, digests, (), ())
     counters, held = dict.fromkeys(METRICS, 0), (HintsHeld("b", 1, 1, 1),)
-    return topology, NodeDescription(bytes(16), "a", "a", "c", counters, (), "rocksdb", "interval", 0, held, statistics)
+    node = NodeDescription(bytes(16), "a", "a", "c", counters, (), "rocksdb", "interval", 0, held, statistics)
+    return topology, replace(node, round_trips=(RoundTrip("b", 1, False),))
 
 
 def dashboard() -> str:

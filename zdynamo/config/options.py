@@ -120,8 +120,8 @@ class QuorumSettings(Section):
     acknowledged write unless fallbacks were used."""
 
     replica_timeout_ms: Positive = 100
-    """Milliseconds to wait for a replica before using a fallback. A forwarded request is also sent to another node
-    after three times this timeout."""
+    """Milliseconds to wait for a replica, beyond its measured round trip, before using a fallback. A forwarded request
+    is also sent to another node after three times this timeout."""
 
 
 class StorageSettings(Section):

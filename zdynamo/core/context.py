@@ -43,4 +43,5 @@ class Service(Component):
         self._throttle = context.throttle
         self._counters = context.counters
         self._peer_timeouts = context.peer_timeouts
+        self._round_trips = context.peer_timeouts.round_trips
         self._has_handshake = context.has_handshake

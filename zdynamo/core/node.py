@@ -120,11 +120,11 @@ class Node:
         self.limits = limits
         self._clock = HybridClock(limits.clock_skew_ms)
         self._clock.update(now)
-        self.clock_monitor = ClockMonitor(self._clock)
+        self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
+        self.clock_monitor = ClockMonitor(self._clock, self._peer_timeouts.round_trips)
         self._startup = StartupCheck(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
         self._handshakes = Handshakes(self.counters)
         self._fence = Fence()
-        self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
         self.buckets = Buckets(buckets, limits)
         self._components = self._build_components(self.buckets, random, now)
         self._steps = self._steps_by_event()
@@ -155,8 +155,7 @@ class Node:
         handoff, cleanup = Handoff(context, handoff_timer), PartitionCleanup(context)
         self._reaper = Reaper(context, reaping_timer, self._heal, transfers.on_peer_round, random)
         components = [
-            self._handshakes,
-            self.clock_monitor,
+            *(self._handshakes, self.clock_monitor, self._peer_timeouts.round_trips),
             transfers,
             eligibility,
             Checkpoints(context),

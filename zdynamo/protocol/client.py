@@ -14,7 +14,7 @@ from zdynamo.protocol.admin import AdminRequest, AdminResponse
 from zdynamo.protocol.admin import RequestId as RequestId
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, DataType, Dot, Layout, MemberView, NodeId
 from zdynamo.protocol.levels import OLDEST_LEVEL, FeatureLevel
-from zdynamo.protocol.statistics import HintsHeld, Statistics
+from zdynamo.protocol.statistics import HintsHeld, RoundTrip, Statistics
 
 CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
@@ -410,6 +410,7 @@ class NodeDescription(Struct, array_like=True, tag=8, frozen=True):
     level: FeatureLevel = FeatureLevel()
     not_voting: tuple[int, ...] = ()  # the owned partitions in which the node cannot vote in linearizable buckets
     wall_ms: int = 0  # the Unix time by which the node expires values, or 0 if unknown
+    round_trips: tuple[RoundTrip, ...] = ()  # of the peers that are not down; empty before release 0.4
 
     @property
     def figures(self) -> Statistics:

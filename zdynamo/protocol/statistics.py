@@ -14,6 +14,14 @@ class HintsHeld(Struct, array_like=True, frozen=True):
     held_ms: int = -1  # how long this process has continuously had hints for the member; -1 if not reported
 
 
+class RoundTrip(Struct, array_like=True, frozen=True):
+    """The round-trip time that a node measures to one peer."""
+
+    peer: NodeId
+    ms: int  # the minimum of the last three pings
+    is_slow: bool  # far above the usual round trip to the peer's zone
+
+
 class Histogram(Struct, array_like=True, frozen=True):
     """A histogram of durations. `Statistics.bounds_us` lists the inclusive upper bounds."""
 

@@ -49,7 +49,7 @@ def test_an_incoming_owner_stores_records_but_is_not_authoritative() -> None:
     fetched = sent(node.receive("b", FetchReplica(2, 1000, 2, KEY)), ReplicaFetched)
 
     assert stored == [("b", ReplicaStored(1))]
-    assert fetched == [("b", ReplicaFetched(2, False, 0, record()))]
+    assert fetched == [("b", ReplicaFetched(2, False, 0, record(), comparing=True))]
 
 
 def test_a_moving_partition_is_written_to_both_owner_sets_and_read_from_one() -> None:

@@ -28,7 +28,7 @@ from zdynamo.protocol.client import (
     SiblingValue,
     Topology,
 )
-from zdynamo.protocol.statistics import HintsHeld, StoreSizes
+from zdynamo.protocol.statistics import HintsHeld, RoundTrip, StoreSizes
 
 ANSWERS = (
     Found(request_id(1), b"", ()),
@@ -216,3 +216,12 @@ def test_no_two_counters_are_one_series_and_a_metric_has_one_description() -> No
 
     assert len(series) == len(set(series))
     assert len(kinds) == len({name for name, _, _ in kinds})
+
+
+def test_each_peer_has_a_round_trip_and_a_slow_one_is_named() -> None:
+    topology, description = described(LoneNode())
+
+    found = samples(topology, replace(description, round_trips=(RoundTrip("b", 2, False), RoundTrip("c", 200, True))))
+
+    assert value(found, "zdynamo_peer_round_trip_seconds", peer="c", peer_name="c") == 0.2
+    assert [value(found, "zdynamo_peer_slow", peer=name, peer_name=name) for name in "bc"] == [0, 1]

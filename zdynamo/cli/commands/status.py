@@ -29,12 +29,24 @@ from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.statistics import StoreSizes
 
 COLUMNS = (
-    "NAME", "ADDRESS", "STATE", "UPTIME", "REQUESTS", "FAILED", "PUT MS", "GET MS", "HINTS", "DIFFER", "RECOVERING",
-    "KEYS", "DISK", "FREE",
+    "NAME", "ADDRESS", "STATE", "UPTIME", "REQUESTS", "FAILED", "PUT MS", "GET MS", "RTT MS", "HINTS", "DIFFER",
+    "RECOVERING", "KEYS", "DISK", "FREE",
 )  # fmt: skip
 TEXT_COLUMNS = 3  # Number of leading text columns. The rest are numeric.
 UNKNOWN = dict.fromkeys(  # JSON fields that are null for an unresponsive node.
-    ("engine", "durability", "uptime_ms", "notices", "hints", "counters", "requests", "latency_ms", "store", "digests")
+    (
+        "engine",
+        "durability",
+        "uptime_ms",
+        "notices",
+        "hints",
+        "counters",
+        "requests",
+        "latency_ms",
+        "store",
+        "digests",
+        "round_trips",
+    )
 )
 
 NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A node's name, ID or address. Default: every node.")]
@@ -49,8 +61,9 @@ def status(
     """Show statistics for all nodes, or details for one.
 
     Counts start at each node's last restart. REQUESTS counts requests received directly from clients. PUT MS and GET MS
-    are the median and 99th percentile latencies. HINTS counts writes kept for other nodes. DIFFER counts partitions
-    known to differ from another owner, and RECOVERING those that may be missing records.
+    are the median and 99th percentile latencies. RTT MS is the round trip from the nearest peer. HINTS counts writes
+    kept for other nodes. DIFFER counts partitions known to differ from another owner, and RECOVERING those that may be
+    missing records.
 
     Rebalance progress and warnings follow the table.
 
@@ -91,6 +104,7 @@ def _document(node: NodeDescription) -> dict[str, Any]:
         "uptime_ms": node.uptime_ms,
         "notices": node.notices,
         "hints": [asdict(hints) for hints in node.hints],
+        "round_trips": [asdict(each) for each in node.round_trips],
         "counters": node.counters,
         "requests": {counts.kind: counts.outcomes for counts in statistics.requests},
         "latency_ms": load_between(None, node).document()["latency_ms"],
@@ -114,11 +128,17 @@ def row(member: MemberView, snapshot: ClusterSnapshot) -> tuple[object, ...]:
         short_count(sum(each.get(outcome, 0) for each in outcomes for outcome in FAILED)),
         short_latency(*load.latency(*PUT_KINDS)),
         short_latency(*load.latency("get")),
+        min(_round_trips_to(node, snapshot), default="-"),
         short_count(sum(hints.count for hints in node.hints)),
         node.counters.get("compare.known", 0),
         node.counters.get("partitions.recovering", 0),
         *_sizes(node.statistics.store),
     )
+
+
+def _round_trips_to(node: NodeDescription, snapshot: ClusterSnapshot) -> list[int]:
+    """Return the round trips that the other nodes measure to this one, in milliseconds."""
+    return [each.ms for other in snapshot.descriptions.values() for each in other.round_trips if each.peer == node.id]
 
 
 def _sizes(store: StoreSizes) -> tuple[str, str, str]:
@@ -147,6 +167,8 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
         if any(counts.durations.counts):
             yield f"{counts.kind}: ms p50/p99", short_latency(*load.latency(counts.kind))
     names = names_of(snapshot.topology)
+    for each in node.round_trips:
+        yield f"round trip to {names.get(each.peer, each.peer)}", f"{each.ms} ms"
     for hints in node.hints:
         size = f"{hints.count:,} records, {short_bytes(hints.bytes)}"
         since = f", pending for {short_duration(hints.held_ms)}" if hints.held_ms >= 0 else ""

@@ -67,7 +67,7 @@ class Status(Service):
         description = NodeDescription(
             request.request, view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
             now.monotonic_ms - self._started_at_ms, self._hints(now), statistics, __version__, NEWEST_LEVEL, view.level,
-            self._replica.votes.not_voting(placement), self._clock.wall_ms,
+            self._replica.votes.not_voting(placement), self._clock.wall_ms, self._round_trips.describe(placement),
         )  # fmt: skip
         return [Reply(client, description)]
 

@@ -210,17 +210,22 @@ class Dispatcher(Service):
         return all(placement.is_down(owner) or owner in lost for owner in owners)
 
     def _forward(self, operation: Forwarding, to: Nodes, placement: Placement, now: Now) -> list[Effect]:
-        """Forward a request to the live members of `to`, rotating the first choice for plain puts and deletes."""
+        """Forward a write to the live members of `to`, nearest first unless it is conditional."""
         message, hops = operation.message, operation.hops
-        up = [node for node in to if not placement.is_down(node)]
+        up = tuple(node for node in to if not placement.is_down(node))
         if hops >= HOPS_MAX or not up:
             reason = f"no coordinator is reachable; down: {placement.names(to)}"
             if hops >= HOPS_MAX:
                 reason = "the nodes do not agree yet on the key's owners: retry"
             return answer(operation.origin, Refused(message.request, reason, retry=True))
         self._counters["requests.forwarded"] += 1
-        is_ordered = operation.is_conditional or type(message) is Modify  # Each coordinator adds an actor to the key.
-        start = 0 if is_ordered else self._counters["requests.forwarded"] % len(up)
-        candidates = sorted(up[start:] + up[:start], key=self._peer_timeouts.lost.__contains__)
+        if not operation.is_conditional:
+            # The first choice rotates, except for a `Modify`, because each coordinator adds an actor to the key.
+            start = 0 if type(message) is Modify else self._counters["requests.forwarded"] % len(up)
+            up = self._round_trips.nearest_first(up[start:] + up[:start])
+        doubted = (
+            self._peer_timeouts.lost if operation.is_conditional else self._peer_timeouts.lost | placement.suspects
+        )
+        candidates = sorted(up, key=doubted.__contains__)
         operation.can_take_over = not isinstance(message, Get) and placement.me in placement.layout_members
         return self._forwards.begin(operation, candidates, placement, now)

@@ -40,6 +40,7 @@ from zdynamo.protocol.peer import DataAnswer, Forward, Forwarded
 HOPS_MAX = 3
 REMEMBERED = 4096  # Size of each of the two sets in `Arrivals`. The older set is discarded as a whole.
 PATIENCE = 3  # Delay before the next candidate is also tried, as a multiple of `replica_timeout_ms`.
+ROUND_TRIPS = 3  # A candidate needs one round trip to be reached and two to coordinate, each possibly the longest.
 CONDITIONAL_PATIENCE = 2  # A conditional put waits this many times longer: a second coordinator allows two winners.
 
 
@@ -161,6 +162,9 @@ class Forwards(Service):
             timeout_ms = min(CONDITIONAL_PATIENCE * timeout_ms, remaining_ms // 2)
         elif not operation.is_repeatable:
             timeout_ms = remaining_ms
+        if self._round_trips.far_ms:  # Half of the time remains for the next candidate.
+            far_ms = ROUND_TRIPS * max(self._round_trips.far_ms.values())
+            timeout_ms = max(timeout_ms, min(timeout_ms + far_ms, remaining_ms // 2))
         self._pending.reschedule(operation, min(operation.deadline_at_ms, now.monotonic_ms + timeout_ms))
         self._mark_as_retry(operation, now)
         message = replace(operation.message, token=b"")  # This node has already authorized the request.

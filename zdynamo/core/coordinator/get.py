@@ -7,8 +7,8 @@ tombstones have been purged.
 After responding, a read *lingers* briefly for the remaining replicas. The merged record is then sent to the replicas
 that are behind (read repair).
 
-A busy coordinator queries only R owners at first, and the *spare* owners if one of those differs, fails or is slow. The
-choice rotates, so repeated reads of a key repair every owner.
+A busy coordinator queries only the R nearest owners at first, and the *spare* owners if one of those differs, fails or
+is slow. The choice rotates among equally near owners, so repeated reads of a key repair each of them.
 """
 
 from collections.abc import Callable
@@ -42,7 +42,7 @@ from zdynamo.protocol.peer import BatchedKey, FetchReplica, FetchReplicas, Repli
 LINGER = 10  # How long a read lingers, as a multiple of `replica_timeout_ms`.
 LINGERING_MAX = 1000  # Beyond this many lingering reads, a read repairs immediately from the responses it has.
 HEALS_MAX = 256  # Maximum number of concurrent repair-only reads. Further ones are skipped.
-HEDGE_MS = 20  # How long a read waits before it queries its spare owners.
+HEDGE_MS = 20  # How long a read waits beyond the round trip before it queries its spare owners.
 HEDGED_DEADLINE_MS_MIN = 5 * HEDGE_MS  # With less time remaining, a read queries all owners immediately.
 NO_LOCAL_COPY = ReplicaFetched(0, False, 0, b"")
 
@@ -158,6 +158,8 @@ class Reads(Service):
         if read.entry.is_batchable and not read.expects_difference:
             replicas, read.spares = self._reserve_spares(read, replicas, now.monotonic_ms)
         timeout_ms = HEDGE_MS if read.spares else self._limits.replica_timeout_ms
+        if read.spares and self._round_trips.far_ms:
+            timeout_ms += self._round_trips.longest_ms(replicas)
         effects += self._query(read, replicas, now.monotonic_ms + timeout_ms, now)
         if read.quorum.agreed and read.quorum.needed > 1:
             return effects
@@ -229,6 +231,10 @@ class Reads(Service):
             return replicas, ()
         start, count = now_ms % len(peers), read.quorum.needed - 1  # The reads of one turn share their frames.
         rotated = peers[start:] + peers[:start]
+        if self._round_trips.far_ms:
+            rotated = self._round_trips.nearest_first(rotated)
+            if read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN + 2 * self._round_trips.longest_ms(rotated):
+                return replicas, ()
         return rotated[:count], rotated[count:]
 
     def _query(self, read: Read, replicas: Nodes, timeout_at_ms: int, now: Now) -> list[Effect]:

@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple
 
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
+from zdynamo.core.peers.round_trips import RoundTrips
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import BUCKET_BYTES_MAX, partition_of
@@ -52,10 +53,11 @@ class Sample(NamedTuple):
 class ClockMonitor(Component):
     """The latest measurement of each peer's clock, and the state of this node's clock that follows from them."""
 
-    def __init__(self, clock: HybridClock) -> None:
+    def __init__(self, clock: HybridClock, round_trips: RoundTrips) -> None:
         self.state: ClockState = "measuring"
         self.refusal = MEASURING  # Why the node does not coordinate requests. Empty if it does.
         self._clock = clock
+        self._round_trips = round_trips
         self._cluster = ""
         self._samples: dict[NodeId, Sample | None] = {}  # None for a peer of release 0.2, which reports no time.
         self._agreed: Sample | None = None
@@ -106,7 +108,8 @@ class ClockMonitor(Component):
             if is_delayed and not has_moved and new.sent_at_ms - old.sent_at_ms < SAMPLE_KEPT_MS:
                 new = old._replace(is_confirmed=new.is_confirmed)
         self._samples[peer] = new
-        return self.evaluate(placement, now) if is_news or now_ms >= self._evaluate_at_ms else []
+        pings = self._round_trips.measure(peer, reading.ping_sent_at_ms, placement, now) if reading else []
+        return self.evaluate(placement, now) + pings if is_news or now_ms >= self._evaluate_at_ms else pings
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Forget removed members. A node that has moved to another cluster starts measuring again."""

@@ -1,17 +1,18 @@
 """Adaptive replica timeouts, and tracking of lost connections (paper 4.6).
 
 A peer that does not respond within its timeout is treated as unavailable for that request. The timeout is the greater
-of the configured value and twice the peer's recent peak latency, plus an allowance for large records.
+of twice the peer's recent peak latency and the configured value plus its round trip. Large records add an allowance.
 
 Only the process thread sees whether data reaches a peer, so it reports lost connections and consecutive timeouts to the
 router. The router immediately suspects the member and pings it directly and indirectly. A full queue indicates overload
 rather than failure, and is not reported.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Literal
 
 from zdynamo.core.events import Effect, Now, ToRouter
+from zdynamo.core.peers.round_trips import RoundTrips
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import PathLost
@@ -31,6 +32,7 @@ class PeerTimeouts:
 
     def __init__(self, replica_timeout_ms: int) -> None:
         self.lost: set[NodeId] = set()  # Peers that have sent nothing since their connection broke.
+        self.round_trips = RoundTrips(slow_ms=replica_timeout_ms)
         self._timeout_ms = replica_timeout_ms
         self.requests = 0  # Number of requests that this node has admitted.
         self._peak_ms: dict[NodeId, float] = {}  # Recent peak latency of the peers that need a longer timeout.
@@ -64,12 +66,14 @@ class PeerTimeouts:
             self._peak_ms[peer] = peak_ms
         self.quick_ms = -1 if self._peak_ms else self._timeout_ms // 2
 
-    def timeout_ms(self, peers: Iterable[NodeId], size: int) -> int:
+    def timeout_ms(self, peers: Collection[NodeId], size: int) -> int:
         """Return how long to wait for all of these peers, given a record of `size` bytes."""
         timeout_ms = self._timeout_ms
         if self._peak_ms:
             peak_ms = max((self._peak_ms.get(peer, 0.0) for peer in peers), default=0.0)
             timeout_ms = max(timeout_ms, min(2 * int(peak_ms), TIMEOUT_FACTOR_MAX * timeout_ms))
+        if self.round_trips.far_ms:
+            timeout_ms = max(timeout_ms, self._timeout_ms + self.round_trips.longest_ms(peers))
         return timeout_ms + size // BYTES_PER_MS
 
     def may_replace(self, *, suspect: bool) -> bool:

@@ -245,10 +245,10 @@ class PartitionTransfers(Service):
         return effects
 
     def _choose_source(self, partition: Partition, placement: Placement, now: Now) -> NodeId | None:
-        """Choose an owner to copy from: the one being replaced, else one in progress, else one not recovering."""
+        """Choose an owner to copy from: the one being replaced, else one in progress, else the nearest settled one."""
         candidates = []
         before = placement.predecessor(partition.number) if partition.taken_under else None
-        for peer in placement.readers[partition.number]:
+        for peer in self._round_trips.nearest_first(sorted(placement.readers[partition.number])):
             transfer = partition.transfer_from(peer)
             if transfer.whole or peer == placement.me or placement.is_down(peer):
                 continue
@@ -258,7 +258,7 @@ class PartitionTransfers(Service):
                 self._backoff_until_ms[peer] = now.monotonic_ms + HANDSHAKE_POLL_MS
                 continue
             candidates.append((peer != before or not transfer.sure, not transfer.after, not transfer.sure, peer))
-        return min(candidates)[3] if candidates else None
+        return min(candidates, key=lambda each: each[:3])[3] if candidates else None
 
     def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> Effect:
         self._requests += 1

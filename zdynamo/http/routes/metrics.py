@@ -210,6 +210,7 @@ class _Collector(NamedTuple):
         yield from _node(self.topology, self.node)
         yield from _counters(without_former_counters(self.node.counters))
         yield from _members(self.topology)
+        yield from _round_trips(self.topology, self.node)
         yield from _hints(self.topology, self.node)
         yield from _requests(self.node.statistics)
         yield from _store_and_views(self.node.statistics)
@@ -279,6 +280,15 @@ def _members(topology: Topology) -> Iterator[Family]:
     yield _family("member_alive", "Whether this node sees the member as alive.", alive)
     phi = [(labels, member.phi) for labels, member in named]
     yield _family("member_phi", "The failure detector's suspicion level (phi) for the member.", phi)
+
+
+def _round_trips(topology: Topology, node: NodeDescription) -> Iterator[Family]:
+    names = names_of(topology)
+    peers = [({"peer": each.peer, "peer_name": names.get(each.peer, each.peer)}, each) for each in node.round_trips]
+    about = "Round-trip time to the peer, as the minimum of the last three pings."
+    yield _family("peer_round_trip_seconds", about, [(labels, each.ms / 1000) for labels, each in peers])
+    about = "1 if the round trip to the peer is far above the usual one for its zone."
+    yield _family("peer_slow", about, [(labels, each.is_slow) for labels, each in peers])
 
 
 def _hints(topology: Topology, node: NodeDescription) -> Iterator[Family]:

@@ -1,0 +1,90 @@
+"""The round-trip time to each peer, measured by pings. Timeouts and the choice among replicas follow it.
+
+The round trip is the minimum of the last three pings, which filters out queueing. A ping that takes much longer is
+repeated immediately, so a peer that has become slow is recognized within three round trips.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from zdynamo.core.component import Component
+from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import Ping
+from zdynamo.protocol.statistics import RoundTrip
+
+SAMPLES = 3
+NEAR_MS = 10  # Shorter round trips count as zero, so that a LAN is treated uniformly.
+
+
+class RoundTrips(Component):
+    """The latest pings of each peer."""
+
+    def __init__(self, slow_ms: int) -> None:
+        """Create an empty table. A peer is *slow* if its round trip is `slow_ms` above the usual one for its zone."""
+        self.far_ms: dict[NodeId, int] = {}  # The round trips above `NEAR_MS`, of peers that are not down.
+        self._slow_ms = slow_ms
+        self._samples_ms: dict[NodeId, tuple[int, ...]] = {}
+        self._measured_at_ms: dict[NodeId, int] = {}
+        self._lowest_ms: dict[str, int] = {}  # The lowest round trip to each zone since the node started.
+
+    def measure(self, peer: NodeId, sent_at_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        """Record the response to a ping. Return another ping if the result needs confirmation."""
+        now_ms = now.monotonic_ms
+        if sent_at_ms < self._measured_at_ms.get(peer, sent_at_ms):  # Pings that waited through one pause count once.
+            return []
+        self._measured_at_ms[peer], sample_ms = now_ms, now_ms - sent_at_ms
+        samples_ms = self._samples_ms[peer] = (*self._samples_ms.get(peer, ()), sample_ms)[-SAMPLES:]
+        zone = placement.members[peer].record.zone
+        self._lowest_ms[zone] = min(sample_ms, self._lowest_ms.get(zone, sample_ms))
+        self._update(peer, placement)
+        confirmed_ms = min(samples_ms) if len(samples_ms) == SAMPLES else 0
+        return [Send(peer, Ping(0, now_ms))] if sample_ms > _near_limit_ms(confirmed_ms) else []
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        for peer in list(self._samples_ms):
+            self._update(peer, placement)
+            if peer not in placement.members:
+                del self._samples_ms[peer], self._measured_at_ms[peer]
+
+    def _update(self, peer: NodeId, placement: Placement) -> None:
+        self.far_ms.pop(peer, None)
+        if (round_trip_ms := min(self._samples_ms[peer])) > NEAR_MS and not placement.is_down(peer):
+            self.far_ms[peer] = round_trip_ms
+
+    def longest_ms(self, peers: Iterable[NodeId]) -> int:
+        """Return the longest round trip to any of these peers."""
+        return max([self.far_ms.get(peer, 0) for peer in peers], default=0)
+
+    def nearest_first(self, peers: Iterable[NodeId]) -> tuple[NodeId, ...]:
+        """Sort peers by round trip. Those about as near as the nearest keep their order, which spreads the load."""
+        round_trips_ms = {peer: self.far_ms.get(peer, 0) for peer in peers}
+        limit_ms = _near_limit_ms(min(round_trips_ms.values(), default=0))
+        return tuple(sorted(round_trips_ms, key=lambda peer: max(limit_ms, round_trips_ms[peer])))
+
+    def describe(self, placement: Placement) -> tuple[RoundTrip, ...]:
+        """Return the round trip of each measured peer that is not down."""
+        return tuple(
+            RoundTrip(peer, min(samples_ms), len(samples_ms) == SAMPLES and self._is_slow(peer, placement))
+            for peer, samples_ms in sorted(self._samples_ms.items())
+            if not placement.is_down(peer)
+        )
+
+    def _is_slow(self, peer: NodeId, placement: Placement) -> bool:
+        zone = placement.members[peer].record.zone
+        usual_ms = 0 if zone == placement.view.me.zone else self._lowest_ms.get(zone, 0)
+        return self.far_ms.get(peer, 0) >= _near_limit_ms(usual_ms) + self._slow_ms
+
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+        """Name the slow peers. If all of several peers are slow, the cause is probably this node."""
+        measured = self.describe(placement)
+        slow = sorted(f"{placement.name_of(each.peer)} ({each.ms} ms)" for each in measured if each.is_slow)
+        if len(slow) == len(measured) > 1:
+            yield f"all peers respond slowly: {', '.join(slow)} (check this node's network, disk and load)"
+        elif slow:
+            yield f"slow: {', '.join(slow)} (check the network, disk and load, or set node.zone for a distant node)"
+
+
+def _near_limit_ms(round_trip_ms: int) -> int:
+    """Return the longest round trip that is about the same as this one."""
+    return round_trip_ms * 3 // 2 + NEAR_MS
