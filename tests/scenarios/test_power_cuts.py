@@ -38,8 +38,9 @@ def test_gets_updates_and_listings_see_the_merge_of_all_owners(recovering):
     client = recovering.client(via="a")
 
     assert sorted(client.keys()) == [b"kept", b"late"]
-    assert [client.get(key, pr=2).values for key in ("kept", "late", "deleted", "new")] == [(1,), (1,), (), ()]
-    client.update("counted", lambda count: count + 1, default=0)
+    assert [client.get(key, pr=2).value for key in ("kept", "late")] == [1, 1]
+    assert not any(client.get(key) for key in ("deleted", "new"))
+    client.update("counted", lambda count: (count or 0) + 1)
     assert client.get("counted").value == 1
     assert client.delete("kept")
     assert client.node_status().counters["partitions.recovering"] == 4

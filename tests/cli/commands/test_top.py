@@ -7,7 +7,7 @@ from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
 from zdynamo.cli.commands import status, top
 from zdynamo.console import short_bytes, short_count, short_duration, short_latency
 from zdynamo.protocol.client import NodeDescription
-from zdynamo.protocol.statistics import HintsHeld
+from zdynamo.protocol.statistics import HintsHeld, RoundTrip
 
 HELD = (HintsHeld("c", 12_345, 2**20, 90_000),)
 
@@ -132,11 +132,24 @@ def test_status_has_a_row_for_each_node() -> None:
 
     rows = [status.row(member, shown) for member in shown.members]
 
+    sizes = "7", "4.0 KiB", "1.0 GiB"
     assert rows == [
-        ("a", "a:client", "alive", "10 s", "5", "1", "0.7/1.0", "2.5/3.0", "12.3k", 2, 0, "7", "4.0 KiB", "1.0 GiB"),
-        ("b", "b:client", "alive", *"-" * 11),
+        ("a", "a:client", "alive", "10 s", "5", "1", "0.7/1.0", "2.5/3.0", "-", "12.3k", 2, 0, *sizes),
+        ("b", "b:client", "alive", *"-" * 12),
     ]
     assert len(rows[0]) == len(rows[1]) == len(status.COLUMNS)
+
+
+def test_status_shows_the_round_trip_from_the_nearest_peer() -> None:
+    shown = snapshot(
+        replace(description("a"), round_trips=(RoundTrip("b", 1, False),)),
+        replace(description("b"), round_trips=(RoundTrip("a", 200, True),)),
+    )
+
+    column = status.COLUMNS.index("RTT MS")
+
+    assert [status.row(member, shown)[column] for member in shown.members] == [200, 1]
+    assert status.document(shown.members[1], shown)["round_trips"] == [{"peer": "a", "ms": 200, "is_slow": True}]
 
 
 def test_numbers_are_short() -> None:

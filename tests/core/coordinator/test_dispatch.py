@@ -13,9 +13,11 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import (
+    Absent,
     ConditionFailed,
     Delete,
     Done,
+    Found,
     Get,
     ListKeys,
     OutcomeUnknown,
@@ -341,3 +343,20 @@ def test_a_condition_that_failed_because_a_slow_attempt_was_written_is_not_the_a
 
     assert failed == []
     assert responses(done) == [Done(request_id(1), b"mine")]
+
+
+def test_a_callback_receives_the_response_of_a_get_without_expired_values():
+    node = LoneNode(view(others="", layout="a"))
+    node.submit(put(ttl_ms=100))
+    received = []
+
+    for _ in range(2):
+        node.step(Tick())
+        due_ms, placement = node.monotonic_ms + 1_000, node.node.placement
+        effects = node.node._dispatcher.route(
+            lambda each: received.append(each) or [], get(), due_ms, placement, node.now
+        )
+        node.wall_ms += 1_000
+        node.monotonic_ms += 1_000
+
+    assert ([type(each) for each in received], effects) == ([Found, Absent], [])
