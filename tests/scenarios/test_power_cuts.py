@@ -43,7 +43,7 @@ def test_gets_updates_and_listings_see_the_merge_of_all_owners(recovering):
     client.update("counted", lambda count: (count or 0) + 1)
     assert client.get("counted").value == 1
     assert client.delete("kept")
-    assert client.node_status().counters["partitions.recovering"] == 4
+    assert len(recovering.simulation.nodes["a"].node.replica.partitions.recovering) == 4
 
 
 def test_absence_is_not_reported_while_an_owner_is_missing(recovering):
