@@ -13,7 +13,7 @@ from zdynamo.protocol.levels import EPOCH_LEVEL
 
 SIGHTINGS = 2  # Conflicting records required from one process. The first may predate this node's restart.
 RESPONSE_MS = 2_000  # How long to withhold refutations while the other process has not responded.
-TIE_MS = 500  # If two uptimes differ by less, the wall clocks decide.
+TIE_MS = 50  # If two uptimes differ by less, the wall clocks decide.
 
 
 class IdConflict:
