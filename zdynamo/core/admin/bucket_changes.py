@@ -14,7 +14,7 @@ import xxhash
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from zdynamo.core.admin.bucket_surveys import BucketReports, Survey, all_members, has_records
+from zdynamo.core.admin.bucket_surveys import BucketReports, Survey, all_members, buckets_with_records
 from zdynamo.core.buckets.requests import creator_of, requested_entry
 from zdynamo.core.buckets.validation import settings_error
 from zdynamo.core.component import Handlers
@@ -81,7 +81,7 @@ class BucketChanges(Service):
 
     def __init__(self, context: NodeContext, reports: BucketReports) -> None:
         super().__init__(context)
-        self._reports = reports
+        self._reports, reports.on_own_report = reports, self.on_report
         self._timer = context.timers.add(self._advance_all)
         self._changes: dict[bytes, Change] = {}  # By request ID.
         self._creating_since_ms: dict[str, int] = {}
@@ -126,6 +126,9 @@ class BucketChanges(Service):
         }
         self._failures = {name: reason for name, reason in self._failures.items() if name in awaited}
         self._occupied = {name: members for name, members in self._occupied.items() if name in awaited}
+        if before is None:  # Unlike a survey, this precedes the first health check.
+            sections = [name for name in awaited if name not in entries]
+            self._occupied = {name: [placement.me] for name in buckets_with_records(self._store, sections, placement)}
         self._blocked = {
             name: self._blocked[name] if name in self._blocked else self._permanent_obstacle(name, placement)
             for name in awaited
@@ -160,9 +163,7 @@ class BucketChanges(Service):
             return reason
         if len(self._buckets.entries) >= BUCKETS_MAX:
             return TOO_MANY_BUCKETS
-        occupied = {member for member in self._occupied.get(name, ()) if member in placement.members} - {placement.me}
-        if has_records(self._store, name.encode(), placement.partitions):
-            occupied.add(placement.me)
+        occupied = {member for member in self._occupied.get(name, ()) if member in placement.members}
         return f"{_not_empty(bucket, sorted(occupied), placement)}, or restore its previous section" if occupied else ""
 
     def _advance_all(self, placement: Placement, now: Now) -> list[Effect]:
@@ -266,7 +267,7 @@ class BucketChanges(Service):
         survey = change.survey
         survey.members = sorted(all_members(placement))
         if placement.me not in survey.reports:
-            survey.on_report(placement.me, self._reports.report(request, placement))
+            survey.on_report(placement.me, self._reports.report(placement.me, request, placement, self._pending.now_ms))
         return survey
 
     def _finish(self, change: Change, response: Response, placement: Placement, now_ms: int) -> list[Effect]:
@@ -277,7 +278,8 @@ class BucketChanges(Service):
         if not isinstance(response, Refused) or name not in self._unattended_due_ms:
             return []
         if change.survey:
-            self._occupied[name] = change.survey.occupied
+            unconfirmed = [member for member in self._occupied.get(name, ()) if member in change.survey.missing]
+            self._occupied[name] = change.survey.occupied + unconfirmed
         if response.retry:
             self._unattended_due_ms[name] = now_ms + QUERY_MS
         elif name in self._blocked:
