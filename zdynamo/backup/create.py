@@ -56,6 +56,7 @@ from zdynamo.system.durable import create_directory, rename_durably, sync_tree
 
 UNSENT = bytes(16)
 FLUSH_SECONDS = 0.3  # Time for nodes to flush their memtables, so that creating the checkpoints is fast.
+CHECKPOINT_MS = 60_000  # Time for a node to create its checkpoint, which takes several fsyncs.
 PROGRESS = ".copied.json"  # Suffix of the per-node list of files copied so far.
 PAUSE_FACTOR = 10  # Pause after each chunk, as a multiple of its transfer time, to protect other clients.
 ATTEMPTS_MAX = 3  # An attempt fails if the layout changes or a node restarts.
@@ -236,7 +237,8 @@ class _BackupWriter:
 
     async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> CheckpointStepped:
         """Run one checkpoint step on a node, or raise RequestError."""
-        outcome = await self._client.ask(Checkpoint(UNSENT, "", self._id, step), at=node.addresses.client)
+        request, deadline_ms = Checkpoint(UNSENT, "", self._id, step), CHECKPOINT_MS if step == "make" else None
+        outcome = await self._client.ask(request, deadline_ms, at=node.addresses.client)
         return answer_of(outcome, CheckpointStepped)
 
     async def _topology_of(self, node: MemberRecord) -> Topology:

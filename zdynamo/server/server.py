@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 LEFT = b"left"  # In a thread's exit message: the node has left the cluster, as requested.
 PROCESS = 1  # Index of the process thread, which follows the receive thread.
 CAUSE_MS = 200  # How long to wait for a failed thread's error after a dependent thread has exited.
-STOP_S = 1.9  # Shutdown timeout. The process then exits even if threads are still running.
+STOP_S = 7.0  # Time for the last sync on a slow disk. The process then exits even if threads are still running.
 
 
 class Server:

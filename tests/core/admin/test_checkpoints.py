@@ -165,3 +165,17 @@ def test_checkpoint_reads_beyond_the_response_budget_are_shed_and_can_be_retried
 
     assert list(map(type, burst)) == [CheckpointPart] * fitting + [Overloaded] * 3
     assert list(map(type, retried)) == [CheckpointPart] * 3
+
+
+def test_a_repeated_request_for_a_checkpoint_returns_the_first_one() -> None:
+    """A client repeats its request if the node's disk is slow."""
+    store = SimulatedStore()
+    node = LoneNode(store=store)
+    checkpoint_response(node, "hold")
+    first = checkpoint_response(node, "make")
+    node.submit(put(2, b"later"))
+
+    again = checkpoint_response(node, "make")
+
+    assert again == first == CheckpointStepped(request_id(1))
+    assert store.checkpoint.get(node.key(b"later")) is None

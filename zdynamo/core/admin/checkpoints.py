@@ -9,6 +9,8 @@ exists. Every write that W replicas had acknowledged by then is in W checkpoints
 moment.
 """
 
+from msgspec.structs import replace
+
 from zdynamo.core.component import Handlers
 from zdynamo.core.congestion import RETRY_READ_MS
 from zdynamo.core.context import NodeContext, Service
@@ -48,6 +50,7 @@ class Checkpoints(Service):
         self._backup = ""
         self._busy_until_ms = 0
         self._stale_count = 0  # The count of stale partitions when the backup began.
+        self._created: CheckpointStepped | None = None  # The response to the current backup's "make" step.
         self._store.drop_checkpoint()  # The previous process may have left one.
 
     def handlers(self) -> Handlers:
@@ -82,7 +85,7 @@ class Checkpoints(Service):
             if request.backup != self._backup and now.monotonic_ms < self._busy_until_ms:
                 return Refused(request.request, BUSY)
             self._backup, self._stale_count = request.backup, self._partitions.stale_count
-            self._replica.is_cleanup_paused = True
+            self._replica.is_cleanup_paused, self._created = True, None
             self._store.begin_checkpoint()
             self._keep_alive(HOLD_TIMEOUT_MS, now)
         elif request.backup != self._backup:
@@ -94,11 +97,13 @@ class Checkpoints(Service):
         return CheckpointStepped(request.request)
 
     def _create(self, request: Checkpoint, placement: Placement, now: Now) -> ClientAnswer:
+        if self._created is not None:  # The client has repeated its request, because the disk is slow.
+            return replace(self._created, request=request.request)
+        if not self._replica.is_cleanup_paused:
+            return Refused(request.request, GONE)
         if self._partitions.stale_count > self._stale_count:
             self._end()
             return Refused(request.request, STALE)
-        if not self._replica.is_cleanup_paused:
-            return Refused(request.request, GONE)
         try:
             files = self._store.make_checkpoint()
         except CheckpointFailed as error:
@@ -107,7 +112,8 @@ class Checkpoints(Service):
         self._replica.is_cleanup_paused = False
         self._keep_alive(IDLE_TIMEOUT_MS, now)
         votes = self._replica.votes
-        return CheckpointStepped(request.request, files, votes.highest_term, votes.not_voting(placement))
+        self._created = CheckpointStepped(request.request, files, votes.highest_term, votes.not_voting(placement))
+        return self._created
 
     def _keep_alive(self, timeout_ms: int, now: Now) -> None:
         """Restart the backup's timeout, and the period in which no other backup may replace it."""
@@ -116,6 +122,7 @@ class Checkpoints(Service):
 
     def _end(self) -> None:
         self._backup, self._busy_until_ms, self._replica.is_cleanup_paused = "", 0, False
+        self._created = None
         self._store.drop_checkpoint()
         self._timer.set(NEVER)
 
