@@ -304,7 +304,8 @@ def test_a_replacement_queries_all_live_members_and_uses_the_newest_layout() -> 
     asked = node.decide(old, 100)
 
     assert asked == [QuerySeed("d:1")]
-    assert node.decide(new, 101) == Join(new, old.members[1].record)
+    assert node.decide(old, 6_000) == [QuerySeed("d:1")]  # The link may be slow.
+    assert node.decide(new, 6_001) == Join(new, old.members[1].record)
 
 
 def test_a_suspect_at_its_address_does_not_stop_a_node() -> None:

@@ -18,7 +18,7 @@ def slow_cluster():
     return simulation
 
 
-@pytest.mark.parametrize("proposers", ["a", "abc"])
+@pytest.mark.parametrize("proposers", ["a", pytest.param("abc", marks=pytest.mark.slow)])
 def test_bucket_changes_complete(proposers):
     simulation, responses = slow_cluster(), []
 
@@ -30,6 +30,7 @@ def test_bucket_changes_complete(proposers):
     assert {type(response) for response in responses} == {BucketChanged}
 
 
+@pytest.mark.slow
 def test_a_join_completes_although_other_owners_try_to_take_over():
     simulation = slow_cluster()
 

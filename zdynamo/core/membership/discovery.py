@@ -22,7 +22,7 @@ from zdynamo.protocol.levels import NEWEST_LEVEL
 
 RETRY_FIRST_MS = 100
 WARN_AFTER_MS = 1000  # Delay before the first warning about unresponsive seeds.
-SURVEY_MS = 1_000  # How long a replacement node waits for all live members to report their layouts.
+SURVEY_MS = 10_000  # How long a replacement node waits for all live members to report their layouts.
 UNKNOWN_TARGET_MS = (
     3_000  # How long to wait for an unknown replacement target. The seed may have just joined or restarted.
 )

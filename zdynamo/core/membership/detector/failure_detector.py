@@ -11,6 +11,7 @@ from zdynamo.core.membership.detector.indirect_pings import IndirectProbe, Outco
 from zdynamo.core.membership.detector.liveness import Liveness
 from zdynamo.core.membership.detector.local_health import LocalHealth
 from zdynamo.core.membership.detector.neighbours import circle_from, nearest
+from zdynamo.core.membership.detector.slow_pongs import tolerated_ms
 from zdynamo.core.membership.detector.suspicion import RELAYS_MAX, Cause, Relays
 from zdynamo.core.membership.events import log_fields
 from zdynamo.core.ring.placement import UNAVAILABLE
@@ -127,6 +128,8 @@ class FailureDetector:
     def on_pong(self, member: NodeId, message: Pong, now_ms: int) -> Findings:
         liveness = self._members[member]
         before, steady_ms = liveness.state, liveness.steady_ms
+        if message.clock is not None:
+            liveness.slow_pongs.on_pong(message.clock.ping_sent_at_ms, now_ms)
         liveness.on_pong(message.sequence, now_ms)
         responses = self._relayed.on_pong(member, message.sequence)
         if liveness.state == before and steady_ms is None and liveness.steady_ms:
@@ -165,8 +168,14 @@ class FailureDetector:
         active = self._active = {member: each for member, each in self._active.items() if not each.is_dormant}
         alive = len(self._members) - sum(each.state != "alive" for each in active.values())
         possible = alive + sum(each.state == "suspect" for each in active.values())
+        is_any_late = alive < len(self._members)
+        slow_ms = (
+            tolerated_ms((each.slow_pongs for each in active.values() if each.is_monitored), now_ms)
+            if is_any_late
+            else 0
+        )
         for member, liveness in sorted(active.items()):
-            before = liveness.state
+            before, liveness.tolerated_ms = liveness.state, slow_ms
             actions = liveness.tick(
                 multiplier=multiplier,
                 relays=Relays(alive - (before == "alive"), possible - (before in ("alive", "suspect"))),

@@ -13,6 +13,7 @@ from typing import Literal
 from zdynamo.core.membership.detector.flap_damping import FlapDamping
 from zdynamo.core.membership.detector.indirect_pings import IndirectProbe
 from zdynamo.core.membership.detector.phi_accrual import ArrivalWindow, deviations_at
+from zdynamo.core.membership.detector.slow_pongs import SlowPongs
 from zdynamo.core.membership.detector.suspicion import (
     FIRST_CONTACT_MS,
     STALL_ALLOWED_MAX_MS,
@@ -47,6 +48,8 @@ class Liveness:
         self.stalled_ms = 0  # The duration of recent pauses that the member reported.
         self.is_monitored = True  # This node receives all of the member's heartbeats.
         self.is_dormant = False
+        self.slow_pongs = SlowPongs()
+        self.tolerated_ms = 0  # How long pongs may be missing because most members are slow.
         self._reported_at_ms: int | None = None  # When a peer reported a suspicion that is not yet refuted.
         self._timing = timing
         self._deviations = deviations_at(timing.suspect_phi)
@@ -93,6 +96,7 @@ class Liveness:
         suspect until a pong proves the data path.
         """
         self._arrivals.add(now_ms, learn=self.is_monitored and self.state == "alive")
+        self.slow_pongs.on_heartbeat(now_ms)
         self._seen_at_ms, self._reported_at_ms = now_ms, None
         self.stalled_ms = max(0, min(stalled_ms, STALL_ALLOWED_MAX_MS))
         if incarnation > self.incarnation:
@@ -169,7 +173,7 @@ class Liveness:
         elif self.suspicion is None:
             if self.probe is None or self.probe.is_over(now_ms):
                 self.state, self.probe = state_after_reprobe(self.state, relays, self.probe), None
-        elif process_active_at_ms > self.suspicion.since_ms:
+        elif process_active_at_ms > self.suspicion.since_ms and not self._may_be_slow(now_ms):
             suspected_ms, min_ms = now_ms - self.suspicion.since_ms, self.timeout_min_ms(multiplier)
             self.state = state_of_suspect(suspected_ms, min_ms, relays, self.probe, now_ms)
             if self.state != "suspect":  # Now down or unreachable.
@@ -214,6 +218,11 @@ class Liveness:
     def _unanswered_at_ms(self, multiplier: float) -> int:
         return self._pong_at_ms + round(PINGS_UNANSWERED * self._timing.ping_ms * multiplier) + self.stalled_ms
 
+    def _may_be_slow(self, now_ms: int) -> bool:
+        """Return True if a slow disk can explain the time since the last pong."""
+        is_lost = self.suspicion is not None and self.suspicion.cause == "lost"
+        return now_ms - self._pong_at_ms < self.tolerated_ms and self.slow_pongs.has_heartbeats(now_ms) and not is_lost
+
     def _suspect(self, cause: Cause, first_ping: int, now_ms: int) -> None:
         self.state, self.suspicion, self.probe = "suspect", Suspicion(cause, now_ms), None
         self.is_dormant = False
@@ -223,8 +232,8 @@ class Liveness:
 
     def _is_steady(self, now_ms: int) -> bool:
         """Record a pong, and return True if the member has responded for its whole damping period."""
-        gap_ms = now_ms - self._pong_at_ms
-        if self._steady_since_ms is None or gap_ms > PINGS_UNANSWERED * self._timing.ping_ms:
+        has_gap = now_ms - self._pong_at_ms > PINGS_UNANSWERED * self._timing.ping_ms and not self._may_be_slow(now_ms)
+        if self._steady_since_ms is None or has_gap:
             self._steady_since_ms = now_ms
         return now_ms - self._steady_since_ms >= self._damping.steady_ms(now_ms)
 
