@@ -69,7 +69,7 @@ ALLOWED_IN_CORE = name_sets({
     "context": "buckets component peers pending replica settings throttle timers",
     "coordinator": "buckets component congestion context events peers pending records replica ring settings store "
         "throttle timers",
-    "anti_entropy": "component context events records replica ring throttle timers",
+    "anti_entropy": "component context events peers records replica ring throttle timers",
     "tombstone_gc": "component context events records replica ring throttle timers",
     "admin": "buckets component congestion context coordinator events membership peers pending records replica ring "
         "store timers",

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.component import Component
+from zdynamo.core.peers.response_times import ResponseTimes
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.pending import Pending
 from zdynamo.core.replica.replica import Replica
@@ -25,6 +26,7 @@ class NodeContext(NamedTuple):
     timers: Timers
     counters: dict[str, int]
     peer_timeouts: PeerTimeouts
+    response_times: ResponseTimes
     has_handshake: Callable[[NodeId], bool]  # True if the peer's current process accepts requests from this node.
 
 
@@ -44,4 +46,5 @@ class Service(Component):
         self._counters = context.counters
         self._peer_timeouts = context.peer_timeouts
         self._round_trips = context.peer_timeouts.round_trips
+        self._response_times = context.response_times
         self._has_handshake = context.has_handshake

@@ -51,6 +51,7 @@ from zdynamo.core.listing.router import ListingRouter
 from zdynamo.core.peers.clock_monitor import ClockMonitor
 from zdynamo.core.peers.fencing import FENCED, Fence
 from zdynamo.core.peers.handshake import Handshakes
+from zdynamo.core.peers.response_times import TIMED_RESPONSES, ResponseTimes
 from zdynamo.core.peers.timeouts import PeerTimeouts, path_lost
 from zdynamo.core.pending import Pending, answer
 from zdynamo.core.records.dots import Dots
@@ -125,6 +126,7 @@ class Node:
         self._startup = StartupCheck(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
         self._handshakes = Handshakes(self.counters)
         self._fence = Fence()
+        self._response_times = ResponseTimes()
         self.buckets = Buckets(buckets, limits)
         self._components = self._build_components(self.buckets, random, now)
         self._steps = self._steps_by_event()
@@ -147,7 +149,7 @@ class Node:
         pending = self._pending = Pending(random.getrandbits(48), throttle, self._requests_timer, self.congestion)
         context = NodeContext(
             replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._peer_timeouts,
-            self._handshakes.is_complete,
+            self._response_times, self._handshakes.is_complete,
         )  # fmt: skip
         transfers = PartitionTransfers(context, self._startup)
         eligibility = HintEligibility(context, transfers.on_peer_round)
@@ -195,10 +197,10 @@ class Node:
             ListingRouter(context, self._admission, dispatcher.route), Subscriptions(context),
         ]  # fmt: skip
 
-    def _heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
-        """Synchronize all owners of a storage key for tombstone GC."""
+    def _heal(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        """Synchronize all owners of a storage key for tombstone GC, allowing at least `timeout_ms` for a response."""
         heal = self._proposer.rewrite if self.buckets.is_linearizable_key(key, active=True) else self._dispatcher.heal
-        return heal(key, placement, now)
+        return heal(key, timeout_ms, placement, now)
 
     def _steps_by_event(self) -> Handlers:
         return {
@@ -320,6 +322,8 @@ class Node:
             stopped = self._fence.intercept(sender, message, placement, now)  # type: ignore[arg-type]
             if stopped is not None:
                 return stopped
+        if kind in TIMED_RESPONSES:
+            self._response_times.on_response(sender, kind, message.request, now.monotonic_ms)  # type: ignore[union-attr, arg-type]
         handlers = self._handlers if self.store.disk_space != "none" else self._handlers_when_full
         return handlers[kind](sender, message, placement, now)
 

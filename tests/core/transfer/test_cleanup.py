@@ -5,8 +5,8 @@ from support.records import record
 
 from zdynamo.core.events import Effect, Send, Tick, ViewChanged
 from zdynamo.core.ring.layout import at_rest, with_reads_moved
-from zdynamo.core.transfer.cleanup import RETRY_MS, TIMEOUT_MS
-from zdynamo.keyspace import partition_of_storage_key
+from zdynamo.core.transfer.cleanup import PAGE_RECORDS, RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
+from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
 from zdynamo.protocol.background import CompareRecords, RecordsCompared
 from zdynamo.protocol.client import Checkpoint
 from zdynamo.protocol.cluster import Layout
@@ -175,3 +175,18 @@ def test_a_record_is_kept_if_all_its_owners_are_removed_before_they_confirm_it()
     node.advance(TIMEOUT_MS)
 
     assert node.record(node.left) == RECORD
+
+
+def test_records_with_hints_are_skipped_in_short_steps() -> None:
+    node = FormerOwner()
+    prefix = node.left[:PREFIX_BYTES]
+    for number in range(2 * PAGE_RECORDS + 1):  # These keys sort before the leftover record.
+        key = prefix + b"\x01b%d" % number
+        node.store.put(key, node.store.get(node.left))
+        node.node.replica.hints.add("b", key, len(RECORD))
+
+    early = [request for _ in range(2 * SCAN_PAUSE_MS) for request in sent(node.advance(1), CompareRecords)]
+    later = [request for _ in range(2 * SCAN_PAUSE_MS) for request in sent(node.advance(1), CompareRecords)]
+
+    assert early == []
+    assert [[key for key, _ in request.items] for _, request in later] == [[node.left]] * 3

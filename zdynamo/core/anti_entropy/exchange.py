@@ -11,6 +11,7 @@ from typing import Literal
 from zdynamo.core.anti_entropy.hashes import root_of
 from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, RecordExchange
 from zdynamo.core.events import Now
+from zdynamo.core.peers.response_times import ResponseTimes
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN, leaves_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key, partition_range
@@ -18,7 +19,7 @@ from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, Leaf
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import PeerMessage
 
-TIMEOUT_MS = 3_000  # Timeout of each request. A later comparison retries a failed exchange.
+TIMEOUT_MS = 3_000  # Minimum timeout of each request. A later comparison retries a failed exchange.
 RECHECK_MS = 250  # Delay between the two leaf comparisons, which lets in-flight writes arrive.
 RECOVERING = "is recovering"
 NOT_BUILT = "is still building its Merkle trees"
@@ -27,6 +28,7 @@ NO_RESPONSE = "did not respond"
 INVALID_RESPONSE = "sent an invalid response"
 
 Step = Literal["leaves", "recheck", "keys", "scan", "swap", "end"]
+RESPONSES: dict[Step, type] = {"leaves": Hashes, "keys": LeafKeys, "swap": RecordsSwapped}
 
 
 class Exchange:
@@ -37,12 +39,20 @@ class Exchange:
     """
 
     def __init__(
-        self, records: RecordExchange, peer: NodeId, partition: int, *, numbers: Iterator[int], now_ms: int
+        self,
+        records: RecordExchange,
+        peer: NodeId,
+        partition: int,
+        *,
+        numbers: Iterator[int],
+        response_times: ResponseTimes,
+        now_ms: int,
     ) -> None:
         """Create an exchange that takes its request numbers from `numbers`."""
         self._local = records.replica.partitions[partition]
         self._records = records
         self._numbers = numbers
+        self._response_times = response_times
         self.peer = peer
         self.partition = partition
         self.began_ms = now_ms
@@ -202,8 +212,10 @@ class Exchange:
         return None
 
     def _wait(self, step: Step, now: Now) -> None:
-        self.step, self.due_ms, self._extended_ms = step, now.monotonic_ms + TIMEOUT_MS, 0
+        timeout_ms = self._response_times.timeout_ms([self.peer], RESPONSES[step], TIMEOUT_MS)
+        self.step, self.due_ms, self._extended_ms = step, now.monotonic_ms + timeout_ms, 0
         self.request_number = next(self._numbers)
+        self._response_times.on_request([self.peer], RESPONSES[step], self.request_number, now.monotonic_ms)
 
     def _end(self) -> PeerMessage | None:
         self.step = "end"

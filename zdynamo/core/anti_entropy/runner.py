@@ -51,7 +51,14 @@ class Exchanges(Service):
     def begin(self, comparison: Comparison, placement: Placement, now: Now) -> list[Effect]:
         """Compare a partition with an owner."""
         peer, partition = comparison
-        exchange = Exchange(self._records, peer, partition, numbers=self._numbers, now_ms=now.monotonic_ms)
+        exchange = Exchange(
+            self._records,
+            peer,
+            partition,
+            numbers=self._numbers,
+            response_times=self._response_times,
+            now_ms=now.monotonic_ms,
+        )
         self._in_progress[comparison] = exchange
         if placement.is_down(peer) or not is_shared(peer, partition, placement):
             exchange.abort()

@@ -44,6 +44,7 @@ class Pair(Struct):
     in_sync_at_ms: int = -1  # When the last comparison that found no difference began, or -1.
     request: int | None = None  # The number of the root request in flight.
     sent_at_ms: int = 0
+    timeout_ms: int = 0
 
 
 class AntiEntropy(Service):
@@ -95,7 +96,7 @@ class AntiEntropy(Service):
             self._throttle.spend(self._trees.build() // SCAN_DISCOUNT)
             self._build_due_ms = now_ms + max(BUILD_PAUSE_MS, self._throttle.pause_ms(now_ms))
         for peer, pair in self._pairs.items():
-            if pair.request is not None and now_ms >= pair.sent_at_ms + TIMEOUT_MS:
+            if pair.request is not None and now_ms >= pair.sent_at_ms + pair.timeout_ms:
                 self._fail_roots(peer, pair, NO_RESPONSE, placement)
         effects = self._exchanges.on_timer(placement, now)
         return self._start_exchanges(effects + self._request_roots(placement, now), placement, now)
@@ -184,6 +185,8 @@ class AntiEntropy(Service):
                 self._sessions.on_roots_failed(peer, now.monotonic_ms, f"{placement.name_of(peer)} {reason}")
             elif self._owned > self._trees.waiting:
                 pair.request, pair.sent_at_ms = next(self._numbers), now.monotonic_ms
+                pair.timeout_ms = self._response_times.timeout_ms([peer], Hashes, TIMEOUT_MS)
+                self._response_times.on_request([peer], Hashes, pair.request, now.monotonic_ms)
                 digest = xxh3_64_intdigest(roots_of(self._partitions, pair.shared))
                 effects.append(Send(peer, CompareHashes(pair.request, placement.layout, ALL, digest)))
         return effects
@@ -246,7 +249,7 @@ class AntiEntropy(Service):
     def _set_timer(self, now: Now, pause_ms: int = 0) -> None:
         """Set the timer to the earliest pending work. `pause_ms` is the throttle's delay for queued partitions."""
         is_repairing = bool(self._sessions.in_progress) and not self._trees.waiting
-        due_times = [pair.sent_at_ms + TIMEOUT_MS for pair in self._pairs.values() if pair.request is not None]
+        due_times = [pair.sent_at_ms + pair.timeout_ms for pair in self._pairs.values() if pair.request is not None]
         due_times += [pair.due_ms for pair in self._pairs.values() if pair.initiates or is_repairing]
         due_times.append(self._exchanges.next_due_ms)
         if self._trees.waiting:

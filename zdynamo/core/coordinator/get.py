@@ -122,7 +122,7 @@ class Reads(Service):
             return self._flush_writes(placement, now) + self.batcher.submit(read, entry, placement, now)
         return self.batcher.submit(read, entry, placement, now)
 
-    def heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
+    def heal(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Read a storage key from all live owners, solely to repair them. The repair may be skipped under load."""
         partition = partition_of_storage_key(key)
         others = placement.writers_up[partition]
@@ -132,7 +132,8 @@ class Reads(Service):
             self._counters["repairs.skipped"] += 1
             return []
         self._healing += 1
-        read = Read(ReadEntry(b"", b"", key, partition, now.monotonic_ms + self._linger_ms, Quorum(0), SIBLINGS))
+        deadline_at_ms = now.monotonic_ms + max(self._linger_ms, timeout_ms)
+        read = Read(ReadEntry(b"", b"", key, partition, deadline_at_ms, Quorum(0), SIBLINGS))
         read.entries[0], read.quorum, read.is_repair_only = (
             read.entry,
             ReadQuorum(0, placement.writers[partition]),

@@ -22,7 +22,7 @@ from zdynamo.protocol.statistics import HintsHeld
 
 WINDOW = 64  # Records in flight per target.
 WINDOW_BYTES = 2**20  # Bytes in flight per target. The last record may exceed it.
-TIMEOUT_MS = 5_000  # Timeout of each record.
+TIMEOUT_MS = 5_000  # Minimum timeout of each record.
 SCAN_MAX = 400  # Hints examined per step, including those with nothing to send.
 SCAN_PAUSE_MS = 10  # Pause after reaching `SCAN_MAX`.
 RETRY_MS = 1_000  # Retry delay after a refusal, a timeout or an incomplete replay.
@@ -197,15 +197,17 @@ class Handoff(Service):
         return effects
 
     def _send(self, target: NodeId, key: bytes, record: bytes, replay: Replay, now: Now) -> Effect:
-        due_ms = now.monotonic_ms + TIMEOUT_MS
+        timeout_ms = self._response_times.timeout_ms([target], ReplicaStored, TIMEOUT_MS)
+        due_ms = now.monotonic_ms + timeout_ms
         operation = ReplayedHint(target, key, xxh3_64_intdigest(record), len(record), due_ms, replay)
         self._pending.add(operation, self)
+        self._response_times.on_request([target], ReplicaStored, operation.number, now.monotonic_ms)
         self._pending.mark_answered(operation)  # no client waits for it
         self._throttle.spend(RECORD_BYTES + len(record))
         replay.in_flight += 1
         replay.bytes_in_flight += operation.size
         round = self._partitions.of(key).round
-        return Send(target, ReplayHint(operation.number, TIMEOUT_MS, round, key, record))
+        return Send(target, ReplayHint(operation.number, timeout_ms, round, key, record))
 
     def _finish(self, operation: ReplayedHint) -> None:
         self._pending.drop(operation)

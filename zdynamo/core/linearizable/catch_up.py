@@ -30,7 +30,7 @@ from zdynamo.protocol.peer import ReplicaRefused
 COPIES_MAX = 8  # Partitions that are copied concurrently. Further ones wait in a queue.
 PAGE_BYTES = 128 * 2**10  # The last record of a page may exceed this.
 PAGE_RECORDS_MAX = 200
-TIMEOUT_MS = 2_000  # Timeout of a page request.
+TIMEOUT_MS = 2_000  # Minimum timeout of a page request.
 READMIT_MS = 1_000  # Interval between requests for readmission.
 RETRY_MS_MIN, RETRY_MS_MAX = 50, 2_000  # The delay before blocked partitions are retried doubles up to the maximum.
 
@@ -150,8 +150,10 @@ class CatchUp(Service):
             return []
         source = max(sources, key=copy.after.__contains__)
         round_trip_ms = self._congestion.delays.round_trip_ms([source], now.monotonic_ms)
-        copy.waiting, copy.answered, copy.due_ms = {source}, False, now.monotonic_ms + TIMEOUT_MS + round_trip_ms
+        timeout_ms = self._response_times.timeout_ms([source], RegisterPage, TIMEOUT_MS) + round_trip_ms
+        copy.waiting, copy.answered, copy.due_ms = {source}, False, now.monotonic_ms + timeout_ms
         self._pending.add(copy, self)
+        self._response_times.on_request([source], RegisterPage, copy.number, now.monotonic_ms)
         self._active[number] = copy
         after = copy.after.get(source, b"")
         return [Send(source, FetchRegisters(copy.number, placement.layout, number, after, number in self._forced))]

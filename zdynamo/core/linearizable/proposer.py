@@ -75,13 +75,14 @@ class Proposer(Service):
             self._pending.reschedule(proposal, command.deadline_at_ms)
         return []
 
-    def rewrite(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
+    def rewrite(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Store a register on all voters under a new stamp, deleting an expired value, so that it can be reaped."""
         if self._rewrites >= REWRITES_MAX:
             self._counters["repairs.skipped"] += 1
             return []
         self._rewrites += 1
-        partition, deadline_at_ms = partition_of_storage_key(key), now.monotonic_ms + REWRITE_DEADLINE_MS
+        deadline_ms = max(REWRITE_DEADLINE_MS, 2 * timeout_ms)  # A claim, and then a vote.
+        partition, deadline_at_ms = partition_of_storage_key(key), now.monotonic_ms + deadline_ms
         command = Command(self._on_rewritten, b"", key, partition, deadline_at_ms, is_rewrite=True)
         return self.submit(command, placement, now)
 

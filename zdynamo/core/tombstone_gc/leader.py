@@ -33,7 +33,7 @@ from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import BeginRound, PassMessage, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
 
-Heal = Callable[[bytes, Placement, Now], list[Effect]]  # Synchronizes all owners of a storage key.
+Heal = Callable[[bytes, int, Placement, Now], list[Effect]]  # Synchronizes all owners of a key, within a timeout.
 Step = Literal["ask", "begin", "reap"]
 
 PASSES_MAX = 32  # Maximum number of concurrent passes.
@@ -42,7 +42,8 @@ SCANS_MAX = 32  # Partitions scanned per step.
 KEYS_PER_MS = 10  # Paces the scans, because each dead key creates work for all owners.
 ENTRIES_PER_MS = 50
 PAUSE_MS_MAX = 1_000  # Caps the pause after a pass, which is twice its duration and so adapts to slow disks.
-TIMEOUT_MS = 5_000  # Timeout of each step of a pass.
+TIMEOUT_MS = 5_000  # Minimum timeout of each step of a pass.
+RESPONSES: dict[Step, type] = {"ask": ReapHeld, "begin": RoundBegun, "reap": Reaped}
 
 
 class Pass(Struct, kw_only=True):
@@ -55,8 +56,8 @@ class Pass(Struct, kw_only=True):
     items: tuple[Item, ...]
     rounds: dict[NodeId, int]  # The last round that each participant reported.
     began_ms: int
-    due_ms: int
     waiting: set[NodeId]  # Participants that have not responded in this step.
+    due_ms: int = NEVER
     step: Step = "ask"
     excluded: set[int] = set()  # Indexes in `items` of the records that a participant did not confirm or remove.
     target: int = 0  # The round in which the records are removed.
@@ -76,7 +77,7 @@ class Reaper(Service):
         self._on_peer_round = on_peer_round
         fresh = self._replica.tombstones.dirty
         self._schedule = TombstoneSchedule(fresh, random, interval_ms=self._limits.reap_interval_ms)
-        self._passes: dict[int, Pass] = {}  # By partition, in order of deadline.
+        self._passes: dict[int, Pass] = {}  # By partition.
         self._number = random.getrandbits(48)
         self._scan_at_ms = 0  # The earliest time of the next scan.
         self._participant = Participant(context)
@@ -101,7 +102,7 @@ class Reaper(Service):
         """Set the timer to the earliest pending work."""
         due_ms = NEVER if self._is_full else max(self._schedule.next_due_ms, self._scan_at_ms)
         if self._passes:
-            due_ms = min(due_ms, next(iter(self._passes.values())).due_ms)
+            due_ms = min(due_ms, *(current.due_ms for current in self._passes.values()))
         self._timer.set(min(due_ms, self._schedule.fresh_due_ms, self._stripper.due_ms))
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
@@ -121,8 +122,8 @@ class Reaper(Service):
         now_ms = now.monotonic_ms
         if now_ms >= self._schedule.fresh_due_ms:
             self._schedule.schedule_fresh(placement, now_ms)
-        while self._passes and now_ms >= (first := next(iter(self._passes.values()))).due_ms:
-            self._fail(first, f"{placement.names(sorted(first.waiting))} did not respond", placement, now)
+        for late in [current for current in self._passes.values() if now_ms >= current.due_ms]:
+            self._fail(late, f"{placement.names(sorted(late.waiting))} did not respond", placement, now)
         if now_ms < self._scan_at_ms:
             return []
         effects: list[Effect] = []
@@ -225,7 +226,6 @@ class Reaper(Service):
             rounds={me: self._partitions[partition].round},
             layout=placement.layout,
             began_ms=now.monotonic_ms,
-            due_ms=now.monotonic_ms + TIMEOUT_MS,
             waiting=set(others),
             excluded=self._participant.uncommitted(partition, items, placement),
         )
@@ -233,6 +233,7 @@ class Reaper(Service):
         self._counters["reap.passes"] += 1
         if not current.waiting:
             return self._finish_confirmation(current, placement, now)
+        self._wait("ask", current, now)
         ask = ReapAsk(current.number, partition, placement.layout, current.rounds[me], items)
         return [Send(node, ask) for node in others]
 
@@ -242,8 +243,9 @@ class Reaper(Service):
         if sweep is not None:
             sweep.failed = False
         effects: list[Effect] = []
+        timeout_ms = max(self._response_times.timeout_ms(current.owners, each, 0) for each in RESPONSES.values())
         for index in sorted(current.excluded):
-            effects += self._heal(current.items[index][0], placement, now)
+            effects += self._heal(current.items[index][0], timeout_ms, placement, now)
         unconfirmed = len(current.excluded)
         current.items = tuple(item for index, item in enumerate(current.items) if index not in current.excluded)
         current.excluded = set()
@@ -291,8 +293,10 @@ class Reaper(Service):
 
     def _wait(self, step: Step, current: Pass, now: Now) -> None:
         """Enter `step` and restart the timeout of the tombstone GC pass."""
-        current.step, current.due_ms = step, now.monotonic_ms + TIMEOUT_MS
-        self._passes[current.partition] = self._passes.pop(current.partition)
+        peers, response = sorted(current.waiting), RESPONSES[step]
+        self._response_times.on_request(peers, response, current.number, now.monotonic_ms)
+        current.step = step
+        current.due_ms = now.monotonic_ms + self._response_times.timeout_ms(peers, response, TIMEOUT_MS)
 
     def _expecting(
         self, step: Step, sender: NodeId, message: ReapHeld | RoundBegun | Reaped, placement: Placement, now: Now

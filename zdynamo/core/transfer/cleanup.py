@@ -29,7 +29,8 @@ from zdynamo.protocol.peer import ReplayHint, ReplicaStored
 
 PAGE_RECORDS = 256
 PAGE_BYTES = 2**20  # Record bytes per page. The last record may exceed it.
-TIMEOUT_MS = 5_000  # Time for the owners to compare a page and store the missing records.
+TIMEOUT_MS = 5_000  # Minimum time for the owners to compare a page, and then to store the missing records.
+SCAN_PAUSE_MS = 10  # Pause after a step that has read `PAGE_RECORDS` records without finding any to hand off.
 LAYOUT_RETRY_MS = 50  # Retry delay if an owner has a different layout.
 RETRY_MS = 1_000  # Retry delay if too few owners confirmed a page.
 
@@ -70,7 +71,8 @@ class PartitionCleanup(Service):
         self._numbers = 0
         self._page: Page | None = None
         self._in_flight = 0  # Records of the current page that are in flight.
-        self._after: dict[int, bytes] = {}  # The last confirmed storage key of each partition.
+        self._skipped = 0  # The seeks, and the records with hints, in the current step.
+        self._after: dict[int, bytes] = {}  # The last confirmed or skipped storage key of each partition.
         self._retry_at_ms: dict[int, int] = {}  # Retry times of partitions with an unconfirmed page.
         self._handed_off: set[int] = set()  # Partitions without a successor whose handoff is complete.
 
@@ -106,11 +108,15 @@ class PartitionCleanup(Service):
         if pause_ms:
             self._timer.set(now_ms + pause_ms)
             return []
+        self._skipped = 0
         for number in (*self.pending_handoffs(placement), *self.leftovers()):
             partition = self._partitions[number]
             is_in_backoff = now_ms < self._retry_at_ms.get(number, 0)
             if partition.is_settled and not is_in_backoff and (effects := self._begin_page(partition, placement, now)):
                 return effects
+            if self._skipped >= PAGE_RECORDS:
+                self._timer.set(now_ms + SCAN_PAUSE_MS)
+                return []
         remaining = self.pending_handoffs(placement) or self.leftovers()
         self._timer.set(now_ms + RETRY_MS if remaining else NEVER)
         return []
@@ -179,57 +185,72 @@ class PartitionCleanup(Service):
     def _begin_page(self, partition: Partition, placement: Placement, now: Now) -> list[Effect]:
         """Send the next page's digests to the owners, unless no records remain or no owner is reachable."""
         number = partition.number
-        digests: dict[bytes, int] = {}
-        size, has_hints = 0, False
-        for key, stored in self._store.scan(*partition_range(number, self._after.get(number, b""))):
-            if len(digests) >= PAGE_RECORDS or size >= PAGE_BYTES:
-                break
-            if not partition.owned and self._replica.hints.targets_of(key):
-                has_hints = True  # Hinted handoff delivers this record first.
-                continue
-            digests[key] = digest_of(stored[BIRTH_BYTES:])
-            size += len(key) + len(stored)
-        if not digests:
-            self._finish_partition(partition, has_hints=has_hints)
-            return []
         owners = {owner for owner in _targets(number, placement) if owner != placement.me}
         reachable = {owner for owner in owners if not placement.is_down(owner) and self._has_handshake(owner)}
-        if not reachable:
+        digests = self._read_page(partition, PAGE_RECORDS if reachable else 1)
+        if not digests or not reachable:
+            if digests or number not in self._after:  # Otherwise the scan continues after the skipped records.
+                self._retry_at_ms[number] = now.monotonic_ms + RETRY_MS
             return []
         self._numbers += 1
         self._in_flight = 0
         self._page = Page(
             self._numbers,
             partition,
-            now.monotonic_ms + TIMEOUT_MS,
+            now.monotonic_ms + self._response_times.timeout_ms(reachable, RecordsCompared, TIMEOUT_MS),
             digests,
             {key: set() for key in digests},
             self._replica.hints.additions[number],
             reachable,
         )
         self._timer.set(self._page.due_ms)
+        self._response_times.on_request(sorted(reachable), RecordsCompared, self._numbers, now.monotonic_ms)
         self._throttle.spend(len(digests) * RECORD_BYTES // SCAN_DISCOUNT)
         message = CompareRecords(self._numbers, number, placement.layout, tuple(digests.items()))
         return [Send(owner, message) for owner in sorted(reachable)]
 
-    def _finish_partition(self, partition: Partition, *, has_hints: bool) -> None:
-        """Finish the scan of a partition. `has_hints` is true if records were skipped because they have hints."""
+    def _read_page(self, partition: Partition, records_max: int) -> dict[bytes, int]:
+        """Return the digests of the next records to hand off. Finish the partition if none remain."""
+        number, size = partition.number, 0
+        digests: dict[bytes, int] = {}
+        self._skipped += 1
+        for key, stored in self._store.scan(*partition_range(number, self._after.get(number, b""))):
+            size += len(key) + len(stored)
+            if partition.owned or not self._replica.hints.targets_of(key):
+                digests[key] = digest_of(stored[BIRTH_BYTES:])
+            else:  # Hinted handoff delivers this record first.
+                self._skipped += 1
+                self._throttle.spend((RECORD_BYTES + len(stored)) // SCAN_DISCOUNT)
+                if not digests:
+                    self._after[number] = key
+            if len(digests) >= records_max or size >= PAGE_BYTES or self._skipped >= PAGE_RECORDS:
+                self._skipped = self._skipped if digests else PAGE_RECORDS  # The step has done enough.
+                return digests
+        if not digests:
+            self._finish_partition(partition)
+        return digests
+
+    def _finish_partition(self, partition: Partition) -> None:
+        """Finish the scan of a partition. If records remain, such as those with hints, a later scan starts over."""
         self._after.pop(partition.number, None)
         if partition.owned:
             self._handed_off.add(partition.number)
-        elif not has_hints and next(self._store.scan(*partition_range(partition.number)), None) is None:
+        elif next(self._store.scan(*partition_range(partition.number)), None) is None:
             partition.clear_leftovers()
 
     def _deliver(self, page: Page, owner: NodeId, key: bytes, now: Now) -> Effect:
-        operation = Delivery(page, owner, key, now.monotonic_ms + TIMEOUT_MS)
+        timeout_ms = self._response_times.timeout_ms([owner], ReplicaStored, TIMEOUT_MS)
+        operation = Delivery(page, owner, key, now.monotonic_ms + timeout_ms)
+        page.due_ms = max(page.due_ms, operation.due_ms)
         record = self._replica.fetch(key)
         operation.size = len(record)
         self._pending.add(operation, self)
+        self._response_times.on_request([owner], ReplicaStored, operation.number, now.monotonic_ms)
         self._pending.mark_answered(operation)
         self._in_flight += 1
         self._throttle.spend(RECORD_BYTES + len(record))
         self._counters["leftovers.returned"] += 1
-        return Send(owner, ReplayHint(operation.number, TIMEOUT_MS, page.partition.round, key, record))
+        return Send(owner, ReplayHint(operation.number, timeout_ms, page.partition.round, key, record))
 
     def _finish_if_done(self, page: Page, placement: Placement, now: Now) -> list[Effect]:
         return [] if page.waiting or self._in_flight else self._finish_page(page, placement, now)

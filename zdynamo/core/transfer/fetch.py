@@ -33,7 +33,7 @@ from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 
 PAGE_BYTES = 256 * 2**10
-TIMEOUT_MS = 5_000  # Timeout of a page request.
+TIMEOUT_MS = 5_000  # Minimum timeout of a page request.
 HANDSHAKE_POLL_MS = 100  # Polling interval while a peer's handshake is incomplete.
 LAYOUT_RETRY_MS = 50  # Retry delay if a peer has a different layout.
 RETRY_MS = 1_000  # Retry delay after a failed request.
@@ -263,7 +263,9 @@ class PartitionTransfers(Service):
     def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> Effect:
         self._requests += 1
         after = partition.transfer_from(peer).after
-        self._request = Request(self._requests, peer, partition.number, now.monotonic_ms + TIMEOUT_MS)
+        timeout_ms = self._response_times.timeout_ms([peer], PartitionPage, TIMEOUT_MS)
+        self._response_times.on_request([peer], PartitionPage, self._requests, now.monotonic_ms)
+        self._request = Request(self._requests, peer, partition.number, now.monotonic_ms + timeout_ms)
         self._timer.set(self._request.due_ms)
         return Send(
             peer, FetchPartition(self._requests, partition.number, after, PAGE_BYTES, partition.round, self._layout)

@@ -1,0 +1,49 @@
+"""Timeouts of background requests that follow the measured response times.
+
+A background request that times out is started again, and its response is then ignored. With a fixed timeout, work would
+never complete on a link or disk that is slower than that. A late response therefore lengthens the next timeout. A lost
+message does not, so work resumes promptly after an outage.
+"""
+
+from collections.abc import Iterable
+
+from zdynamo.protocol import background
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.linearizable import RegisterPage
+from zdynamo.protocol.peer import ReplicaStored
+
+TIMED_RESPONSES = frozenset((
+    background.PartitionPage, background.RecordsCompared, background.Hashes, background.LeafKeys,
+    background.RecordsSwapped, background.ReapHeld, background.RoundBegun, background.Reaped, RegisterPage,
+    ReplicaStored,
+))  # fmt: skip
+TIMEOUT_MAX_MS = 120_000  # Work does not complete if its responses take longer than this.
+PEAK_KEPT = 0.75  # The share of a peak that remains after a faster response.
+REQUESTS_MAX = 4_096  # Requests without a response. The oldest is forgotten, and its response is not measured.
+
+
+class ResponseTimes:
+    """The recent peak response time of each peer. Response types are separate, because only some need an fsync."""
+
+    def __init__(self) -> None:
+        self._sent_at_ms: dict[tuple[NodeId, type, int], int] = {}
+        self._peak_ms: dict[tuple[NodeId, type], int] = {}
+
+    def timeout_ms(self, peers: Iterable[NodeId], response: type, min_ms: int) -> int:
+        """Return how long to wait for a response of this type from all the peers."""
+        peak_ms = max((self._peak_ms.get((peer, response), 0) for peer in peers), default=0)
+        return max(min_ms, 2 * peak_ms)
+
+    def on_request(self, peers: Iterable[NodeId], response: type, request: int, now_ms: int) -> None:
+        """Start to measure the time until each peer's response to the request number `request`."""
+        for peer in peers:
+            self._sent_at_ms[peer, response, request] = now_ms
+        while len(self._sent_at_ms) > REQUESTS_MAX:
+            del self._sent_at_ms[next(iter(self._sent_at_ms))]
+
+    def on_response(self, peer: NodeId, response: type, request: int, now_ms: int) -> None:
+        """Measure a response, even if its request has timed out."""
+        sent_at_ms = self._sent_at_ms.pop((peer, response, request), None)
+        if sent_at_ms is not None:
+            kept_ms = int(self._peak_ms.get((peer, response), 0) * PEAK_KEPT)
+            self._peak_ms[peer, response] = min(max(now_ms - sent_at_ms, kept_ms), TIMEOUT_MAX_MS // 2)
