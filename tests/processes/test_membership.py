@@ -156,3 +156,11 @@ def _generation(node: Child, name: str) -> int:
 
 def _address(node: Child, name: str) -> str:
     return next((member.record.addresses.client for member in members_of(node) if member.record.name == name), "")
+
+
+def test_a_cluster_forms_if_its_seed_is_spelled_differently_from_the_host(nodes: Nodes) -> None:
+    pair = [nodes.start(name, place, f"--seed=localhost:{nodes.port(0)}") for place, name in enumerate("ab")]
+
+    wait_until(lambda: all("member.alive" in node.log.read_text() for node in pair))
+
+    assert ["cluster.founded" in node.log.read_text() for node in pair] == [True, False]
