@@ -11,7 +11,7 @@ import zmq
 from support.clusters import WITHIN_S, eventually, leak_checked_context
 from support.dns import FakeDns
 
-from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.devtools.local_cluster import _is_free, free_ports
 from zdynamo.server.threads import send
 from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
 from zdynamo.server.threads.send import PeerAddress, Sender
@@ -60,9 +60,9 @@ def sending(context: zmq.Context[Any], look_up: LookUp | None = None, source: st
 
 
 @contextmanager
-def peer(context: zmq.Context[Any], address: str) -> Iterator[Socket]:
+def peer(context: zmq.Context[Any], address: str, rcvhwm: int = 1_000) -> Iterator[Socket]:
     router = context.socket(zmq.ROUTER)
-    router.linger = 0
+    router.linger, router.rcvhwm = 0, rcvhwm
     router.rcvtimeo = int(WITHIN_S * 1000)
     router.bind(address)
     try:
@@ -240,6 +240,23 @@ def test_a_frame_that_waited_too_long_for_a_connection_is_never_delivered(kind: 
             socket.close(0)
 
     assert first == b"recent"
+
+
+def test_frames_queued_on_a_lost_connection_are_not_delivered_on_the_next() -> None:
+    port = free_ports(1)
+    address = f"tcp://127.0.0.1:{port}"
+    with leak_checked_context() as context, sending(context) as node:
+        with peer(context, address, rcvhwm=1) as b:
+            node.connect(PeerAddress("b", 1, address))
+            node.send(*[b"b", bytes(100_000)] * 100)
+            b.recv_multipart()
+        assert eventually(lambda: list(waiting(node.evidence, 10)))
+        eventually(lambda: _is_free(port))
+
+        with peer(context, address) as b:
+            node.send(b"b", b"recent")
+
+            assert b.recv_multipart()[1] == b"recent"
 
 
 def port_of(bound: Socket) -> str:
