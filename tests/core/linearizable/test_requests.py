@@ -77,6 +77,19 @@ def test_the_next_owner_proposes_without_waiting_for_the_failure_detector(fault)
     assert owners.run(write, "bc").result == 1
 
 
+@pytest.mark.parametrize("attempt", [1, 2])
+def test_a_slow_owner_keeps_its_term_if_there_is_no_majority_without_it(attempt):
+    owners = Owners()
+    for name in "ab":
+        owners.adopt(name, down="c")
+
+    write = owners.mutate("b", "increment", by=1, attempt=attempt)
+    owners.advance(900, "b")
+
+    assert owners.run(write, "ab").result == 1
+    assert [owners.nodes[name].counters["linearizable.claims"] for name in "ab"] == [1, 0]
+
+
 def test_an_owner_that_does_not_vote_forwards_to_the_others():
     owners = Owners()
     owners.lose_disk("a")

@@ -61,6 +61,7 @@ class Forwarding(Operation):
         self.hops = hops
         self.is_conditional = isinstance(message, Put) and bool(message.condition)
         self.is_repeatable = type(message) is not Modify or message.is_repeatable
+        self.has_timeout = self.is_repeatable  # The next candidate is also tried if one is slow.
         self.candidates: list[NodeId] = []  # Nodes not tried yet.
         self.deadline_at_ms = deadline_at_ms
         self.due_ms = deadline_at_ms  # When to try the next candidate or fail.
@@ -156,12 +157,12 @@ class Forwards(Service):
             return self._take_over(operation, placement, now)
         self._pending.wait_for(operation, node)
         remaining_ms, timeout_ms = operation.deadline_at_ms - now.monotonic_ms, self._timeout_ms
-        if operation.is_linearizable:
+        if not operation.has_timeout:
+            timeout_ms = remaining_ms
+        elif operation.is_linearizable:
             timeout_ms = self._peer_timeouts.timeout_ms([node], operation.size)
         elif operation.is_conditional:
             timeout_ms = min(CONDITIONAL_PATIENCE * timeout_ms, remaining_ms // 2)
-        elif not operation.is_repeatable:
-            timeout_ms = remaining_ms
         if self._round_trips.far_ms:  # Half of the time remains for the next candidate.
             far_ms = ROUND_TRIPS * max(self._round_trips.far_ms.values())
             timeout_ms = max(timeout_ms, min(timeout_ms + far_ms, remaining_ms // 2))

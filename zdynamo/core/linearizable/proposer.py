@@ -31,7 +31,7 @@ from zdynamo.protocol.peer import DataAnswer, ReplicaRefused
 BATCH_COMMANDS_MAX = 128  # Further commands wait for the next proposal.
 BACKOFF_MS_MIN = 2  # The shortest random delay before a claim, after two consecutive terms were lost.
 BACKOFF_LATENCIES_MAX = 10  # The longest, as a multiple of the latency of a vote.
-LATENCY_MS_MIN, LATENCY_MS_MAX = 10, 200  # A measured latency is clamped to this range.
+LATENCY_MS_MIN, LATENCY_MS_MAX = 10, 200  # A measured latency is clamped to this range, plus the round trip.
 STORED_BYTES_PER_MS = 8 * 2**10  # Assumed speed at which a busy voter merges and fsyncs a large value.
 LOSSES_KEPT_MS = 1_000
 REWRITES_MAX = 256  # Concurrent rewrites for tombstone GC. Further ones are left to a later pass.
@@ -333,7 +333,9 @@ class Proposer(Service):
 
         The delay must let a competitor finish two round trips, or slow proposers would outbid each other indefinitely.
         """
-        latency_ms = min(max(LATENCY_MS_MIN, term.latency_ms), LATENCY_MS_MAX)
+        latency_ms = min(
+            max(LATENCY_MS_MIN, term.latency_ms), LATENCY_MS_MAX + self._round_trips.longest_ms(term.peers)
+        )
         if now.monotonic_ms - term.retry_at_ms > LOSSES_KEPT_MS + 4 * latency_ms:
             term.losses, term.retry_at_ms = 0, now.monotonic_ms
         if term.losses:

@@ -2,7 +2,8 @@
 
 Routing affects only progress: competing proposers are safe but take the term from each other. Requests therefore go to
 the first available owner. The next owner proposes as soon as that one is disconnected, refuses or is slow, without
-waiting for the failure detector.
+waiting for the failure detector. A slow owner is not bypassed if no majority is available without it, because the two
+proposers would only outbid each other.
 """
 
 from msgspec.structs import replace
@@ -62,9 +63,13 @@ class LinearizableRequests(Service):
             self._counters["requests.refused"] += 1
             return answer(origin, Refused(message.request, reason))
         owners, me = placement.readers[partition], placement.me
+        needs_all = False
         if self._proposer.can_propose(partition, placement):
-            is_first_attempt = not hops and owners[0] != me and (isinstance(message, Get) or message.attempt == 1)
-            preceding = self._available(owners[: owners.index(me)], placement) if is_first_attempt else []
+            preceding = []
+            if owners[0] != me and hops < HOPS_MAX:
+                needs_all = len(self._available(owners, placement)) == majority_of(owners)
+                if needs_all or (not hops and (isinstance(message, Get) or message.attempt == 1)):
+                    preceding = self._available(owners[: owners.index(me)], placement)
             if not preceding:
                 return self._propose(Command(origin, message.request, key, partition, due_ms), message, placement, now)
             candidates = [*preceding, me]
@@ -79,6 +84,7 @@ class LinearizableRequests(Service):
         self._counters["requests.forwarded"] += 1
         forwarding = Forwarding(origin, message, hops, due_ms)
         forwarding.is_conditional = forwarding.is_linearizable = True
+        forwarding.has_timeout = not needs_all
         return self._forwards.begin(forwarding, candidates, placement, now)
 
     def _available(self, owners: tuple[str, ...], placement: Placement) -> list[str]:
