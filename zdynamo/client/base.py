@@ -55,8 +55,8 @@ class BaseClient:
                 One reachable node is enough. Defaults to the environment variable `ZDYNAMO_NODES`.
             deadline_ms: The default time limit for a call.
             cluster: The required cluster ID. If empty, any cluster is accepted.
-            hedge_after_ms: The delay before a pending get is also sent to a second node. If zero, a get is resent only
-                when its node is unresponsive.
+            hedge_after_ms: The delay before a pending get is also sent to a second node. If zero, the delay follows the
+                node's measured latency.
             token: The access token for a cluster that has a key. Defaults to `ZDYNAMO_TOKEN`. Space-separated tokens
                 are tried in order, and `none` selects an unencrypted connection.
             context: A shared ZeroMQ context, for `inproc://` addresses. It is not used after a fork.

@@ -17,7 +17,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Batch, Call, Failure
+from zdynamo.client.engine.calls import Batch, Call, Failure
 from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read, paired_id
 from zdynamo.client.engine.discovery import Discovery
 from zdynamo.client.engine.events import (
@@ -33,11 +33,11 @@ from zdynamo.client.engine.events import (
     Tick,
 )
 from zdynamo.client.engine.failover import Failover
-from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, SILENCE_MS_MIN, HealthMonitor
+from zdynamo.client.engine.health import HealthMonitor
 from zdynamo.client.engine.limits import Limits, ValueRequest
 from zdynamo.client.engine.outcomes import FULL, NOT_STARTED, NoNodeReached, Outcome
 from zdynamo.client.engine.polls import Poll, Polls
-from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
+from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.engine.timers import Timers
 from zdynamo.client.engine.window import Window, collect
 from zdynamo.protocol.client import (
@@ -47,18 +47,15 @@ from zdynamo.protocol.client import (
     ClientRequest,
     ConditionFailed,
     DataRequest,
-    Delete,
     Done,
     Found,
     Get,
     OutcomeUnknown,
     Overloaded,
-    Put,
     QuorumNotMet,
     Refused,
     Stale,
     Topology,
-    Touch,
     Vote,
     WriteRequest,
     WrongType,
@@ -74,14 +71,12 @@ BACKOFF_MS = 10  # Delay before retrying a refused call. It doubles with each re
 BACKOFF_MAX_MS = 200
 OTHER_CLUSTER_RETRIES = 6  # About half a second, in which the client checks whether its cluster was restored.
 CONNECT_WAIT_MS = 1_000  # How long a call waits for the first connection while every bootstrap node is unreachable.
-TIMEOUTS_PER_DEADLINE = 10  # A silent node is left after this fraction of the deadline, unless distances require more.
 RETRY_MS_MIN = 5  # Minimum remaining time for a retry.
 # A linearizable request that every node has refused is not retried in the last tenth of its deadline, up to this long.
 # A retry that cannot be answered in time would turn a definite failure into an unknown outcome.
 REFUSED_RETRY_MS_MIN = 250
 
 WITH_CONTEXT = Found | Absent | Done | ConditionFailed
-HEDGED = frozenset((Get, Put, Delete, Touch))  # If small, unconditional and not linearizable.
 FIRST_INTERNAL_REQUEST = (1 << 63) + 1  # The first request counter for the core's internal requests.
 
 
@@ -205,17 +200,8 @@ class ClientCore:
     def _begin(self, call: Call[Any], now_ms: int) -> list[Effect]:
         request = call.request
         call.id = self.next_request
-        self._failover.calls += 1
-        call.timeout_ms = max(SILENCE_MS_MIN, min(call.deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE)
-        if self._health.silence_ms > call.timeout_ms:
-            call.timeout_ms = max(call.timeout_ms, min(self._health.silence_ms, call.deadline_ms * 3 // 4))
         size = len(request.value) if isinstance(request, ValueRequest) else 0
-        if type(request) in HEDGED and size <= SMALL_BYTES_MAX and not call.bound_to:
-            is_conditional = type(request) is Put and request.condition
-            call.may_hedge = not is_conditional and cast("Get", request).bucket not in self._routes.linearizable
-        if self._hedge_after_ms and call.may_hedge and type(request) is Get:
-            call.hedge_after_ms = self._hedge_after_ms
-            self._failover.hedgeable_gets += 1
+        self._failover.begin(call, size, self._hedge_after_ms)
         self._calls[call.id] = call
         self._bytes_in_flight += size
         if REQUEST_TYPES[type(request)].level > self._limits.level and self._limits.known:
@@ -270,7 +256,7 @@ class ClientCore:
 
     def _on_success(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
         if call.id in link.outstanding and (call.may_hedge or isinstance(call.request, DataRequest)):
-            self._health.on_success(link, type(call.request), now_ms - link.outstanding[call.id])
+            self._health.on_success(link, type(call.request), link.outstanding[call.id], now_ms)
         if call.stalled_at and (probe := self._routes.quorum_probe(call.request)):
             for overtaken in takewhile(lambda stalled: stalled is not link, call.stalled_at):
                 self._health.on_overtaken(overtaken, probe, now_ms)
@@ -421,10 +407,7 @@ class ClientCore:
 
     def _send(self, call: Call[Any], link: Link, now_ms: int) -> Send:
         call.link = link
-        wait_ms = call.timeout_ms
-        if call.may_hedge and type(call.request) in link.peaks_ms:  # The earliest time at which the response is late.
-            wait_ms = LATE_MS_MIN + LATE_PEAKS * link.peaks_ms[type(call.request)]
-        self.timers.wake(call, min(call.due_ms, now_ms + min(wait_ms, call.timeout_ms, call.hedge_after_ms or wait_ms)))
+        self.timers.wake(call, self._failover.first_check_at_ms(call, link, now_ms))
         return self._attempt(call, link, now_ms)
 
     def _attempt(self, call: Call[Any], link: Link, now_ms: int) -> Send:
@@ -532,7 +515,7 @@ class ClientCore:
         decision = self._failover.on_missed_quorum(call, now_ms) if may_retry else None
         if isinstance(decision, Link):
             return [self._send(call, decision, now_ms)]
-        call.link = next((link for link in call.tried if call.id in link.outstanding and link.is_healthy), None)
+        call.link = next((link for link in call.tried if call.id in link.outstanding), None)
         if call.link:
             self.timers.wake(call, min(call.due_ms, now_ms + call.timeout_ms))
             return []

@@ -10,6 +10,7 @@ from zdynamo.protocol.client import DescribeCluster, Topology
 REFRESH_MS = 5_000  # Interval between topology refreshes while the client is in use.
 REFRESH_RETRY_MS = 1_000  # Retry interval for an unanswered refresh.
 REFRESH_SOON_MS = 100  # Minimum interval between refreshes when the topology appears to have changed.
+SECOND_OPINIONS = 2  # The number of nodes that are asked for their topology after an isolated node has sent its own.
 
 
 class Discovery:
@@ -64,11 +65,13 @@ class Discovery:
         link.on_topology(topology)
         known = routes.topology
         is_news = known is None or known.cluster != topology.cluster or topology.layout.number > known.layout.number
-        if link.is_isolated and not is_news:
-            for other in routes.up():
-                if other.sees_majority and not other.is_unresponsive:
-                    self._health.request_view(other, now_ms)  # It may have lost its majority too.
-                    return None
+        if link.is_isolated:
+            others = [other for other in routes.up() if not (other.is_isolated or other.is_unresponsive)]
+            others.sort(key=lambda other: not other.sees_majority)
+            for other in others[:SECOND_OPINIONS]:
+                self._health.request_view(other, now_ms)
+            if others and others[0].sees_majority and not is_news:
+                return None
         self.cluster = topology.cluster
         self.refresh_at_ms = now_ms + REFRESH_MS
         closed: list[Effect] = [Disconnect(gone.address) for gone in routes.learn(topology) if gone.opened]

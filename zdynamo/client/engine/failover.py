@@ -14,19 +14,21 @@ Each decision is a `Link` to send the call to, or the time at which to decide ag
 from typing import Any
 
 from zdynamo.client.engine.budget import Budget
-from zdynamo.client.engine.calls import Call
-from zdynamo.client.engine.health import HealthMonitor
+from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
+from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, SILENCE_MS_MIN, HealthMonitor
 from zdynamo.client.engine.limits import ValueRequest
-from zdynamo.client.engine.routing import Link, Routes
-from zdynamo.protocol.client import Get
+from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
+from zdynamo.protocol.client import Delete, Get, Put, Touch
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 
 RETRY_SHARE = 0.1  # The retry budget, as a fraction of the calls.
 RETRY_BURST = 10
 RETRIES_PER_SECOND = 10  # Further retries, for a client that makes few calls.
 HEDGED_GETS_SHARE = 0.1  # Maximum fraction of gets that `hedge_after_ms` sends to a second node.
+TIMEOUTS_PER_DEADLINE = 10
 SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
-RECHECK_MS_MIN = 5  # A postponed decision is repeated after a quarter of the time waited, and at least this long.
+RECHECK_MS_MIN = 3  # A postponed decision is repeated after an eighth of the time waited, and at least this long.
+PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant node to connect or answer a probe.
 MISSED_QUORUM_NODES_MAX = 8  # After this many nodes have missed the quorum, the call fails.
 
 
@@ -34,12 +36,40 @@ class Failover:
     """Chooses the further attempts of calls, within the retry budget."""
 
     def __init__(self, routes: Routes, health: HealthMonitor) -> None:
-        self.calls = 0  # The number of calls so far, which the core counts.
-        self.hedgeable_gets = 0  # Those of them to which `hedge_after_ms` applies.
+        self.calls = 0  # The number of calls so far.
+        self._hedgeable_gets = 0  # Those of them to which `hedge_after_ms` applies.
         self._routes = routes
         self._health = health
         self._budget = Budget(RETRY_SHARE, RETRY_BURST, RETRIES_PER_SECOND)
         self._gets_budget = Budget(HEDGED_GETS_SHARE, RETRY_BURST)
+
+    def begin(self, call: Call[Any], size: int, hedge_after_ms: int) -> None:
+        """Count a new call with a value of `size` bytes, set its timeout, and decide whether it may be hedged.
+
+        A second attempt would compete with the first in a linearizable bucket or for a conditional put, and would
+        enlarge the record of a counter, set or map.
+        """
+        self.calls += 1
+        request, silence_ms = call.request, self._health.silence_ms
+        call.timeout_ms = min(call.deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE
+        if call.timeout_ms < silence_ms:
+            call.timeout_ms = max(SILENCE_MS_MIN, min(silence_ms, call.deadline_ms * 3 // 4))
+        if type(request) is Get or type(request) is Put or type(request) is Delete or type(request) is Touch:
+            is_exclusive = request.bucket in self._routes.linearizable or (type(request) is Put and request.condition)
+            call.may_hedge = not (is_exclusive or call.bound_to) and size <= SMALL_BYTES_MAX
+            if hedge_after_ms and call.may_hedge and type(request) is Get:
+                call.hedge_after_ms = hedge_after_ms
+                self._hedgeable_gets += 1
+
+    def first_check_at_ms(self, call: Call[Any], link: Link, now_ms: int) -> int:
+        """Return the earliest time at which a call that is sent to `link` now may need a decision."""
+        wait_ms = call.timeout_ms
+        if call.may_hedge:
+            if type(call.request) in link.peaks_ms:
+                wait_ms = LATE_MS_MIN + LATE_PEAKS * link.peaks_ms[type(call.request)]
+            if 0 < call.hedge_after_ms < wait_ms:
+                wait_ms = call.hedge_after_ms
+        return min(call.due_ms, now_ms + wait_ms, now_ms + call.timeout_ms)
 
     def on_late(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Decide on the hedge of a call that `link` has not answered yet."""
@@ -50,7 +80,7 @@ class Failover:
             return timeout_at_ms
         if 0 < call.hedge_after_ms <= waited_ms:
             call.hedge_after_ms = 0
-            if other.is_healthy and self._gets_budget.spend(self.hedgeable_gets, now_ms):
+            if other.is_healthy and self._gets_budget.spend(self._hedgeable_gets, now_ms):
                 return other
         peak_ms = link.peaks_ms.get(type(call.request))
         is_large = link.progressed_at_ms >= sent_at_ms or (
@@ -64,7 +94,7 @@ class Failover:
             call.stall_at(link)
             return other
         else:
-            at_ms = now_ms + max(RECHECK_MS_MIN, waited_ms // 4)
+            at_ms = _recheck_at_ms(waited_ms, now_ms)
         return min(at_ms, timeout_at_ms, sent_at_ms + (call.hedge_after_ms or call.timeout_ms))
 
     def _should_hedge(self, link: Link, other: Link, waited_ms: int, late_ms: int, now_ms: int) -> bool:
@@ -106,7 +136,6 @@ class Failover:
         A node that is reported as down must first respond to a probe, because an unanswered attempt would turn a
         definite failure into an unknown outcome. The call waits briefly for that, and for pending connections.
         """
-        failed = call.tried[-1]
         if len(call.tried) >= MISSED_QUORUM_NODES_MAX:
             return None
         other = self._routes.pick(call.request, call.tried)
@@ -118,13 +147,22 @@ class Failover:
             if other is None:
                 for link in responsive[:MISSED_QUORUM_NODES_MAX]:
                     self._health.ping(link, now_ms)
-                is_connecting = any(link.opened and not link.up and not link.failed for link in untried)
-                is_pending = responsive or is_connecting or self._routes.topology is None
                 waited_ms = now_ms - call.failed_at_ms
-                may_wait = is_pending and waited_ms < self._health.silence_ms
-                return now_ms + max(RECHECK_MS_MIN, waited_ms // 4) if may_wait else None
-        is_free = len(call.tried) == 1 or not failed.is_healthy
+                is_pending = self._routes.topology is None or any(_is_pending(link, now_ms) for link in untried)
+                return _recheck_at_ms(waited_ms, now_ms) if is_pending and waited_ms < PENDING_MS else None
+        is_free = len(call.tried) == 1 or not call.tried[-1].is_healthy
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
     def _can_leave(self, link: Link, other: Link, now_ms: int) -> bool:
         return link.rank > other.rank or self._budget.spend(self.calls, now_ms)
+
+
+def _is_pending(link: Link, now_ms: int) -> bool:
+    """Return True if the node may be about to accept a connection or to answer a probe."""
+    if link.up:
+        return link.owes_probe and now_ms - link.owed_since_ms < PENDING_MS
+    return link.opened and not link.failed
+
+
+def _recheck_at_ms(waited_ms: int, now_ms: int) -> int:
+    return now_ms + max(RECHECK_MS_MIN, waited_ms // 8)

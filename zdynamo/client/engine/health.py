@@ -5,6 +5,7 @@ Health only orders the nodes. Every connected node is used if no better one is l
     unresponsive   It ignored a call or a probe. Any message from it ends this state.
     doubted        The latest topology lists it as suspect or down, or does not list it.
     isolated       Its own topology lists at most half of the members as alive.
+    slow           It is farther away than any site could be, while other nodes are near.
     overtaken      Another node completed a call that this one had failed or delayed.
     healthy        None of the above.
 
@@ -36,13 +37,16 @@ from zdynamo.protocol.cluster import MemberState
 
 NEVER_MS = -(2**62)  # The time of an event that has not happened.
 NEAR_MS = 10  # Smaller differences of distance are ignored, and faster calls prompt no measurement.
+SLOW_MS = 500  # A longer round trip is a fault rather than a distance.
 DISTANCE_SAMPLES = 3  # The distance is the minimum of this many probes, which filters out queueing.
 PEAK_DECAY_PERCENT = 98  # The part of a peak latency that remains after each faster response.
-LATE_MS_MIN = 30  # Leaves a coordinator time to replace a slow replica, which it does after 20 ms.
+LATE_MS_MIN = 25  # Leaves a coordinator time to replace a slow replica, which it does after 20 ms.
 LATE_PEAKS = 2  # A response is late after `LATE_MS_MIN` plus this many times the node's peak latency.
 QUEUED_PER_MS = 4  # Unanswered requests that a node is expected to work off per millisecond.
 SILENCE_MS_MIN = 250  # A node that ignores a probe for this long, plus `SILENCE_DISTANCES`, is unresponsive.
 SILENCE_DISTANCES = 4  # A linearizable write takes up to three round trips.
+STALL_MS_MAX = 2_000  # A longer silence is an outage, which calls should not wait for.
+STALL_MEMORY_MS = 60_000  # How long a node is expected to stall again.
 OVERTAKEN_MS = 10_000  # How long a node stays overtaken if probes decide nothing, as with a token that cannot read.
 CHECK_MS = 250  # Minimum interval between rounds of probes.
 PROBES_PER_CHECK = 16  # In a larger cluster, the nodes take turns.
@@ -59,9 +63,10 @@ class Rank(IntEnum):
 
     HEALTHY = 0
     OVERTAKEN = 1
-    ISOLATED = 2
-    DOUBTED = 3
-    UNRESPONSIVE = 4
+    SLOW = 2
+    ISOLATED = 3
+    DOUBTED = 4
+    UNRESPONSIVE = 5
 
 
 # A member that is "unreachable" for one node is reached by others, so that state says nothing about this client.
@@ -76,6 +81,7 @@ class NodeHealth(Struct, eq=False):
     member: MemberState | None = None  # From the topology. None if the node is not a known member.
     up: bool = False
     is_unresponsive: bool = False
+    is_slow: bool = False
     is_isolated: bool = False
     sees_majority: bool = False  # The opposite of `is_isolated`, once the node has sent a topology.
     quorum_probe: ListKeys | None = None  # Set while the node is overtaken.
@@ -83,8 +89,12 @@ class NodeHealth(Struct, eq=False):
     received_at_ms: int = NEVER_MS
     progressed_at_ms: int = NEVER_MS  # When a piece was last transferred.
     probed_at_ms: int = NEVER_MS
+    owed_since_ms: int = NEVER_MS  # The time of the first of the probes that the node has yet to answer.
     round_trips_ms: tuple[int, ...] = ()  # Of the latest probes. Call latency would include the wait for a quorum.
     distance_ms: int = 0  # Zero until it is measured.
+    silent_at_ms: int = NEVER_MS  # When a call found the node silent, until it answers a probe.
+    stall_ms: int = 0  # Added to the wait for a response, because the node has stalled and recovered.
+    stalled_at_ms: int = NEVER_MS
     peaks_ms: dict[type, int] = {}  # The recent peak latency of successful calls, by request type.
     outstanding: dict[bytes, int] = {}  # Start times of unanswered requests, including unsent ones bound to this node.
 
@@ -93,7 +103,7 @@ class NodeHealth(Struct, eq=False):
         return (
             self.up
             and self.member in LIVE_STATES
-            and not (self.is_unresponsive or self.is_isolated or self.quorum_probe)
+            and not (self.is_unresponsive or self.is_isolated or self.is_slow or self.quorum_probe)
         )
 
     @property
@@ -104,6 +114,8 @@ class NodeHealth(Struct, eq=False):
             return Rank.DOUBTED
         if self.is_isolated:
             return Rank.ISOLATED
+        if self.is_slow:
+            return Rank.SLOW
         return Rank.OVERTAKEN if self.quorum_probe else Rank.HEALTHY
 
     @property
@@ -113,11 +125,32 @@ class NodeHealth(Struct, eq=False):
 
     def late_after_ms(self, latency_ms: int) -> int:
         """Return the time after which a response is late, if it normally takes up to `latency_ms`."""
-        return LATE_MS_MIN + LATE_PEAKS * latency_ms + len(self.outstanding) // QUEUED_PER_MS
+        return LATE_MS_MIN + LATE_PEAKS * latency_ms + self.stall_ms + len(self.outstanding) // QUEUED_PER_MS
 
     def on_connected(self) -> None:
         """Forget the faults of the previous connection, because the node may have restarted."""
         self.up, self.is_unresponsive, self.quorum_probe, self.probed_at_ms = True, False, None, NEVER_MS
+
+    def on_round_trip(self, round_trip_ms: int, now_ms: int) -> None:
+        """Update the distance from a probe. If it ends a short silence, wait out such a stall the next time.
+
+        A hedged put is concurrent with the puts that other clients make meanwhile. Leaving a disk at each of its stalls
+        would therefore keep creating siblings.
+        """
+        overdue_ms, self.silent_at_ms = now_ms - self.silent_at_ms - self.distance_ms, NEVER_MS
+        if 0 < overdue_ms <= STALL_MS_MAX:
+            self.stall_ms, self.stalled_at_ms = min(STALL_MS_MAX, self.stall_ms + 2 * overdue_ms), now_ms
+        self.round_trips_ms = (*self.round_trips_ms, round_trip_ms)[-DISTANCE_SAMPLES:]
+        self.distance_ms = min(self.round_trips_ms)
+
+    def on_time(self, now_ms: int) -> None:
+        """Notice an ignored probe, and forget old evidence."""
+        if self.owes_probe and now_ms - self.owed_since_ms >= SILENCE_MS_MIN + SILENCE_DISTANCES * self.distance_ms:
+            self.is_unresponsive = True
+        if now_ms - self.overtaken_at_ms >= OVERTAKEN_MS:
+            self.quorum_probe = None
+        if now_ms - self.stalled_at_ms >= STALL_MEMORY_MS:
+            self.stall_ms = 0
 
     def on_topology(self, topology: Topology) -> None:
         """Record the node's own view of the cluster."""
@@ -140,16 +173,19 @@ class HealthMonitor:
         self._has_slow_calls = False  # Since the previous check.
         self._distance_budget = Budget(DISTANCE_PROBE_SHARE, PROBES_PER_CHECK, DISTANCE_PROBES_PER_SECOND)
 
-    def on_success(self, node: NodeHealth, request_type: type, latency_ms: int) -> None:
-        peaks_ms = node.peaks_ms
+    def on_success(self, node: NodeHealth, request_type: type, sent_at_ms: int, now_ms: int) -> None:
+        peaks_ms, latency_ms = node.peaks_ms, now_ms - sent_at_ms
         decayed_ms = peaks_ms[request_type] * PEAK_DECAY_PERCENT // 100 if request_type in peaks_ms else 0
         peaks_ms[request_type] = latency_ms if latency_ms > decayed_ms else decayed_ms
         if latency_ms > NEAR_MS:
             self._has_slow_calls = True
+            if latency_ms > node.stall_ms // 2 > 0:
+                node.stalled_at_ms = now_ms
 
     def on_silence(self, node: NodeHealth, now_ms: int) -> None:
         """Avoid a node that has ignored a call, until its next message."""
-        node.is_unresponsive = True
+        if not node.is_unresponsive:
+            node.is_unresponsive, node.silent_at_ms = True, now_ms
         self.ping(node, now_ms)
 
     def on_overtaken(self, node: NodeHealth, probe: ListKeys, now_ms: int) -> None:
@@ -173,32 +209,27 @@ class HealthMonitor:
         round_trip_ms = (now_ms - int.from_bytes(response.request[len(self._prefix) :], "big")) % PROBE_TIMES
         if isinstance(response, NodeDescription | Topology):
             # Waiting behind the client's own requests is not distance.
-            round_trip_ms = max(0, round_trip_ms - len(node.outstanding) // QUEUED_PER_MS)
-            node.round_trips_ms = (*node.round_trips_ms, round_trip_ms)[-DISTANCE_SAMPLES:]
-            node.distance_ms = min(node.round_trips_ms)
-            self._update_silence()
-        elif isinstance(response, KeysListed) and round_trip_ms <= self._prompt_ms(node):
+            node.on_round_trip(max(0, round_trip_ms - len(node.outstanding) // QUEUED_PER_MS), now_ms)
+            self._compare_distances()
+        elif isinstance(response, KeysListed) and round_trip_ms <= self._prompt_ms():
             node.quorum_probe = None
         elif isinstance(response, KeysListed | QuorumNotMet):
             node.overtaken_at_ms = now_ms
 
     def check(self, calls: int, now_ms: int) -> None:
-        """Expire old evidence, and send the probes that are due. `calls` is the number of calls so far."""
+        """Update each node, and send the probes that are due. `calls` is the number of calls so far."""
         self.check_at_ms = now_ms + CHECK_MS
-        self._update_silence()
+        self._compare_distances()
         nodes = [node for node in self._nodes.values() if node.up and (node.member or node.bootstrap)]
         should_measure = self._has_slow_calls or any(node.distance_ms > NEAR_MS for node in nodes)
         self._has_slow_calls = False
         for node in sorted(nodes, key=lambda node: node.probed_at_ms):
             age_ms = now_ms - node.probed_at_ms
-            if node.owes_probe and age_ms >= SILENCE_MS_MIN + SILENCE_DISTANCES * node.distance_ms:
-                node.is_unresponsive = True
-            if now_ms - node.overtaken_at_ms >= OVERTAKEN_MS:
-                node.quorum_probe = None
+            node.on_time(now_ms)
             if len(self.outbox) >= PROBES_PER_CHECK or (node.owes_probe and not node.is_unresponsive):
                 continue
             if probe := self._recovery_probe(node):
-                if age_ms >= UNHEALTHY_PROBE_MS or (node.rank is Rank.OVERTAKEN and _is_new(node, now_ms)):
+                if age_ms >= UNHEALTHY_PROBE_MS:
                     self._send(node, probe, now_ms)
             elif should_measure and _needs_measuring(node, age_ms) and self._distance_budget.spend(calls, now_ms):
                 self._send(node, DescribeNode(b"", ""), now_ms)
@@ -209,18 +240,27 @@ class HealthMonitor:
             return DescribeNode(b"", "")
         if node.is_isolated or (node.member and node.member not in LIVE_STATES):
             return DescribeCluster(b"", "")
-        return node.quorum_probe and replace(node.quorum_probe, deadline_ms=self._prompt_ms(node))
+        if node.is_slow:
+            return DescribeNode(b"", "")
+        return node.quorum_probe and replace(node.quorum_probe, deadline_ms=self._prompt_ms())
 
-    def _prompt_ms(self, node: NodeHealth) -> int:
+    def _prompt_ms(self) -> int:
         """Return the time in which an overtaken node must complete its probe: as soon as a healthy node would."""
         peaks_ms = [peak for each in self._nodes.values() if each.is_healthy for peak in each.peaks_ms.values()]
-        return min(OVERTAKEN_MS, node.late_after_ms(max(peaks_ms))) if peaks_ms else UNHEALTHY_PROBE_MS
+        return min(OVERTAKEN_MS, LATE_MS_MIN + LATE_PEAKS * max(peaks_ms)) if peaks_ms else UNHEALTHY_PROBE_MS
 
-    def _update_silence(self) -> None:
-        farthest_ms = max((node.distance_ms for node in self._nodes.values() if node.up), default=0)
+    def _compare_distances(self) -> None:
+        """Find the slow nodes, and base the response timeout on the farthest of the others."""
+        nodes = [node for node in self._nodes.values() if node.up]
+        limit_ms = max(SLOW_MS, _near_limit_ms(node.distance_ms for node in nodes))
+        for node in nodes:
+            node.is_slow = node.distance_ms > limit_ms
+        farthest_ms = max((node.distance_ms for node in nodes if not node.is_slow), default=0)
         self.silence_ms = max(SILENCE_MS_MIN, SILENCE_DISTANCES * farthest_ms)
 
     def _send(self, node: NodeHealth, probe: ClientRequest, now_ms: int) -> None:
+        if not node.owes_probe:
+            node.owed_since_ms = now_ms
         node.probed_at_ms = now_ms
         request = self._prefix + (now_ms % PROBE_TIMES).to_bytes(16 - len(self._prefix), "big")
         self.outbox.append((node.address, replace(probe, request=request)))
@@ -239,11 +279,6 @@ def nearest(nodes: Sequence[Node]) -> Sequence[Node]:
 
 def _near_limit_ms(distances_ms: Iterable[int]) -> int:
     return min(distances_ms, default=0) * 3 // 2 + NEAR_MS
-
-
-def _is_new(node: NodeHealth, now_ms: int) -> bool:
-    """Return True if a node has been overtaken since its last probe, and has had time to catch up on replication."""
-    return node.probed_at_ms <= node.overtaken_at_ms <= now_ms - CHECK_MS
 
 
 def _needs_measuring(node: NodeHealth, age_ms: int) -> bool:
