@@ -21,10 +21,12 @@ def test_health_follows_the_port_and_scheme_of_the_node(nodes, tmp_path, scheme)
     environment = {"ZDYNAMO_NODE_PORT": str(nodes.port(0)), "ZDYNAMO_NODE_BIND": "*"}
 
     stopped = as_text(zdynamo("health", "--json", **environment))
-    nodes.start("db1", 0, "--found", "--http=process", f"--config={config}", memory=True)
+    node = nodes.start("db1", 0, "--found", "--http=process", f"--config={config}", memory=True)
 
     assert (stopped.returncode, stopped.stdout) == (1, '{"healthy": false}\n')
     wait_until(lambda: zdynamo("health", **environment).returncode == 0)
+    node.process.send_signal(signal.SIGSTOP)
+    wait_until(lambda: b"is not healthy (no response)" in zdynamo("health", **environment).stderr)
 
 
 @pytest.mark.parametrize("disabled_by", ["file", "flag"])

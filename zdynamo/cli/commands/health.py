@@ -98,8 +98,11 @@ def _probe_http(host: str, port: int, path: str, timeout_s: float) -> list[str]:
 
 
 def _problems_in(status: int, body: bytes) -> list[str]:
-    with suppress(ValueError, LookupError, TypeError):  # Only /readyz lists problems.
-        if problems := list(map(str, json.loads(body)["error"]["problems"])):
+    with suppress(ValueError, LookupError, TypeError):  # Another program may be listening on the port.
+        error = json.loads(body)["error"]
+        if error["code"] == "not_alive":
+            return ["no response"]
+        if problems := list(map(str, error["problems"])):
             return problems
     return [f"status {status}"]
 
