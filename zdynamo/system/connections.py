@@ -22,6 +22,7 @@ KEEPALIVE_PROBES = 3  # They are spread over the last three fifths of the silenc
 HEARTBEAT_TIMEOUT_MS = 3_000
 HEARTBEATS = {zmq.HEARTBEAT_IVL: 1_000, zmq.HEARTBEAT_TIMEOUT: HEARTBEAT_TIMEOUT_MS}
 CONNECT_MS = HEARTBEAT_TIMEOUT_MS  # One round trip. A new attempt then begins, without the kernel's backoff.
+CLIENT_CONNECT_MS = 1_000  # A client reports a node as unreachable after this time, even within a short deadline.
 HANDSHAKE_MS = 10_000  # The ZeroMQ handshake takes up to four round trips.
 
 POLLIN = int(zmq.POLLIN)  # Converting the enum on each use is slow.

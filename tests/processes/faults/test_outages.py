@@ -12,7 +12,7 @@ from harness.hosts import LOCAL, Hosts, Link
 from support.hosts import needs_hosts
 
 from zdynamo import Client
-from zdynamo.errors import RequestError
+from zdynamo.errors import RequestError, Unreachable
 from zdynamo.system.connections import SILENCE_S, bound_accepted_silence
 
 pytestmark = needs_hosts
@@ -83,6 +83,14 @@ def test_a_node_joins_and_stores_a_large_value_over_a_round_trip_above_one_secon
         client.put("large", value, w=3, pw=3, deadline_ms=60_000)
 
         assert client.get("large").value == value
+
+
+def test_a_client_reports_a_host_that_drops_its_packets_as_unreachable():
+    with Hosts(["a"]) as hosts, Client(f"{hosts.ip('a')}:7400") as client:
+        hosts.impair({(LOCAL, "a"): CUT})
+
+        with pytest.raises(Unreachable):
+            client.get("key", deadline_ms=2_900)
 
 
 @pytest.mark.parametrize("unsent", [b"", b"event"], ids=["idle", "sending"])

@@ -23,7 +23,7 @@ from zdynamo.protocol import codec, pieces
 from zdynamo.protocol.client import ClientRequest, DataRequest, Delete, DescribeNode, Put, Touch
 from zdynamo.security.curve import HANDSHAKE_FAILED, set_curve_client
 from zdynamo.security.tokens import OPEN, Credential
-from zdynamo.system.connections import HEARTBEATS, bound_silence, set_options
+from zdynamo.system.connections import CLIENT_CONNECT_MS, HEARTBEATS, bound_silence, set_options
 from zdynamo.system.monotonic import now_ms
 
 FRAME_BYTES = 2**20  # The target frame size.
@@ -73,11 +73,12 @@ class Connection:
             zmq.IMMEDIATE: 1,
             zmq.SNDHWM: 0,  # The core limits the calls and bytes in flight.
             zmq.RCVHWM: 0,
+            zmq.CONNECT_TIMEOUT: CLIENT_CONNECT_MS,
             zmq.MAXMSGSIZE: ANSWER_BYTES_MAX,
             zmq.IPV6: int("[" in self.endpoint),
         }
-        set_options(self.socket, options | HEARTBEATS)  # Heartbeats detect a paused node.
         bound_silence(self.socket)
+        set_options(self.socket, options | HEARTBEATS)  # Heartbeats detect a paused node.
         set_curve_client(self.socket, self._credential.port_key)
         if not self.endpoint.startswith("inproc:"):
             self.monitor = self.socket.get_monitor_socket(CONNECTED | DISCONNECTED | HANDSHAKE_FAILED)
