@@ -31,7 +31,7 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
     "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
     "stall-accept, vote-and-lose-disk, blackout, lost-majority, "
-    "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-sync"
+    "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all"
 )
 RUN_KINDS = ("eventual", "linearizable", "convergent")
 CONSISTENCIES = ("mixed", *RUN_KINDS)
@@ -85,7 +85,7 @@ def simulate(
 
     Example: zdynamo simulate --seed 7 --seeds 1 --nodes 5 --faults kill,pause
 
-    Example: zdynamo simulate --faults long-bridge,long-pause --seconds 1
+    Example: zdynamo simulate --faults long-bridge,slow-node --seconds 1
 
     Example: zdynamo simulate --consistency linearizable --seeds 100 --histories histories
     """

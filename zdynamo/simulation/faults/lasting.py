@@ -67,5 +67,7 @@ LASTING_KINDS: dict[str, FaultKind] = {
     "long-one-way": _one_way,
     "long-halves": KINDS["halves"],
     "long-bridge": KINDS["bridge"],
+    "slow-node": _slow_node,
     SLOW_SYNC: _slow_sync,
+    POWER_CUT_ALL: _power_cut_all,
 }
