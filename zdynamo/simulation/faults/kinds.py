@@ -126,7 +126,8 @@ def _slow_start(faults: FaultSchedule) -> ActiveFault:
 
     def launch() -> None:
         faults.down.discard(name)
-        simulation.launch(node)
+        if simulation.disks.get(name) is node.disk:  # Otherwise the cluster has been restored from a backup.
+            simulation.launch(node)
 
     simulation.at(simulation.time_ms + delay_ms, launch)
     return ActiveFault(f"{name}, {delay_ms} ms", delay_ms, lambda: None)
