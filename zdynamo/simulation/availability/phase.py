@@ -8,6 +8,7 @@ client reaches a node that reaches the quorum.
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from random import Random
 
 from zdynamo.client.api.update import Pause, Steps
@@ -189,7 +190,8 @@ class AvailabilityPhase:
                 _, end = self._faults.inject(kind, KINDS[kind])
                 end()
                 self.counts["membership changes with slow syncs"] += 1
-                return self._until([self._rebalanced], at_most_ms)
+                rebalanced = partial(_rebalanced, member=self._faults.log[-1].what, is_owner=kind == "join")
+                return self._until([rebalanced], at_most_ms)
         creation = ChangeBucket(UNSENT, "", 0, f"slow-{simulation.time_ms}", "create", conflict="lww")
         self._required.start(_until_changed(creation), self._operator)
         self.counts["bucket changes with slow syncs"] += 1
@@ -199,13 +201,13 @@ class AvailabilityPhase:
         if any(self._required.finished(simulation)):
             yield Violation("availability", "a bucket change does not finish while syncs are slow")
 
-    def _rebalanced(self, simulation: Simulation) -> Iterator[Violation]:
-        staying = simulation.disks.keys() - self._faults.leaving
-        for name in sorted(staying):
-            node = simulation.nodes.get(name)
-            layout = node.view.layout if node and node.view else None
-            owners = {node.members.get(id) for id in layout.voters} if node and layout and layout.step == "rest" else {}
-            if owners != staying:
+
+def _rebalanced(simulation: Simulation, member: str, *, is_owner: bool) -> Iterator[Violation]:
+    """Check that every other node has a final layout with, or without, the member."""
+    for name, node in sorted(simulation.nodes.items()):
+        if node.view and name != member:
+            layout = node.view.layout
+            if layout.step != "rest" or (member in map(node.members.get, layout.voters)) != is_owner:
                 yield Violation("availability", f"a membership change does not finish on {name} while syncs are slow")
 
 
