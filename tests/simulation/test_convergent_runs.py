@@ -5,6 +5,7 @@ from random import Random
 
 from zdynamo.simulation.convergent.run import ConvergentRun
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule
+from zdynamo.simulation.run_base import SHORT_KINDS
 from zdynamo.simulation.runs import RunPlan, run, story
 
 VERIFIED = {
@@ -25,7 +26,7 @@ def test_runs_pass_and_every_check_has_something_to_verify() -> None:
     reached: Counter[str] = Counter()
 
     for seed in range(1, 20):  # A few are enough.
-        result = run(RunPlan(seed=seed, kind="convergent"))
+        result = run(RunPlan(seed=seed, faults=tuple(SHORT_KINDS), kind="convergent"))
         assert result.violations == []
         reached += result.coverage
         if reached.keys() >= VERIFIED:

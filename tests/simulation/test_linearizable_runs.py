@@ -15,6 +15,7 @@ from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule
 from zdynamo.simulation.faults.votes import VOTE_KINDS
 from zdynamo.simulation.linearizable.run import LinearizableRun
 from zdynamo.simulation.linearizable.workload import BUCKET, LinearizablePlan, LinearizableWorkload
+from zdynamo.simulation.run_base import SHORT_KINDS
 from zdynamo.simulation.runs import RunPlan, run, story
 from zdynamo.simulation.simulator import Simulation
 
@@ -28,7 +29,7 @@ def test_runs_pass_and_reach_the_rare_events() -> None:
     reached: Counter[str] = Counter()
 
     for seed in range(1, 20):  # A few are enough.
-        result = run(RunPlan(seed=seed, kind="linearizable"))
+        result = run(RunPlan(seed=seed, faults=tuple(SHORT_KINDS), kind="linearizable"))
         assert result.violations == []
         reached += result.coverage + Counter(each.outcome for each in result.history)
         if wanted <= reached.keys():

@@ -160,8 +160,10 @@ class ConvergentRun(Run):
 
     def begin_from_backup(self) -> None:
         """Restore the backup. Counters, sets and maps must continue from a point during the backup."""
-        for client in (self._driver, *self._writers, *self.consumers):
-            client.close()
+        for consumer in self.consumers:
+            consumer.close()
+        for driver in (self._driver, *self._writers):
+            driver.close()
         self.backup.restore()
         self.recorder.rewind(self.backup.began_ms, self.backup.ended_ms)
         if not self._until(CONVERGED, CONVERGENCE_MS):
