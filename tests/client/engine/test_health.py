@@ -28,7 +28,7 @@ from zdynamo.protocol.client import (
     Topology,
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
-from zdynamo.protocol.levels import NEWEST
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 DESCRIBE = DescribeCluster(bytes(16), "")
 INCREMENT = Modify(bytes(16), "", 0, "counts", b"k", "counter", amount=1)
@@ -56,6 +56,7 @@ class World:
 
     def __init__(self, addresses=(A, B, C), seeds=(A,)):
         self.core, self.now_ms = ClientCore(seeds, client=CLIENT), 0
+        self.level, self.adopted_from = NEWEST, set()
         self.nodes = {address: Node() for address in addresses}
         self.sent, self.outcomes, self.latencies_ms, self._events = [], [], [], []
 
@@ -67,7 +68,7 @@ class World:
         return self.reset()
 
     def reset(self):
-        self.sent, self.outcomes, self.latencies_ms = [], [], []
+        self.sent, self.outcomes, self.latencies_ms, self.adopted_from = [], [], [], set()
         return self
 
     def submit(self, request=PUT, deadline_ms=5_000, only_at=""):
@@ -99,6 +100,8 @@ class World:
         return {type(outcome) for outcome in self.outcomes}
 
     def _step(self, event):
+        if self.core.topology:
+            self.adopted_from.add(self.core.topology.answered_by[0])
         for effect in self.core.step(event, self.now_ms):
             if isinstance(effect, Send):
                 self.sent.append(effect)
@@ -117,7 +120,7 @@ class World:
         if isinstance(request, DescribeCluster):
             seen = topology(id, *self.nodes, **node.sees)
             layout = replace(seen.layout, buckets=(ClusterBucket(Bucket("exact"), "linearizable"),))
-            response = replace(seen, answered_by=address[6] * 16, level=NEWEST, layout=layout)
+            response = replace(seen, answered_by=address[6] * 16, level=self.level, layout=layout)
         elif isinstance(request, DescribeNode):
             response = replace(NODE, request=id)
         else:
@@ -154,14 +157,11 @@ def test_a_client_that_knows_only_an_isolated_node_finds_the_others(request_):
 def test_the_topology_of_an_isolated_node_is_ignored_while_another_reports_a_majority():
     world = World().warm_up()
     world.load(for_ms=11_000, every_ms=500)
-    world.nodes[A].isolate("b", "c")
+    world.reset().nodes[A].isolate("b", "c")
 
-    adopted = set()
-    for _ in range(20):
-        world.load(for_ms=500, every_ms=500)
-        adopted.add(world.core.topology.answered_by[0])
+    world.load(for_ms=10_000, every_ms=500)
 
-    assert "a" not in adopted
+    assert A in world.targets(DescribeCluster) and "a" not in world.adopted_from
     assert world.outcome_types == {Done}
 
 
@@ -195,6 +195,16 @@ def test_a_node_that_is_reported_down_and_ignores_a_probe_cannot_make_a_failure_
 
     assert (world.targets(), world.outcome_types) == ([A, A], {QuorumNotMet})
     assert world.latencies_ms[1] == 1
+
+
+def test_a_missed_quorum_is_retried_on_a_node_that_no_majority_reports_as_alive():
+    world = World((A, B))
+    world.nodes[A].isolate("b")
+    world.nodes[B].sees = {"a": "down"}
+
+    world.load(for_ms=50)
+
+    assert (world.targets(), world.outcome_types) == ([A, B], {Done})
 
 
 def test_a_missed_quorum_waits_for_a_distant_node_that_is_reported_down():
@@ -246,6 +256,15 @@ def test_a_node_that_missed_a_quorum_is_avoided_until_it_completes_a_probe():
     assert 15 <= len(probes) <= 20
     assert {(each.bucket, each.prefix, each.limit, each.token) for each in probes} == {("default", b"cart", 1, b"t")}
     assert world.targets()[-1] == A
+
+
+def test_a_node_that_completes_its_probes_slowly_stays_avoided():
+    world = World().warm_up()
+    world.nodes[A].quorum_ms = 200
+
+    world.load(for_ms=5_000, every_ms=250)
+
+    assert world.targets() == [A] + [B] * 20
 
 
 def test_a_node_that_refuses_probes_is_tried_again_after_a_while():
@@ -350,6 +369,18 @@ def test_a_request_that_is_harmful_or_expensive_to_repeat_is_not_hedged(request_
     world.run(499)
 
     assert world.targets(type(request_)) == [A]
+
+
+@pytest.mark.parametrize(("context", "expected"), [(b"", [A]), (b"seen", [A, B])])
+def test_a_put_needs_a_context_to_be_hedged_while_nodes_may_be_of_release_0_2(context, expected):
+    world = World()
+    world.level = FeatureLevel()
+    world.warm_up().nodes[A].paused_until_ms = 60_000
+
+    world.submit(replace(PUT, context=context))
+    world.run(499)
+
+    assert world.targets() == expected
 
 
 def test_no_call_is_hedged_while_all_nodes_are_silent():
