@@ -257,7 +257,7 @@ class Node:
         for member in placement.restarted_since(before) if before else ():
             effects += self._dispatcher.on_peer_restarted(member, placement, now)
         for member in sorted(placement.down - (before.down if before else frozenset())):
-            effects += self._dispatcher.on_peer_failed(member, placement, now, gone=True)
+            effects += self._dispatcher.on_peer_failed(member, placement, now, unavailable=True)
         return effects
 
     def _from_router(self, event: FromRouter, now: Now) -> list[Effect]:
@@ -286,7 +286,7 @@ class Node:
         if not event.full:
             self._peer_timeouts.lost.add(event.peer)
             report = path_lost(self.placement, event.peer, "lost")
-        return report + self._dispatcher.on_peer_failed(event.peer, self.placement, now, gone=not event.full)
+        return report + self._dispatcher.on_peer_failed(event.peer, self.placement, now, unavailable=not event.full)
 
     def _on_tick(self, event: Tick, now: Now) -> list[Effect]:
         effects: list[Effect] = []

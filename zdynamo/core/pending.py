@@ -34,9 +34,9 @@ class Handler(Protocol):
         ...
 
     def on_failure(
-        self, replica: NodeId, operation: Any, /, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, operation: Any, /, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
-        """Handle a replica's failure. `gone` means that it is unreachable or unwritable, so a fallback may be used."""
+        """Handle a replica's failure. If it is `unavailable` (unreachable or unwritable), a fallback may be used."""
         ...
 
     def on_timeout(self, operation: Any, /, placement: Placement, now: Now) -> list[Effect]:

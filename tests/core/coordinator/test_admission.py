@@ -9,7 +9,7 @@ from zdynamo.core.events import Reply
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import TTL_MS_MAX, Delete, Get, Put, Refused
 from zdynamo.protocol.peer import Forward, Forwarded
-from zdynamo.protocol.request_types import REQUESTS_WITH_DEADLINE
+from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES, REQUESTS_WITH_DEADLINE
 
 LIMITS = NodeLimits(key_bytes_max=10, value_bytes_max=20, deadline_ms_max=1000)
 BIGGEST = 2**64 - 1
@@ -53,6 +53,10 @@ REFUSALS = [
         "the context is not one that a read of this key has given, or part of it is missing",
     ),
 ]
+
+
+def test_every_response_to_a_data_request_has_a_name_in_the_metrics() -> None:
+    assert {each for row in REQUEST_TYPES.values() if row.serves_data for each in row.responses} <= OUTCOME_NAMES.keys()
 
 
 def test_every_request_with_a_deadline_has_a_row_of_checks() -> None:

@@ -75,7 +75,7 @@ class Explanations(Service):
         return [] if operation.waiting else self._reply(operation)
 
     def on_failure(
-        self, replica: NodeId, operation: Explanation, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, operation: Explanation, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
         """Stop waiting for a replica, and reply if it was the last."""
         operation.waiting.discard(replica)

@@ -181,12 +181,12 @@ class Batcher(Generic[B]):
         return effects
 
     def on_failure(
-        self, replica: NodeId, batch: B, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, batch: B, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
         """Split a batch into single requests, and report the replica's failure to each."""
         effects: list[Effect] = []
         for part in self.split(batch):
-            effects += self._coordinator.on_failure(replica, part, placement, now, gone=gone)
+            effects += self._coordinator.on_failure(replica, part, placement, now, unavailable=unavailable)
         self._stop_waiting(batch, replica)
         return effects
 

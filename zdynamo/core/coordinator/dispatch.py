@@ -143,15 +143,15 @@ class Dispatcher(Service):
             effects = self._on_peer_round(replica, partition_of_storage_key(operation.key), message.round, placement)
             if isinstance(operation, Write) and message.reason == "stale round":
                 return effects + self._writes.on_stale_round(replica, operation, placement, now)
-        gone = message.reason in UNAVAILABLE
-        return effects + operation.handler.on_failure(replica, operation, placement, now, gone=gone)
+        unavailable = message.reason in UNAVAILABLE
+        return effects + operation.handler.on_failure(replica, operation, placement, now, unavailable=unavailable)
 
-    def on_peer_failed(self, replica: NodeId, placement: Placement, now: Now, *, gone: bool) -> list[Effect]:
-        """Report a replica's failure to all operations waiting for it. If `gone` is set, fallbacks may replace it."""
+    def on_peer_failed(self, replica: NodeId, placement: Placement, now: Now, *, unavailable: bool) -> list[Effect]:
+        """Report a replica's failure to all operations waiting for it. If `unavailable`, fallbacks may replace it."""
         effects: list[Effect] = []
         for operation in self._pending.waiting_for(replica):
-            effects += operation.handler.on_failure(replica, operation, placement, now, gone=gone)
-        return effects + self.on_peer_restarted(replica, placement, now) if gone else effects
+            effects += operation.handler.on_failure(replica, operation, placement, now, unavailable=unavailable)
+        return effects + self.on_peer_restarted(replica, placement, now) if unavailable else effects
 
     @property
     def idle(self) -> bool:

@@ -124,7 +124,7 @@ class Forwards(Service):
         return answer(operation.origin, message)
 
     def on_failure(
-        self, replica: NodeId, operation: Forwarding, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, operation: Forwarding, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
         """Handle an unreachable candidate by trying the next one, coordinating locally, or failing the request."""
         if not self._pending.stop_waiting(operation, replica):
@@ -134,7 +134,7 @@ class Forwards(Service):
         operation.may_be_stored = True
         if operation.waiting or operation.candidates:
             return self._try_next(operation, placement, now) if operation.candidates else []
-        if operation.can_take_over and gone:
+        if operation.can_take_over and unavailable:
             return self._take_over(operation, placement, now)
         return self._fail(operation)
 

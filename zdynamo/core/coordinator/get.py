@@ -383,14 +383,14 @@ class Reads(Service):
     # Failures. These methods handle batches of one.
 
     def on_failure(
-        self, replica: NodeId, read: Read, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, read: Read, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
-        """Stop waiting for a replica. Query the remaining owners, or else a fallback if it is unavailable (`gone`)."""
+        """Stop waiting for a replica. Query the remaining owners, or else a fallback if it is `unavailable`."""
         if replica not in read.waiting:
             return []
         read.waiting.remove(replica)
         needs_more = not read.answered and read.quorum.votes(read.waiting) < read.quorum.needed
-        effects = self._query_fallback(read, placement, now) if gone and needs_more and not read.spares else []
+        effects = self._query_fallback(read, placement, now) if unavailable and needs_more and not read.spares else []
         return effects + _query_spares(read, placement, now) + self._advance(read, placement, now)
 
     def on_timeout(self, read: Read, placement: Placement, now: Now) -> list[Effect]:

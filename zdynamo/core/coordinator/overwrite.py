@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import WRITE_WAIT_MS_MAX
-from zdynamo.core.coordinator.put import Write, WriteEntry, Writes, is_stored, outcome_unknown
+from zdynamo.core.coordinator.put import Write, WriteEntry, Writes, outcome_unknown, reuse_stored
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.records import record as records
 from zdynamo.core.records.record import CLIENT_BYTES, NOTHING_SEEN, Sibling, VersionVector, covers, join, with_dots
@@ -62,7 +62,7 @@ class Overwrites(Service):
         """Apply a write to the local copy, unless an earlier attempt is there. Return the encoded record."""
         local = self._replica.load(entry.key)
         record, overwrite.is_blind = local.record, overwrite.started_at_ms != 0
-        if is_stored(entry, record, seen or NOTHING_SEEN):
+        if reuse_stored(entry, record, seen or NOTHING_SEEN):
             if overwrite.is_blind:
                 self._plan_rewrite(overwrite, entry, record.siblings, record.clock)
             return local.encoded
@@ -84,7 +84,7 @@ class Overwrites(Service):
     def on_concurrent(self, overwrite: Overwrite, entry: WriteEntry, report: ReplicaStored) -> None:
         """Handle a replica's report of versions that the write does not supersede."""
         # A sibling with a future timestamp would hide the new sibling unless it is overwritten.
-        is_hidden = report.has_future and entry.bucket_type.discards_conflicts and entry.siblings > 0
+        is_hidden = report.has_future and entry.bucket_type.discards_conflicts and entry.sibling_count > 0
         if overwrite.is_blind or is_hidden:
             self._plan_rewrite(overwrite, entry, report.siblings, VersionVector(report.beyond), is_hidden=is_hidden)
         elif entry.bucket_type.discards_conflicts:

@@ -9,12 +9,12 @@ from zdynamo.core.buckets.types import BucketType, type_of
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.get import Continuation, ReadResult, Reads, read_before
 from zdynamo.core.coordinator.overwrite import Overwrite, Overwrites, call_start_ms
-from zdynamo.core.coordinator.put import NO_DOT, WriteEntry, Writes, context_after
+from zdynamo.core.coordinator.put import NO_DOT, WriteEntry, Writes
 from zdynamo.core.coordinator.quorum import Quorum, quorum_of
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import record as records
-from zdynamo.core.records.context import decode_context, encode_context
+from zdynamo.core.records.context import context_after, decode_context, encode_context
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, VersionVector, covers
 from zdynamo.core.ring.placement import Placement
@@ -203,17 +203,17 @@ class PlainWrites(Service):
         return self._write_back(entry, extended, read.reaping_round, placement, now)
 
     def _read_first(
-        self, write: WriteEntry, r: int, continuation: Continuation, placement: Placement, now: Now
+        self, entry: WriteEntry, r: int, continuation: Continuation, placement: Placement, now: Now
     ) -> list[Effect]:
         """Read the key before a write. Fallbacks and recovering owners do not count, as they may lack writes."""
-        read = read_before(write, Quorum(r, r), partial(self._on_read, write, continuation))
+        read = read_before(entry, Quorum(r, r), partial(self._on_read, entry, continuation))
         return self._reads.begin(read, placement, now)
 
     def _on_read(
-        self, write: WriteEntry, continuation: Continuation, read: ReadResult, placement: Placement, now: Now
+        self, entry: WriteEntry, continuation: Continuation, read: ReadResult, placement: Placement, now: Now
     ) -> list[Effect]:
-        if self._buckets.type_of_key(write.key).data_type:
-            return write.reject(Refused(write.request, NEW_DATA_TYPE, retry=True))
+        if self._buckets.type_of_key(entry.key).data_type:
+            return entry.reject(Refused(entry.request, NEW_DATA_TYPE, retry=True))
         return continuation(read, placement, now)
 
     def _write_back(

@@ -19,9 +19,9 @@ from zdynamo.core.events import Effect, LogEvent, Now, Send, fields_of_key
 from zdynamo.core.peers.timeouts import timed_out
 from zdynamo.core.pending import answer
 from zdynamo.core.records import record as records
-from zdynamo.core.records.context import encode_context
+from zdynamo.core.records.context import context_after, encode_context
 from zdynamo.core.records.dots import Dots
-from zdynamo.core.records.record import NOTHING_SEEN, Record, Sibling, VersionVector, covers, with_dots
+from zdynamo.core.records.record import NOTHING_SEEN, Record, Sibling, VersionVector, covers
 from zdynamo.core.replica.replica import StoredRecord
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key
@@ -45,7 +45,7 @@ class WriteEntry(Entry):
 
     draft: Sibling = NO_DRAFT  # The new version, without its dot and timestamp.
     version_vector: VersionVector = NOTHING_SEEN  # Of the staged record.
-    siblings: int = 0  # The number of siblings in the staged record, or 0 if the write created no version.
+    sibling_count: int = 0  # Of the staged record, or 0 if the write created no version.
     unsent: BatchedRecord | None = None  # The staged record, until it is sent.
     context: VersionVector = NOTHING_SEEN  # This and the next field are returned to the client.
     changed: bool = True
@@ -60,7 +60,7 @@ class Write(Batch[WriteEntry]):
 
     answer_type = ReplicaStored
     quorum: WriteQuorum
-    owners: Sequence[NodeId] = ()  # The other owners that receive the write.
+    other_owners: Sequence[NodeId] = ()  # Those that receive the write.
     revoked: Nodes = ()  # Replicas that must acknowledge again, and are awaited even if down.
     resent: Nodes = ()  # Replicas to which the write was resent under a later reaping round.
 
@@ -68,11 +68,11 @@ class Write(Batch[WriteEntry]):
 class Writes(Service):
     """The writes that this node coordinates. The methods follow the order of a write's steps."""
 
-    def __init__(self, context: NodeContext, preference_list: PreferenceList, dots: Dots) -> None:
-        super().__init__(context)
+    def __init__(self, node: NodeContext, preference_list: PreferenceList, dots: Dots) -> None:
+        super().__init__(node)
         self._preference_list = preference_list
         self._dots = dots
-        self._next_timestamp = context.replica.clock.next
+        self._next_timestamp = node.replica.clock.next
         self.batcher: Batcher[Write] = Batcher(Write, self, self._pending, self._limits, self._peer_timeouts)
 
     def begin(self, entry: WriteEntry, seen: VersionVector, placement: Placement, now: Now) -> list[Effect]:
@@ -93,9 +93,9 @@ class Writes(Service):
         if not isinstance(staged, bytes):
             return effects + entry.reject(staged)
         effects += self.submit(write, entry, staged, placement, now, reaping_round)
-        size, limits = len(entry.draft.value), self._limits
-        if entry.siblings and (entry.siblings >= limits.siblings_warn or size >= limits.value_warn_bytes):
-            fields = fields_of_key(entry.key) | {"siblings": entry.siblings, "bytes": size}
+        size, count, limits = len(entry.draft.value), entry.sibling_count, self._limits
+        if count and (count >= limits.siblings_warn or size >= limits.value_warn_bytes):
+            fields = fields_of_key(entry.key) | {"siblings": count, "bytes": size}
             effects.append(LogEvent("record.large", fields, "warning"))
         return effects
 
@@ -114,16 +114,16 @@ class Writes(Service):
         quorum = write.quorum = WriteQuorum(needed, primary, (owners,), stored=(me,))
         backlogs = map(self._pending.bytes_to.__getitem__, peers)
         if peers and not self._peer_timeouts.lost and max(backlogs) < self._limits.peer_bytes_max:
-            write.owners, write.waiting = placement.writers_up[partition], set(peers)  # All owners are available.
+            write.other_owners, write.waiting = placement.writers_up[partition], set(peers)  # All owners are available.
             return None
         targets = self._preference_list.write_targets(entry.key, placement)
         if me not in owners and (reason := self._hint_refusal(entry.key, targets.own_hints, placement)):
             return Refused(entry.request, reason, retry=True)
-        write.owners, write.waiting = targets.owners, {*targets.owners, *targets.hints}
+        write.other_owners, write.waiting = targets.owners, {*targets.owners, *targets.hints}
         quorum.hints = targets.hints | {me: targets.own_hints} if targets.own_hints else targets.hints
         if partition in placement.changing:
             quorum.replica_sets = placement.readers[partition], placement.changing[partition]
-        available, available_owners = 1 + len(write.waiting), (me in owners) + len(write.owners)
+        available, available_owners = 1 + len(write.waiting), (me in owners) + len(write.other_owners)
         if available >= needed and available_owners < primary:
             needed, available = primary, available_owners
         if available >= needed and quorum.is_reached(assuming=write.waiting):
@@ -143,7 +143,9 @@ class Writes(Service):
 
     def _stage(self, entry: WriteEntry, seen: VersionVector) -> bytes | Refused:
         local = self._replica.load(entry.key)
-        return local.encoded if is_stored(entry, local.record, seen) else self.stage_version(entry, local, seen)
+        if reuse_stored(entry, local.record, seen):  # A request that arrives twice is written once.
+            return local.encoded
+        return self.stage_version(entry, local, seen)
 
     def stage_version(self, entry: WriteEntry, local: StoredRecord, seen: VersionVector) -> bytes | Refused:
         """Add the new version to the local copy, unless too many siblings would remain. Return the encoded record."""
@@ -171,8 +173,9 @@ class Writes(Service):
             dot, time, draft.expires_ms, draft.tombstone, draft.content_type, draft.value, draft.request, draft.gone
         )
         record = records.write(local.record, seen, sibling)
-        entry.version_vector, entry.siblings = record.clock, len(record.siblings)
-        entry.context = record.clock if entry.siblings == 1 else context_after(record, sibling, seen, entry.request)
+        entry.version_vector, entry.sibling_count = record.clock, len(record.siblings)
+        is_alone = entry.sibling_count == 1
+        entry.context = record.clock if is_alone else context_after(record, sibling, seen, entry.request)
         return self._replica.stage(entry.key, dot[1], record, local)
 
     # Step 3: replicate.
@@ -186,7 +189,10 @@ class Writes(Service):
         now: Now,
         reaping_round: int | None = None,
     ) -> list[Effect]:
-        """Add a staged record to its batch, under `reaping_round` or else the partition's current one."""
+        """Add a staged record to its batch, under `reaping_round` or else the partition's current one.
+
+        The batcher calls `send`, immediately for a single put and otherwise at the end of the turn's requests.
+        """
         if reaping_round is None:
             reaping_round = self._partitions[entry.partition].round
         entry.unsent, entry.size = BatchedRecord(reaping_round, entry.key, encoded), len(encoded) + ENTRY_BYTES
@@ -204,11 +210,11 @@ class Writes(Service):
         header, first = (write.number, write.last_deadline_at_ms - now.monotonic_ms, placement.layout), items[0]
         single = (*header, first.round, first.key, first.record)
         message = StoreReplicas(*header, tuple(items)) if len(items) > 1 else StoreReplica(*single)
-        effects: list[Effect] = [Send(owner, message) for owner in write.owners]
+        effects: list[Effect] = [Send(owner, message) for owner in write.other_owners]
         for node, targets in write.quorum.hints.items():
             if node != placement.me:
                 effects.append(Send(node, StoreHint(*single, targets)))
-        if len(effects) > len(write.owners):
+        if len(effects) > len(write.other_owners):
             self._counters["writes.sloppy"] += 1
         for target in write.quorum.hints.get(placement.me, ()):
             self._store_hint(target, write, placement)
@@ -262,13 +268,13 @@ class Writes(Service):
     # Failures. These methods handle batches of one.
 
     def on_failure(
-        self, replica: NodeId, write: Write, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, write: Write, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
-        """Stop waiting for a replica. If it is unavailable (`gone`), use a fallback or store a hint locally."""
+        """Stop waiting for a replica. If it is `unavailable`, use a fallback or store a hint locally."""
         if (replica in write.revoked and not write.answered) or not self._pending.stop_waiting(write, replica):
             return []
         effects: list[Effect] = []
-        for owner in write.quorum.hints.get(replica, (replica,)) if gone else ():
+        for owner in write.quorum.hints.get(replica, (replica,)) if unavailable else ():
             sent = [] if write.answered else self._send_to_fallback(owner, write, placement, now)
             effects += sent
             if not sent:
@@ -279,7 +285,7 @@ class Writes(Service):
 
     def on_timeout(self, write: Write, placement: Placement, now: Now) -> list[Effect]:
         """Replace unresponsive owners with fallbacks, or abandon the write at its deadline."""
-        unresponsive = [owner for owner in write.owners if owner in write.waiting]
+        unresponsive = [owner for owner in write.other_owners if owner in write.waiting]
         if now.monotonic_ms >= write.deadline_at_ms:
             for owner in unresponsive:
                 if owner in placement.suspects or owner in self._peer_timeouts.lost:
@@ -367,24 +373,13 @@ class Writes(Service):
             self._counters["hints.refused"] += 1
 
 
-def is_stored(entry: WriteEntry, record: Record, seen: VersionVector) -> bool:
-    """Return True if a record already includes the entry's request, and prepare the entry to replicate it as it is."""
+def reuse_stored(entry: WriteEntry, record: Record, seen: VersionVector) -> bool:
+    """If a record already includes the entry's request, prepare the entry to replicate it, and return True."""
     written = records.written_by(record, entry.request) if record.siblings else None
     if written is not None:
         entry.may_be_stored, entry.version_vector = True, record.clock
         entry.context = context_after(record, written, seen, entry.request)
     return written is not None
-
-
-def context_after(record: Record, sibling: Sibling, seen: VersionVector, request: bytes) -> VersionVector:
-    """Return the writer's context after a write. It is the record's whole clock if no other sibling remains."""
-    if sibling.request != request:
-        return seen  # The writer has not seen the request that superseded its value.
-    if len(record.siblings) == 1:
-        return record.clock
-    if any(covers(seen, other.dot) for other in record.siblings if other.dot != sibling.dot):
-        return with_dots(NOTHING_SEEN, (sibling.dot,))  # A delayed attempt must not cover the siblings that it kept.
-    return with_dots(seen, (sibling.dot,))
 
 
 def outcome_unknown(write: Write, copies: int) -> list[Effect]:

@@ -85,7 +85,7 @@ class ReadRepair(Service):
         return self.on_failure(replica, operation, placement, now)
 
     def on_failure(
-        self, replica: NodeId, operation: RecordRepair, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, operation: RecordRepair, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
         """Stop waiting for a replica. A failed repair is left to the next read."""
         self._pending.stop_waiting(operation, replica)

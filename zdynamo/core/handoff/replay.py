@@ -119,7 +119,7 @@ class Handoff(Service):
         return [LogEvent("hints.replayed", {"member": placement.name_of(target)})]
 
     def on_failure(
-        self, replica: NodeId, operation: ReplayedHint, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, operation: ReplayedHint, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
         """Keep the hint, and pause the replay to its target."""
         if replica != operation.target:

@@ -217,7 +217,7 @@ class CatchUp(Service):
         return True
 
     def on_failure(
-        self, source: NodeId, copy: Copy, placement: Placement, now: Now, *, gone: bool = False
+        self, source: NodeId, copy: Copy, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
         if self._pending.get(copy.number) is not copy or source not in copy.waiting:
             return []

@@ -271,7 +271,7 @@ class Proposer(Service):
     # Failures. The register of a failed proposal stays, so a later proposal may still commit its commands.
 
     def on_failure(
-        self, voter: NodeId, proposal: Proposal, placement: Placement, now: Now, *, gone: bool = False
+        self, voter: NodeId, proposal: Proposal, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
         if self._pending.get(proposal.number) is not proposal or not self._pending.stop_waiting(proposal, voter):
             return []

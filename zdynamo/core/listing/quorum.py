@@ -62,7 +62,13 @@ class QuorumListings(Listings):
         return self._on_listed(replica, message, operation, placement, now)
 
     def on_failure(
-        self, replica: NodeId, operation: Listing | KeyRead, placement: Placement, now: Now, *, gone: bool = False
+        self,
+        replica: NodeId,
+        operation: Listing | KeyRead,
+        placement: Placement,
+        now: Now,
+        *,
+        unavailable: bool = False,
     ) -> list[Effect]:
         """Stop waiting for a replica, and fail the listing if its quorum is no longer reachable."""
         listing = operation if isinstance(operation, Listing) else operation.listing

@@ -149,7 +149,7 @@ class RegisterListings(Listings):
         return self.on_failure(replica, listing, placement, now)
 
     def on_failure(
-        self, replica: NodeId, listing: Listing, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, listing: Listing, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
         if replica not in listing.waiting:
             return []

@@ -3,7 +3,7 @@
 import msgspec
 import xxhash
 
-from zdynamo.core.records.record import VersionVector
+from zdynamo.core.records.record import NOTHING_SEEN, Record, Sibling, VersionVector, covers, with_dots
 from zdynamo.errors import Malformed
 
 VERSION = b"\x01"
@@ -34,3 +34,14 @@ def clock_in(token: bytes) -> VersionVector:
         return _decoder.decode(token[5:])
     except msgspec.DecodeError as error:
         raise Malformed(f"the context is damaged: {error}") from None
+
+
+def context_after(record: Record, sibling: Sibling, seen: VersionVector, request: bytes) -> VersionVector:
+    """Return the writer's context after a write. It is the record's whole clock if no other sibling remains."""
+    if sibling.request != request:
+        return seen  # The writer has not seen the request that superseded its value.
+    if len(record.siblings) == 1:
+        return record.clock
+    if any(covers(seen, other.dot) for other in record.siblings if other.dot != sibling.dot):
+        return with_dots(NOTHING_SEEN, (sibling.dot,))  # A delayed attempt must not cover the siblings that it kept.
+    return with_dots(seen, (sibling.dot,))

@@ -169,7 +169,7 @@ class PartitionCleanup(Service):
         return self.on_failure(replica, operation, placement, now)
 
     def on_failure(
-        self, replica: NodeId, operation: Delivery, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, operation: Delivery, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
         """Finish the delivery of one record, whether or not the owner stored it."""
         self._pending.drop(operation)
