@@ -74,6 +74,7 @@ class Run(ABC):
     poll_ms = POLL_MS  # Interval between checks of the whole cluster.
     pace: float = 1  # Scales the duration of the steps of the upgrade and the backup.
     oldest_level = BUCKETS_LEVEL  # The lowest feature level that supports the workload.
+    availability_ratio: float = 1  # The share of runs with short faults that also get a lasting one.
     durability = "always"  # The `storage.durability` of every node.
 
     def __init__(
@@ -170,13 +171,14 @@ class Run(ABC):
 
     def _check_availability(self) -> None:
         kinds = [name for name in self.plan.faults if name in LASTING_KINDS]
-        if not kinds:
+        random, has_short_faults = self._fork(), len(kinds) < len(self.plan.faults)
+        if not kinds or (has_short_faults and self._random.random() >= self.availability_ratio):
             return
         usual = replace(self.simulation.limits, **{name: getattr(NodeLimits(), name) for name in REFUSING_LIMITS})
         if usual != self.simulation.limits:
             self.simulation.limits = usual
             self._restart_all()
-        phase = AvailabilityPhase(self.faults, self._fork(), self._until)
+        phase = AvailabilityPhase(self.faults, random, self._until)
         phase.run(kinds)
         self.violations += phase.violations
         self.coverage.update(phase.counts)

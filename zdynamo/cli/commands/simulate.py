@@ -77,8 +77,8 @@ def simulate(
 ) -> None:
     """Inject faults into simulated clusters and check invariants.
 
-    Clusters run in virtual time, and the seed determines the whole run. Each run applies a workload under faults,
-    finalizes an upgrade, checks availability while a fault lasts, and restores a backup. If an invariant is violated,
+    Clusters run in virtual time, and the seed determines the whole run. Runs apply a workload under faults,
+    finalize an upgrade, check availability while a fault lasts, and restore a backup. If an invariant is violated,
     the output includes an event trace and the command to reproduce the run, and the exit code is 1.
 
     Example: zdynamo simulate --seeds 100 --jobs 2

@@ -190,7 +190,7 @@ class AvailabilityPhase:
                 _, end = self._faults.inject(kind, KINDS[kind])
                 end()
                 self.counts["membership changes with slow syncs"] += 1
-                rebalanced = partial(_rebalanced, member=self._faults.log[-1].what, is_owner=kind == "join")
+                rebalanced = partial(_rebalanced, member=self._faults.log[-1].what, is_joining=kind == "join")
                 return self._until([rebalanced], at_most_ms)
         creation = ChangeBucket(UNSENT, "", 0, f"slow-{simulation.time_ms}", "create", conflict="lww")
         self._required.start(_until_changed(creation), self._operator)
@@ -202,12 +202,13 @@ class AvailabilityPhase:
             yield Violation("availability", "a bucket change does not finish while syncs are slow")
 
 
-def _rebalanced(simulation: Simulation, member: str, *, is_owner: bool) -> Iterator[Violation]:
+def _rebalanced(simulation: Simulation, member: str, *, is_joining: bool) -> Iterator[Violation]:
     """Check that every other node has a final layout with, or without, the member."""
     for name, node in sorted(simulation.nodes.items()):
         if node.view and name != member:
             layout = node.view.layout
-            if layout.step != "rest" or (member in map(node.members.get, layout.voters)) != is_owner:
+            names = {node.members.get(each.id) for each in layout.members}  # With few partitions, some own none.
+            if layout.step != "rest" or (member in names) != is_joining:
                 yield Violation("availability", f"a membership change does not finish on {name} while syncs are slow")
 
 

@@ -40,6 +40,7 @@ class RandomRun(Run):
     """A seeded run, divided into phases so that tests can inspect it between them."""
 
     oldest_level = OLDEST_LEVEL
+    availability_ratio = 0.4  # These clusters are the largest, and the most costly to keep running.
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         """Derive the run from the plan's seed. Record every stored version of the key `versions_of`, if given."""
