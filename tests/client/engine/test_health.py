@@ -406,6 +406,32 @@ def test_hedges_from_a_node_that_is_merely_busy_stay_within_the_budget():
     assert 100 < len(world.targets()) <= 100 + RETRY_BURST + 22
 
 
+@pytest.mark.parametrize(
+    ("hedge_ms", "failure", "latencies_ms"),
+    [(100, None, range(120, 150)), (100, QuorumNotMet, range(120, 150)), (9_000, None, range(520, 550))],
+    ids=["hedge succeeds", "hedge fails", "hedge times out"],
+)
+def test_a_successful_first_attempt_of_a_write_waits_for_its_hedge(hedge_ms, failure, latencies_ms):
+    world = World().warm_up()
+    world.nodes[A].quorum_ms, world.nodes[B].quorum_ms = 60, hedge_ms
+    world.nodes[B].failure = failure and (lambda id: failure(id, 2, 1))
+
+    world.load(for_ms=1_000, every_ms=1_000)
+
+    assert (world.targets(), world.outcome_types) == ([A, B], {Done})
+    assert world.latencies_ms[0] in latencies_ms
+
+
+def test_a_successful_write_is_not_sent_again_if_the_connection_of_its_hedge_breaks():
+    world = World().warm_up()
+    world.nodes[A].quorum_ms, world.nodes[B].quorum_ms = 60, 9_000
+    world.load(for_ms=100, every_ms=100)
+
+    world._step(Disconnected(B))
+
+    assert (world.targets(), world.outcome_types) == ([A, B], {Done})
+
+
 def test_a_failed_first_attempt_waits_for_its_hedge():
     world = World((A, B)).warm_up()
     world.nodes[A].quorum_ms, world.nodes[A].failure = 60, lambda id: OutcomeUnknown(id, 2, 1)

@@ -16,6 +16,7 @@ from zdynamo.protocol.client import (
     ChangeBucket,
     ClientRequest,
     ConditionFailed,
+    Done,
     Modify,
     OutcomeUnknown,
     Overloaded,
@@ -76,6 +77,8 @@ class Call(Submission[T], Generic[T], eq=False):
     attempts_open: int = 0
     timeout_ms: int = 0
     may_hedge: bool = False  # True until the call's single hedge, if it is cheap and harmless to repeat.
+    hedged_to: Link | None = None  # The target of the hedge.
+    first_success: Done | None = None  # Set while a write that has succeeded waits for its hedge.
     hedge_after_ms: int = 0  # The caller's delay before the hedge of a get. Zero if disabled or passed.
     backoffs: int = 0
     has_retried_immediately: bool = False  # Only the first retry of a failed linearizable request has no delay.

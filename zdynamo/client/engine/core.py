@@ -257,10 +257,24 @@ class ClientCore:
     def _on_success(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
         if call.id in link.outstanding and (call.may_hedge or isinstance(call.request, DataRequest)):
             self._health.on_success(link, type(call.request), link.outstanding[call.id], now_ms)
+        if (hedge := call.hedged_to) and hedge is not link and call.id in hedge.outstanding and type(answer) is Done:
+            return self._await_hedge(call, hedge, answer)
         if call.stalled_at and (probe := self._routes.quorum_probe(call.request)):
             for overtaken in takewhile(lambda stalled: stalled is not link, call.stalled_at):
                 self._health.on_overtaken(overtaken, probe, now_ms)
         return self._finish(call, answer)
+
+    def _await_hedge(self, call: Call[Any], hedge: Link, done: Done) -> list[Effect]:
+        """Withhold the success of a write until its hedge has responded, failed or timed out.
+
+        The first attempt leaves no record of the request once it is overwritten, so a hedge that ran after the caller's
+        next write would look new. And only the hedge's context covers both attempts.
+        """
+        if call.link:
+            call.detach()
+        call.link, call.first_success, call.stalled_at = hedge, done, []
+        self.timers.wake(call, min(call.due_ms, hedge.outstanding[call.id] + call.timeout_ms))
+        return []
 
     def _on_topology(self, link: Link, topology: Topology, call: Call[Any] | None, now_ms: int) -> list[Effect]:
         changes = self._discovery.on_topology(link, topology, now_ms)
@@ -351,7 +365,7 @@ class ClientCore:
 
     def _on_timer(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Handle a call's timer: its deadline, a response timeout, or the end of a retry delay."""
-        if now_ms >= call.due_ms:
+        if now_ms >= call.due_ms or call.first_success:
             if call.link:  # With short deadlines, only a probe can find that the node is unresponsive or far.
                 self._health.ping(call.link, now_ms)
             return self._finish(call)
@@ -375,7 +389,7 @@ class ClientCore:
 
         A large request, or one that needs a newer feature level, stays parked until the cluster's limits are known.
         """
-        if now_ms >= call.due_ms:
+        if now_ms >= call.due_ms or call.first_success:
             return self._finish(call)
         if call.attempts_open and not call.can_resend:
             return self._finish(call, call.last if type(call.last) is OutcomeUnknown else OutcomeUnknown(call.id, 1, 0))
@@ -422,7 +436,7 @@ class ClientCore:
         return Send(link.address, call.message(self._discovery.cluster, now_ms, self._wall_ms, attempt))
 
     def _on_unanswered(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
-        """Hedge the call, move it to another node, or keep waiting. The first success wins.
+        """Hedge the call, move it to another node, or keep waiting.
 
         After a hedge, the first node still decides how the call fails.
         """
@@ -438,11 +452,13 @@ class ClientCore:
         if not is_early:
             call.detach()
             return [self._send(call, decision, now_ms)]
-        call.may_hedge, call.hedge_after_ms, call.tried = False, 0, [*call.tried, decision]
+        call.may_hedge, call.hedge_after_ms, call.hedged_to, call.tried = False, 0, decision, [*call.tried, decision]
         self.timers.wake(call, min(call.due_ms, timeout_at_ms))
         return [self._attempt(call, decision, now_ms)]
 
     def _on_failure(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
+        if call.first_success:
+            return self._finish(call) if link is call.link else []
         if type(answer) is WrongType or (type(answer) is ConditionFailed and version_in(answer.context) is not None):
             return self._finish(call, answer)  # The key has recorded this result for all attempts.
         if link is not call.link and call.id not in link.outstanding:
@@ -543,7 +559,7 @@ class ClientCore:
         for link in (*call.tried, call.link, call.bound_to):  # An unsent call may be registered on `bound_to`.
             if link is not None:
                 link.outstanding.pop(call.id, None)
-        outcome = outcome or call.isolated_view or call.failure_outcome(self._routes.unreached)
+        outcome = outcome or call.first_success or call.isolated_view or call.failure_outcome(self._routes.unreached)
         return collect(call.batch, call.position, outcome) if call.batch else [Complete(call, outcome)]
 
     def _internal_request_id(self) -> bytes:
