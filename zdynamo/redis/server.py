@@ -30,9 +30,8 @@ class Server(GatewayServer[Connection]):
         self._checks = 0  # Counting checks instead of reading a clock keeps a pause from closing connections.
 
     async def run(self, listening: socket.socket, tls: ssl.SSLContext | None = None) -> None:
-        self.gateway.metrics.connections = self.gateway.metrics.isolated = (
-            0  # The metrics outlive a process that crashed.
-        )
+        metrics = self.gateway.metrics
+        metrics.connections = metrics.isolated = 0  # The metrics outlive a process that crashed.
         await super().run(listening, tls)
 
     def _create_connection(self) -> Connection:
