@@ -158,3 +158,12 @@ def test_a_touch_extends_the_values_of_r_replicas_on_a_lagging_coordinator() -> 
 
     assert changed(effects)  # type: ignore[arg-type]
     assert stored_record(node) == merged(sibling(1))
+
+
+@pytest.mark.parametrize(("writer", "is_extended"), [(0, False), (1 << 64, True)], ids=["same client", "other client"])
+def test_a_delayed_touch_keeps_the_ttl_that_its_client_has_set_since(writer: int, is_extended: bool) -> None:
+    node = LoneNode()
+    node.submit(put(writer + 6, w=1, ttl_ms=1000))
+
+    assert changed(node.submit(touch(5, ttl_ms=0, r=1, w=1))) is is_extended  # type: ignore[arg-type]
+    assert [each.expires_ms for each in stored_record(node).siblings] == [0 if is_extended else WALL_MS + 1000]

@@ -179,6 +179,7 @@ class PlainWrites(Service):
             return entry.reject(Refused(message.request, NEARLY_FULL, retry=True))
         if message.ttl_ms < 0 and not bucket.expiry_ms:
             return entry.reject(Refused(message.request, NO_EXPIRY))
+        entry.draft = Sibling(NO_DOT, 0, 0, False, "", b"", message.request)  # Only for comparing request IDs.
         entry.on_concurrent = _mark_unchanged
         continuation = partial(self._extend_ttl, entry, expiry_of(message, bucket, self._clock), seen)
         return self._read_first(entry, max(message.r or bucket.r, bucket.pr), continuation, placement, now)
@@ -195,7 +196,8 @@ class PlainWrites(Service):
         """Extend the TTL of the values read. Skip later writes, and values that may have expired on any node."""
         record, wall_ms = read.record, self._clock.wall_ms + self._clock.skew_ms
         has_changed = seen is not None and not all(covers(seen, sibling.dot) for sibling in record.siblings)
-        if has_changed or entry.bucket_type.is_dead(record, wall_ms):
+        is_delayed = any(records.is_later(sibling, entry.draft) for sibling in record.siblings)
+        if has_changed or is_delayed or entry.bucket_type.is_dead(record, wall_ms):
             return answer(entry.origin, Done(entry.request, b"", changed=False))
         local = self._replica.load(entry.key).record
         entry.changed = all(covers(record.clock, sibling.dot) for sibling in local.siblings)
