@@ -426,3 +426,12 @@ def test_the_log_names_the_remedy_if_all_seeds_respond_and_none_has_a_cluster():
     (event,) = [effect for effect in node.query_seeds(5_000) if isinstance(effect, LogEvent)]
 
     assert (event.name, "--bootstrap" in event.fields["reason"]) == ("seeds.empty", True)
+
+
+@pytest.mark.parametrize("found", [False, True])
+def test_only_the_operator_can_bootstrap_if_a_name_has_too_many_endpoints_to_query(found):
+    node = discovery("all:1", found=found)
+
+    node.on_response(SeedResponded("all:1", Refused(bytes(16), ME), is_partial=True), "process-a", 0)
+
+    assert node.may_bootstrap(60_000) == found

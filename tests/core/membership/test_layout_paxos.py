@@ -332,3 +332,21 @@ def test_no_vote_is_requested_unless_the_own_promise_is_saved():
     first, second, *_ = voters.agreements["a"].on_message("b", promise.message, voters.ms)
 
     assert (first.saved.vote.promised, type(second.message)) == (prepare.ballot, LayoutAccept)
+
+
+@pytest.mark.parametrize(("reachable", "is_due_soon"), [("b", True), ("bc", False)])
+def test_the_backoff_grows_only_while_a_quorum_responds(reachable, is_due_soon):
+    voters = Voters("abcde", 1)
+    voters.talk("abcde")
+
+    for attempt in range(10, 200, 10):
+        for name in reachable:
+            voters.on_message(name, "e", LayoutPrepare(2, Ballot(attempt, "competitor")))
+        voters.on_the_way.clear()
+        voters.propose("a")
+        voters.ms += 100
+        while mail := next((each for each in voters.on_the_way if each[1] in "a" + reachable), None):
+            voters.on_the_way.remove(mail)
+            voters.on_message(mail[1], mail[0], mail[2])
+
+    assert voters.agreements["a"].is_due(voters.ms + 4_000) == is_due_soon

@@ -31,10 +31,15 @@ class BallotTimer:
         self._resend_ms = min(2 * self._resend_ms, RESEND_MAX_MS)
         self.due_ms = now_ms + self._resend_ms
 
-    def on_preempted(self, now_ms: int) -> None:
-        """Back off for a random time. The age of the ballot estimates how long the competing one will take."""
+    def on_preempted(self, now_ms: int, *, has_quorum: bool) -> None:
+        """Back off for a random time. The age of the ballot estimates how long the competing one will take.
+
+        Unless a quorum has responded lately, no ballot can complete, and a longer delay would only outlast the outage.
+        """
         if self.is_preempted:
             return
+        if not has_quorum:
+            self._backoff_ms = BACKOFF_MIN_MS
         age_ms = min(now_ms - self._started_at_ms, RESEND_MAX_MS)  # An outage can have made it arbitrarily old.
         self._backoff_ms = min(max(2 * self._backoff_ms, age_ms), BACKOFF_MAX_MS)
         self.is_preempted = True

@@ -47,6 +47,7 @@ class SeedTable:
         self.addresses = tuple(addresses)
         self._clusters: dict[str, dict[str, str]] = {}  # By seed and endpoint.
         self._families: dict[str, tuple[tuple[str, ...], ...]] = {}  # See `SeedResponded`.
+        self.is_partial = False  # A seed has had too many endpoints to query them all.
         self._aliases: set[str] = set()  # Other addresses at which an endpoint of a seed has responded.
 
     def on_response(self, response: SeedResponded, process_id: str) -> bool:
@@ -55,6 +56,7 @@ class SeedTable:
         endpoint = response.endpoint or seed
         if seed in self.addresses:
             families = self._families[seed] = response.families or ((endpoint,),)
+            self.is_partial |= response.is_partial
             reports = self._clusters.get(seed, {}) | {endpoint: cluster}
             self._clusters[seed] = {
                 each: report for family in families for each in family if (report := reports.get(each)) is not None
@@ -153,7 +155,8 @@ class Discovery:
     def _is_chosen(self) -> bool:
         """True if all seeds are empty, and the operator or its endpoint selects this node among the first seed's."""
         rank = self._own_rank
-        return (rank == 0 or (rank is not None and self._profile.found)) and self._seeds.are_empty()
+        is_selected = rank == 0 or (rank is not None and self._profile.found)
+        return is_selected and self._seeds.are_empty() and not self._seeds.is_partial
 
     def shift(self, stalled_ms: int) -> None:
         """Extend the wait for an existing cluster by the duration of a pause of this node."""

@@ -74,6 +74,7 @@ class SeedResponded(Struct, frozen=True):
     answer: Topology | Refused
     endpoint: str = ""  # The responding endpoint. If empty, the address has only one.
     families: tuple[tuple[str, ...], ...] = ()  # All endpoints of the address, grouped by IP version.
+    is_partial: bool = False  # The address may have more endpoints than the resolver keeps.
 
 
 class Persist(Struct, frozen=True):

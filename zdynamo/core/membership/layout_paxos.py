@@ -32,6 +32,7 @@ from zdynamo.protocol.layouts import (
 )
 
 NO_BALLOT = Ballot()
+RECENT_MS = 90_000  # A voter that has responded within this time counts as reachable. It exceeds the longest backoff.
 
 
 class Proposal(Struct):
@@ -52,6 +53,7 @@ class LayoutPaxos:
         self._random = random
         self._now_ms = 0  # The time of the current call.
         self._timer = BallotTimer(random)
+        self._promised_at_ms: dict[NodeId, int] = {}  # When each voter last responded to this proposer.
         self._proposal: Proposal | None = None
         self._voters: tuple[Layout | None, set[NodeId]] = None, set()  # A layout and its cached voters.
         self._attempts = 0  # The highest attempt number seen.
@@ -178,6 +180,7 @@ class LayoutPaxos:
         number, ballot = self._number, Ballot(self._attempts, cluster.me.process_id)
         if self._proposal is not None and self._proposal.prepare.number != number:
             self._recalls.clear()
+            self._promised_at_ms.clear()
         if not self._has_ballot(recalls=layout is None):
             self._timer = BallotTimer(self._random)
         self._timer.on_new_ballot(self._now_ms)
@@ -251,8 +254,10 @@ class LayoutPaxos:
         if proposal is None or proposal.prepare.number != message.number:
             return []
         ballot = proposal.prepare.ballot
+        self._promised_at_ms[sender] = self._now_ms
         if message.promised > ballot:
-            self._timer.on_preempted(self._now_ms)
+            recent = {voter for voter, at_ms in self._promised_at_ms.items() if self._now_ms - at_ms < RECENT_MS}
+            self._timer.on_preempted(self._now_ms, has_quorum=self._is_quorum(recent | {self._cluster.me.id}))
         if proposal.is_voting:
             return []
         if not self._recalls.issuperset(message.recalls):

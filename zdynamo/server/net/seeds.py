@@ -15,7 +15,7 @@ from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.server.log import Log
 from zdynamo.server.net.sockets import KEY_RETRY_MS, connect, external_socket
 from zdynamo.server.threads.channels import Context, Socket, offer, waiting
-from zdynamo.system.resolver import NameResolver
+from zdynamo.system.resolver import IP_ADDRESSES_MAX, NameResolver
 
 SEEDS_MAX = 32  # Limits both connections and requests awaiting DNS resolution. The oldest is evicted.
 SEED_HWM = 2  # Requests queued per seed. If the queue is full, the connection is replaced.
@@ -78,7 +78,8 @@ class Seeds:
         if dealer not in self._targets:  # The connection has just been evicted.
             return
         address, endpoint, _ = self._targets[dealer]
-        families = _by_ip_version(self._resolver.endpoints(address, reached=True))
+        endpoints = self._resolver.endpoints(address, reached=True)
+        families, is_partial = _by_ip_version(endpoints), len(endpoints) >= IP_ADDRESSES_MAX
         for parts in list(waiting(dealer, MESSAGES_MAX)):  # Read first: the socket may be evicted between yields.
             try:
                 answers = codec.decode_answers(parts[-1])
@@ -87,7 +88,7 @@ class Seeds:
                 continue
             for answer in answers:
                 if isinstance(answer, Topology | Refused):
-                    yield SeedResponded(address, answer, endpoint, families)
+                    yield SeedResponded(address, answer, endpoint, families, is_partial)
 
     def close(self) -> None:
         for dealer in self._targets:
