@@ -18,6 +18,7 @@ from zdynamo.protocol.statistics import HintsHeld, RoundTrip, Statistics
 
 CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
+RETRY_MS_MIN = 25  # The earliest that a client sends an unanswered write to a second node.
 ANY_VERSION = -1
 UNSUBSCRIBE = -1  # As the `wait_ms` of a poll.
 NAME_BYTES_MAX = 1024  # Of a set's member, a map's field name, or an increment's ID.

@@ -6,7 +6,7 @@ from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, respo
 from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.admission import LATE, WRITE_WAIT_MS_MAX
 from zdynamo.core.records.record import GONE_MAX, decode_record
-from zdynamo.protocol.client import Absent, Done, OutcomeUnknown, Refused
+from zdynamo.protocol.client import RETRY_MS_MIN, Absent, Done, OutcomeUnknown, Refused
 from zdynamo.protocol.peer import ReplicaStored, StoreReplica
 
 OTHER_CLIENT = 1 << 64
@@ -105,13 +105,13 @@ def test_an_overwrite_by_a_stale_coordinator_remembers_the_retry_that_it_replace
     assert values(a) == {b"later"}
 
 
-@pytest.mark.parametrize(("deadline_ms", "later_retries"), [(WRITE_WAIT_MS_MAX, 1), (5_000, GONE_MAX)])
+@pytest.mark.parametrize(("deadline_ms", "later_retries"), [(RETRY_MS_MIN, 1), (5_000, GONE_MAX)])
 def test_a_paused_put_does_not_replace_values_that_may_be_later_than_its_call(deadline_ms, later_retries):
     a, b = pair()
     unsent = a.submit(put(5, deadline_ms=deadline_ms))
     for number in range(later_retries):
         b.submit(put(OTHER_CLIENT + number, value=b"later", attempt=2, started_at_ms=WALL_MS, w=1))
-    advance(WRITE_WAIT_MS_MAX, a, b)
+    advance(RETRY_MS_MIN, a, b)
 
     assert replicate(unsent, a, b) is OutcomeUnknown
     assert b"later" in values(b)

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from zdynamo.client.engine.budget import Budget
 from zdynamo.protocol.client import (
+    RETRY_MS_MIN,
     ClientAnswer,
     ClientRequest,
     DescribeCluster,
@@ -40,7 +41,7 @@ NEAR_MS = 10  # Smaller differences of distance are ignored, and faster calls pr
 SLOW_MS = 500  # A longer round trip is a fault rather than a distance.
 DISTANCE_SAMPLES = 3  # The distance is the minimum of this many probes, which filters out queueing.
 PEAK_DECAY_PERCENT = 98  # The part of a peak latency that remains after each faster response.
-LATE_MS_MIN = 25  # Leaves a coordinator time to replace a slow replica, which it does after 20 ms.
+LATE_MS_MIN = RETRY_MS_MIN  # Leaves a coordinator time to replace a slow replica, which it does after 20 ms.
 LATE_PEAKS = 2  # A response is late after `LATE_MS_MIN` plus this many times the node's peak latency.
 QUEUED_PER_MS = 4  # Unanswered requests that a node is expected to work off per millisecond.
 SILENCE_MS_MIN = 250  # A node that ignores a probe for this long, plus `SILENCE_DISTANCES`, is unresponsive.

@@ -16,13 +16,12 @@ from functools import partial
 from msgspec import Struct
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.admission import WRITE_WAIT_MS_MAX
 from zdynamo.core.coordinator.put import Write, WriteEntry, Writes, outcome_unknown, reuse_stored
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.records import record as records
 from zdynamo.core.records.record import CLIENT_BYTES, NOTHING_SEEN, Sibling, VersionVector, covers, join, with_dots
 from zdynamo.core.ring.placement import Placement
-from zdynamo.protocol.client import Put, Refused
+from zdynamo.protocol.client import RETRY_MS_MIN, Put, Refused
 from zdynamo.protocol.peer import ReplicaStored, SiblingSummary
 
 ROUNDING_MS = 1  # The start of a call is computed from two clocks that are each truncated to milliseconds.
@@ -124,7 +123,7 @@ class Overwrites(Service):
         write, overwrite.is_rewritten, entry.continuation = Write(entry), True, None
         # A rewrite must not replace a value that was written after the client's call ended. That is possible after the
         # deadline, and for a slow first attempt whose retry the record may have forgotten.
-        is_slow = now.monotonic_ms - first.began_ms >= WRITE_WAIT_MS_MAX
+        is_slow = now.monotonic_ms - first.began_ms >= RETRY_MS_MIN
         may_be_forgotten = is_slow and not entry.is_retry and len(entry.draft.gone) >= records.GONE_MAX
         if now.monotonic_ms >= entry.deadline_at_ms or may_be_forgotten or writes.choose_replicas(write, placement):
             return outcome_unknown(first, first.quorum.copies)
