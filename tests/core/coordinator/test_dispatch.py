@@ -304,6 +304,18 @@ def test_queueing_time_counts_against_a_forwarded_request() -> None:
     assert sent(late, Forwarded) == [("b", Forwarded(8, Refused(request_id(1), LATE, retry=True)))]
 
 
+def test_a_write_that_no_owner_has_a_quorum_for_is_coordinated_by_the_node_that_reaches_them() -> None:
+    node, key = one_of_five()
+    effects, tried = node.submit(put(key=key)), []
+
+    while forwards := sent(effects, Forward):
+        ((owner, forward),) = forwards
+        tried.append(owner)
+        effects = node.receive(owner, Forwarded(forward.request, QuorumNotMet(request_id(1), 2, 1)))
+
+    assert sorted(tried) == sorted(to for to, _ in sent(effects, StoreReplica)) == sorted(owners(node, key))
+
+
 def test_after_a_definite_failure_the_next_node_receives_a_first_attempt() -> None:
     node, key = one_of_five()
     ((first, forward),) = sent(node.submit(put(key=key)), Forward)

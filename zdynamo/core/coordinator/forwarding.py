@@ -118,6 +118,8 @@ class Forwards(Service):
             return []
         if operation.candidates and _should_try_next(operation, message):
             return self._try_next(operation, placement, now)
+        if isinstance(message, QuorumNotMet) and operation.can_take_over and not operation.is_conditional:
+            return self._take_over(operation, placement, now)  # This node may reach owners that they do not.
         if operation.may_be_stored and not isinstance(message, OutcomeUnknown):
             return self._fail(operation)
         self._pending.drop(operation)
@@ -202,9 +204,9 @@ class Forwards(Service):
 def _should_try_next(operation: Forwarding, failure: DataAnswer) -> bool:
     """Return True if the next candidate should receive the request after this failure.
 
-    An overloaded owner still coordinates other conditional puts of the key, so it must not be bypassed. An owner
-    without a quorum coordinates none, and the client's retry would only be forwarded to it again.
+    An owner without a quorum coordinates no write, and the client's retry would only be forwarded to it again. An
+    overloaded owner still coordinates other conditional puts of the key, so it must not be bypassed.
     """
     if isinstance(failure, Refused):
         return failure.retry
-    return isinstance(failure, QuorumNotMet if operation.is_conditional else Overloaded)
+    return isinstance(failure, QuorumNotMet) or (isinstance(failure, Overloaded) and not operation.is_conditional)
