@@ -214,7 +214,8 @@ class LateUpgrade(SimulatedUpgrade):
 def test_a_release_decodes_all_traffic_at_its_level_in_a_run_with_faults(version, kind, seed):
     level, schema, *_ = RELEASES[version]
     size = {"nodes": 3, "seconds": 6} if seed == 1 else {"nodes": 4}  # Only the first seed is a quick test.
-    run = RUNS[kind](RunPlan(seed=seed, kind=kind, **size), None)
+    faults = tuple(fault for fault in RunPlan(seed=seed).faults if fault != "pause-all")  # It can suppress all traffic.
+    run = RUNS[kind](RunPlan(seed=seed, kind=kind, faults=faults, **size), None)
     run.upgrade = LateUpgrade(run, level)
     simulation, traffic = run.simulation, []
 

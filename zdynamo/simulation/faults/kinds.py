@@ -391,7 +391,7 @@ def _lost_disk(faults: FaultSchedule) -> ActiveFault:
 
     def end() -> None:
         faults.up(name)
-        if full:  # Fill the disk only after the node has started.
+        if full and name in simulation.disks:  # Fill the disk only after the node has started. It may have left.
             store = simulation.disks[name].store
             store.disk_space = "none"
             faults.later(faults.span(500, 3_000), partial(setattr, store, "disk_space", "enough"))
