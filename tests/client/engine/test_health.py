@@ -10,6 +10,7 @@ from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connect, Connected, Disconnected, Send, Tick
 from zdynamo.client.engine.failover import MISSED_QUORUM_NODES_MAX, PENDING_MS, RETRY_BURST
 from zdynamo.client.engine.health import OVERTAKEN_MS, STALL_MEMORY_MS
+from zdynamo.client.engine.routing import RUN_REQUESTS_MAX
 from zdynamo.protocol.client import (
     Absent,
     DescribeCluster,
@@ -430,6 +431,19 @@ def test_a_successful_write_is_not_sent_again_if_the_connection_of_its_hedge_bre
     world._step(Disconnected(B))
 
     assert (world.targets(), world.outcome_types) == ([A, B], {Done})
+
+
+def test_timeouts_do_not_multiply_the_calls_of_nodes_that_all_have_a_backlog():
+    world = World().warm_up()
+    for node in world.nodes.values():
+        node.distance_ms = 1_200  # Probes wait in the same queue.
+
+    for _ in range(3 * RUN_REQUESTS_MAX):
+        world.submit()
+    world.run(1_300)
+
+    assert world.outcome_types == {Done}
+    assert len(world.targets()) <= 3 * RUN_REQUESTS_MAX + 4 * RETRY_BURST
 
 
 def test_a_failed_first_attempt_waits_for_its_hedge():

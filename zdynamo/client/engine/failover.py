@@ -4,9 +4,8 @@
     Timeout         A node has been silent for a tenth of the deadline, or has ignored the call four times as long.
     Missed quorum   A node could not reach the replicas, which another node may reach.
 
-Under overload every node is slow, and extra attempts would add to the load. Leaving a node that is as healthy as the
-next one therefore needs a token from the retry budget. Leaving a less healthy node is free, so a failed node cannot use
-up the budget. It receives no new calls, which limits these attempts to the calls that it already has.
+Under overload every node is slow, and extra attempts would add to the load, so they need a token from the retry budget.
+Leaving a node for a healthier one that has no backlog is free, so a failed node cannot use up the budget.
 
 Each decision is a `Link` to send the call to, or the time at which to decide again.
 """
@@ -28,6 +27,7 @@ RETRIES_PER_SECOND = 10  # Further retries, for a client that makes few calls.
 HEDGED_GETS_SHARE = 0.1  # Maximum fraction of gets that `hedge_after_ms` sends to a second node.
 TIMEOUTS_PER_DEADLINE = 10
 SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
+BACKLOG_MS_MIN = 50  # A node has a backlog if its oldest call has waited this long, and half as long as the late one.
 RECHECK_MS_MIN = 3  # A postponed decision is repeated after an eighth of the time waited, and at least this long.
 PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant node to connect or answer a probe.
 MISSED_QUORUM_NODES_MAX = 8  # After this many nodes have missed the quorum, the call fails.
@@ -111,7 +111,7 @@ class Failover:
             return False
         if now_ms - link.received_at_ms >= late_ms:
             self._health.on_silence(link, now_ms)
-        return link.rank >= other.rank and self._can_leave(link, other, now_ms)
+        return link.rank >= other.rank and self._can_leave(link, other, waited_ms, now_ms)
 
     def on_timeout(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Move a call from an unresponsive node, or much later from a node that is only slow.
@@ -129,10 +129,8 @@ class Failover:
                 should_move = now_ms - quiet_since_ms >= 2 * call.timeout_ms
             else:
                 is_overdue = now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_NODE_TIMEOUTS * call.timeout_ms
-                should_move = (
-                    is_silent or link.rank > other.rank or (is_overdue and self._can_leave(link, other, now_ms))
-                )
-            if should_move:
+                should_move = is_silent or is_overdue or link.rank > other.rank
+            if should_move and self._can_leave(link, other, call.timeout_ms, now_ms):
                 call.stall_at(link)
                 return other
         return (now_ms if is_silent else quiet_since_ms) + call.timeout_ms
@@ -160,8 +158,11 @@ class Failover:
         is_free = len(call.tried) == 1 or not call.tried[-1].is_healthy
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
-    def _can_leave(self, link: Link, other: Link, now_ms: int) -> bool:
-        return link.rank > other.rank or self._budget.spend(self.calls, now_ms)
+    def _can_leave(self, link: Link, other: Link, waited_ms: int, now_ms: int) -> bool:
+        """Allow an attempt on `other` if it is healthier than `link` and keeps up, or else at the cost of a token."""
+        backlog_ms = now_ms - next(iter(other.outstanding.values()), now_ms)
+        is_free = link.rank > other.rank and backlog_ms <= max(BACKLOG_MS_MIN, waited_ms // 2)
+        return is_free or self._budget.spend(self.calls, now_ms)
 
 
 def _is_pending(link: Link, now_ms: int) -> bool:
