@@ -203,6 +203,8 @@ class _BackupWriter:
         for _ in range(ATTEMPTS_MAX):
             topology = await self._client.topology()
             nodes = live_members(topology)
+            if topology.is_forming and not allow_partial:  # A node on an early snapshot can report this wrongly.
+                raise BackupError("the cluster is forming and has no data: wait for its members, or pass --partial")
             if not nodes:
                 raise BackupError("every node that stores data is down: start at least one")
             statuses = await asyncio.gather(*(self._client.node_status(node.addresses.client) for node in nodes))
@@ -228,7 +230,7 @@ class _BackupWriter:
                 continue
             cluster = with_checkpoints(backed_up(self._id, topology), created)
             reports = {node.id: each for node, each in zip(nodes, created, strict=True)}
-            partial = bool(missing) or lacks_voters(topology.layout, reports)
+            partial = bool(missing) or topology.is_forming or lacks_voters(topology.layout, reports)
             is_current = all(cluster.is_current(each) and not is_outdated(nodes, each) for each in topologies)
             if is_current and (allow_partial or not partial):
                 return cluster, nodes, [each.files for each in created], partial

@@ -94,6 +94,8 @@ class SimulatedBackup:
     def _hold(self, id: str, response: ClientAnswer) -> None:
         if id != self._id or not isinstance(response, Topology) or response.cluster != self._cluster_id:
             return
+        if response.is_forming:
+            return
         nodes = self._simulation.nodes
         self._participants = sorted(live_members(response), key=lambda node: node.name)
         recovered = {each.id for each in self._participants if each.name in nodes and _is_recovered(nodes[each.name])}
@@ -115,12 +117,12 @@ class SimulatedBackup:
         simulation = self._simulation
         if id != self._id or not isinstance(response, CheckpointStepped):
             return
-        self._waiting.remove(name)
         if step == "make":
             store = simulation.disks[name].store.checkpoint if name in simulation.disks else None
             if store is None:  # the node has left, or lost its disk, since it answered
                 return
             self._stores[name], self._checkpoints[name] = store, response
+        self._waiting.remove(name)
         if self._waiting:
             return
         if step == "hold":

@@ -218,3 +218,18 @@ def test_a_restored_cluster_serves_linearizable_buckets_above_the_minimum_token(
 
     assert json.loads((path / "manifest.json").read_text())["cluster"]["term"] > 0
     assert result["value"] == 2 and result["version"] > 2**51
+
+
+def test_a_backup_of_a_forming_cluster_is_refused_unless_it_is_partial(tmp_path: Path) -> None:
+    nodes = Nodes(tmp_path)
+    try:
+        first = nodes.start("a", 0, "--found", "--min-members=3")
+        wait_until(lambda: zdynamo("status", "--node", first.address).returncode == 0)
+
+        refused = zdynamo("backup", str(tmp_path / "backups"), "--node", first.address)
+        partial = zdynamo("backup", str(tmp_path / "backups"), "--node", first.address, "--partial", "--json")
+    finally:
+        nodes.stop()
+
+    assert (refused.returncode, b"the cluster is forming" in refused.stderr) == (1, True)
+    assert json.loads(partial.stdout)["partial"]
