@@ -259,9 +259,8 @@ class Simulation:
             if self.on_send:
                 self.on_send(node, requester or CLIENT, answer)
             if requester:
-                self.network.carry(
-                    node, requester, self._deliver, requester, SimulatedNode.on_seed_response, f"{node}:client", answer
-                )
+                process = self.nodes.get(requester)
+                self.network.carry(node, requester, self._deliver_seed_response, requester, process, node, answer)
             elif (client, answer.request) in self._waiting:
                 self.at(self.network.delayed_ms(), self._waiting.pop((client, answer.request)), answer)
             else:
@@ -278,6 +277,11 @@ class Simulation:
             and {member.record.name for member in node.view.members if member.state == state} == expected
             for node in self.nodes.values()
         )
+
+    def _deliver_seed_response(self, name: str, process: SimulatedNode | None, seed: str, answer: ClientAnswer) -> None:
+        """Deliver a response unless its connection has ended, together with the process that sent the request."""
+        if process is not None and self.nodes.get(name) is process:
+            process.on_seed_response(f"{seed}:client", answer)
 
     def _deliver(self, name: str, handler: Callable[..., None], *arguments: object) -> None:
         """Call the method `handler` on the named node, if that node is running."""
