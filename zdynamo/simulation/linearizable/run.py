@@ -20,6 +20,7 @@ from zdynamo.simulation.checks.register_invariants import RegisterObserver, all_
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.checks.trace import Line, format_trace
 from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
+from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.linearizable.administrator import Administrator
@@ -108,6 +109,8 @@ class LinearizableRun(Run):
             self.faults.begin(for_ms // 3)
             self._run_for(for_ms // 3)
             self.faults.end_all()
+            if self.faults.reversions:  # A snapshot fault that was cut short still needs its undisturbed period.
+                self._run_for(DETECTED_WITHIN_MS)
         if not self._until([self.workload.scripts.finished], CONVERGENCE_MS):
             return False
         workload.begin(for_ms, cluster)
