@@ -378,7 +378,7 @@ class ClientCore:
             if is_missed and not self._routes.is_linearizable(call.request):
                 return self._retry_elsewhere(call, now_ms)
             return self._route(call, now_ms)
-        if self.topology is None and not call.attempts and self._routes.unreached:
+        if not (call.attempts or self._routes.has_had_response) and self._routes.unreached:
             return self._finish(call)
         self.timers.wake(call, min(call.due_ms, now_ms + CONNECT_WAIT_MS))
         needs_topology = self.topology is None or not self._limits.known

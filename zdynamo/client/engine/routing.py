@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from msgspec.structs import replace
 
-from zdynamo.client.engine.health import NEAR_MS, NodeHealth, Rank, nearest
+from zdynamo.client.engine.health import NEAR_MS, NEVER_MS, NodeHealth, Rank, nearest
 from zdynamo.client.engine.outcomes import NoNodeReached
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Modify, Mutate, Put, Topology
@@ -73,6 +73,11 @@ class Routes:
             return None
         problems = dict.fromkeys(link.problem for link in links if link.bootstrap and link.problem)
         return NoNodeReached(tuple(self.links), "; ".join(problems))
+
+    @property
+    def has_had_response(self) -> bool:
+        """True once a node has responded. A node that is starting may serve calls before it has sent a topology."""
+        return self.topology is not None or any(link.received_at_ms != NEVER_MS for link in self.links.values())
 
     def unopened(self) -> list[Link]:
         """Return the bootstrap nodes and members that the client has yet to connect to, even those reported as down."""
