@@ -1,20 +1,27 @@
 """Command-line output: exit codes, tables, JSON, progress bars, and formatting of numbers and untrusted text."""
 
 import json
+import math
 import os
 import re
 import sys
+import time
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from zdynamo.admin.json_values import json_text
 from zdynamo.errors import ZdynamoError
 
 if TYPE_CHECKING:
+    from rich.live import Live
     from rich.text import Text
 
 GAP = "  "
+BAR_WIDTH = 20
+PROGRESS_NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
+RATE_WINDOW_SECONDS = 60.0
 # C0 and C1 controls, line separators, and the characters that override the direction of text.
 CONTROL_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 STATES = {
@@ -178,21 +185,86 @@ def show_table(columns: Sequence[str], rows: Iterable[Sequence[object]], right: 
     console.print(*format_table(columns, rows, right, console.width), sep="\n", soft_wrap=True)
 
 
-@contextmanager
-def progress_bar(description: str, total: int | None = None, *, is_shown: bool = True) -> Iterator[Callable[..., None]]:
-    """Show a progress bar if standard error is a terminal.
+class ProgressMeter:
+    """The amount of finished work, with its recent rate and the remaining time. The caller supplies the time."""
 
-    Yield an update function that accepts the keywords of `rich.progress.Progress.update`.
+    def __init__(self, unit: str, total: int | None = None) -> None:
+        self.unit, self.total, self.completed = unit, total, 0
+        self._samples: deque[tuple[float, int]] = deque()  # Time and amount, at most one per second.
+        self._baseline: tuple[float, int] | None = None  # The oldest sample, for the thread that draws the bar.
+
+    def record(self, completed: int, now_s: float) -> None:
+        """Set the finished amount. The first amount is the baseline for the rate, and so is one that decreases."""
+        samples = self._samples
+        if completed < self.completed:
+            samples.clear()
+        if not samples or (completed > samples[-1][1] and now_s >= samples[-1][0] + 1):
+            samples.append((now_s, completed))
+        # Work that advances in rare steps keeps two of them, however old they are.
+        while len(samples) > 3 and samples[1][0] <= now_s - RATE_WINDOW_SECONDS:
+            samples.popleft()
+        self.completed, self._baseline = completed, samples[0]
+
+    def summary(self, now_s: float) -> str:
+        """Return a text such as `1,200 of 9,000 keys, 400/s, 19 s left`, without the parts that are unknown."""
+        is_size = self.unit == "bytes"
+        amount = short_bytes if is_size else short_count
+        total = self.total if self.total and self.total >= self.completed else None
+        text = amount(self.completed) + (f" of {amount(total)}" if total else "")
+        text += f" {self.unit}" * bool(self.unit and not is_size)
+        since_s, baseline = self._baseline or (now_s, 0)
+        if now_s < since_s + 1 or self.completed <= baseline:
+            return text
+        rate = (self.completed - baseline) / (now_s - since_s)
+        text += f", {amount(round(rate))}/s" if rate >= 1 else f", {short_count(rate * 60)}/min"
+        if total and total > self.completed:
+            text += f", {short_duration(1000 * math.ceil((total - self.completed) / rate))} left"
+        return text
+
+
+@contextmanager
+def progress_bar(
+    description: str, total: int | None = None, *, unit: str = "", is_shown: bool = True
+) -> Iterator[Callable[..., None]]:
+    """Show the finished amount, the rate and the remaining time on standard error.
+
+    A terminal shows a bar. Elsewhere, work that has a `unit`, such as "keys" or "bytes", prints a line at the first
+    update after each `PROGRESS_NOTE_SECONDS`.
+
+    Yield an update function with the optional keywords `description`, `total`, `completed` and `advance`.
     """
-    if not is_shown or not sys.stderr.isatty():
+    is_terminal = sys.stderr.isatty()
+    if not is_shown or not (is_terminal or unit):
         yield lambda **_: None
         return
-    from rich.console import Console
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+    meter, label = ProgressMeter(unit, total), description
+    note_due_s = time.monotonic() + PROGRESS_NOTE_SECONDS
 
-    columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=Console(stderr=True), transient=True, redirect_stdout=False) as progress:
-        task = progress.add_task(one_line(description), total=total)
-        yield lambda description=None, **fields: progress.update(
-            task, description=description and one_line(description), **fields
-        )
+    def update(
+        *, description: str = "", total: int | None = None, completed: int | None = None, advance: int = 0
+    ) -> None:
+        nonlocal label, note_due_s
+        now_s, label, meter.total = time.monotonic(), description or label, total or meter.total
+        meter.record((meter.completed if completed is None else completed) + advance, now_s)
+        if not is_terminal and now_s >= note_due_s:
+            note_due_s = now_s + PROGRESS_NOTE_SECONDS
+            note(f"{label}: {meter.summary(now_s)}")
+
+    with _live_bar(meter, lambda: label) if is_terminal else nullcontext():
+        yield update
+
+
+def _live_bar(meter: ProgressMeter, label: Callable[[], str]) -> "Live":
+    from rich.console import Console
+    from rich.live import Live
+    from rich.progress_bar import ProgressBar
+    from rich.table import Table
+    from rich.text import Text
+
+    def render() -> Table:
+        row = Table.grid(padding=(0, 1))
+        bar = ProgressBar(meter.total, meter.completed, width=BAR_WIDTH)
+        row.add_row(Text(one_line(label())), bar, Text(meter.summary(time.monotonic())))
+        return row
+
+    return Live(get_renderable=render, console=Console(stderr=True), transient=True, redirect_stdout=False)

@@ -9,7 +9,7 @@ from support.cli import zdynamo
 from support.terminals import terminal_output
 
 from zdynamo.admin.json_values import decode_context, encode_context, json_value
-from zdynamo.console import counted, format_table, one_line, show_table
+from zdynamo.console import ProgressMeter, counted, format_table, one_line, show_table
 
 
 @pytest.mark.parametrize(
@@ -93,3 +93,32 @@ def test_help_groups_the_commands():
 
 def test_a_count_of_one_uses_the_singular() -> None:
     assert [counted(count, "error") for count in (0, 1, 2)] == ["0 errors", "1 error", "2 errors"]
+
+
+@pytest.mark.parametrize(
+    ("unit", "total", "amounts", "summary"),
+    [
+        ("keys", 9_000, {0: 0}, "0 of 9,000 keys"),
+        ("keys", 9_000, {0: 0, 3: 1_200}, "1,200 of 9,000 keys, 400/s, 20 s left"),
+        ("keys", None, {0: 0, 3: 1_200}, "1,200 keys, 400/s"),
+        ("keys", 1_000, {0: 0, 3: 1_200}, "1,200 keys, 400/s"),
+        ("bytes", 2**30, {0: 0, 2: 2**21}, "2.0 MiB of 1.0 GiB, 1.0 MiB/s, 17 min 2 s left"),
+        ("partitions", 256, {0: 200, 120: 201, 240: 202}, "202 of 256 partitions, 0.5/min, 1 h 48 min left"),
+        ("keys", 100, {0: 0, 5: 90, 6: 10, 8: 30}, "30 of 100 keys, 10/s, 7 s left"),
+        ("", 2_000, {0: 0} | {at: 999 + at for at in range(1, 101)}, "1,099 of 2,000, 1/s, 15 min 1 s left"),
+    ],
+)
+def test_progress_has_the_recent_rate_and_the_remaining_time(unit, total, amounts, summary):
+    meter = ProgressMeter(unit, total)
+
+    for now_s, amount in amounts.items():
+        meter.record(amount, now_s)
+
+    assert meter.summary(max(amounts)) == summary
+
+
+@pytest.mark.slow
+def test_a_terminal_shows_progress_next_to_a_bar():
+    program = "from zdynamo.console import *\nwith progress_bar('[red]', 9, unit='keys') as update: update(advance=4)"
+
+    assert re.search(r"\[red\] .* 4 of 9 keys", terminal_output([sys.executable, "-c", program]))
