@@ -20,7 +20,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplayHint, ReplicaStored
 from zdynamo.protocol.statistics import HintsHeld
 
-WINDOW = 64  # Records in flight per target.
+WINDOW = 64  # Records in flight per target. `RoundTrips.window` multiplies this for a distant target.
 WINDOW_BYTES = 2**20  # Bytes in flight per target. The last record may exceed it.
 TIMEOUT_MS = 5_000  # Minimum timeout of each record.
 SCAN_MAX = 400  # Hints examined per step, including those with nothing to send.
@@ -176,8 +176,9 @@ class Handoff(Service):
     def _fill_window(self, target: NodeId, replay: Replay, placement: Placement, now: Now) -> list[Effect]:
         """Send hints until the window is full. If hints remain after a complete scan, restart it after a pause."""
         effects: list[Effect] = []
+        window = WINDOW * self._round_trips.window([target])
         for scanned, key in enumerate(self._hints.keys(target, replay.after)):
-            if replay.in_flight >= WINDOW or replay.bytes_in_flight >= WINDOW_BYTES:
+            if replay.in_flight >= window or replay.bytes_in_flight >= WINDOW_BYTES:
                 return effects
             if scanned == SCAN_MAX:
                 self._timer.by(now.monotonic_ms + SCAN_PAUSE_MS)

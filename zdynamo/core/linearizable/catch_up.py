@@ -27,7 +27,7 @@ from zdynamo.protocol.internal import Readmit
 from zdynamo.protocol.linearizable import TERM_MAX, FetchRegisters, RegisterPage
 from zdynamo.protocol.peer import ReplicaRefused
 
-COPIES_MAX = 8  # Partitions that are copied concurrently. Further ones wait in a queue.
+COPIES_MIN = 8  # Partitions that are copied concurrently, so that they share fsyncs. Distant sources raise this.
 PAGE_BYTES = 128 * 2**10  # The last record of a page may exceed this.
 PAGE_RECORDS_MAX = 200
 TIMEOUT_MS = 2_000  # Minimum timeout of a page request.
@@ -123,7 +123,8 @@ class CatchUp(Service):
         """Request the next page of queued partitions, within the limits on concurrency and background traffic."""
         now_ms = now.monotonic_ms
         effects: list[Effect] = []
-        while self._queue and len(self._active) < COPIES_MAX and self._votes.is_admitted(placement):
+        window = max(COPIES_MIN, self._round_trips.window(placement.members))
+        while self._queue and len(self._active) < window and self._votes.is_admitted(placement):
             if pause_ms := self._throttle.pause_ms(now_ms):
                 self._timer.by(now_ms + pause_ms)
                 break
@@ -143,7 +144,7 @@ class CatchUp(Service):
         if len(copy.finished) >= needed:  # A sole survivor has no source.
             return self._complete(number, placement)
         sources = [peer for peer in owners if peer not in unavailable]
-        sources = [peer for peer in sources if self._has_handshake(peer)]
+        sources = [peer for peer in self._round_trips.nearest_first(sources) if self._has_handshake(peer)]
         is_writable = self._partitions[number].state != "quarantining" and self._store.disk_space == "enough"
         if not is_writable or len(sources) + len(copy.finished) < needed:
             self._blocked.append(copy)

@@ -15,6 +15,8 @@ from zdynamo.protocol.statistics import RoundTrip
 
 SAMPLES = 3
 NEAR_MS = 10  # Shorter round trips count as zero, so that a LAN is treated uniformly.
+WINDOW_STEP_MS = 5  # Background copying keeps one more page in flight for each this much round trip.
+WINDOW_MAX = 16
 
 
 class RoundTrips(Component):
@@ -55,6 +57,10 @@ class RoundTrips(Component):
     def longest_ms(self, peers: Iterable[NodeId]) -> int:
         """Return the longest round trip to any of these peers."""
         return max([self.far_ms.get(peer, 0) for peer in peers], default=0)
+
+    def window(self, peers: Iterable[NodeId]) -> int:
+        """Return how many pages of background copying must be in flight to keep the links to these peers busy."""
+        return min(WINDOW_MAX, 1 + self.longest_ms(peers) // WINDOW_STEP_MS)
 
     def nearest_first(self, peers: Iterable[NodeId]) -> tuple[NodeId, ...]:
         """Sort peers by round trip. Those about as near as the nearest keep their order, which spreads the load."""

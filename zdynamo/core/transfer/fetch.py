@@ -42,16 +42,18 @@ STALE_PARTITION = "a stale replica was restored"
 
 
 class Request(NamedTuple):
-    """The page request in flight."""
+    """A page request in flight."""
 
     number: int
     peer: NodeId
-    partition: int
     due_ms: int
 
 
 class PartitionTransfers(Service):
-    """Fetches recovering partitions, with one request in flight at a time, and serves pages to peers."""
+    """Fetches recovering partitions, and serves pages to peers.
+
+    A partition has at most one request in flight. Several partitions are fetched concurrently only from distant owners.
+    """
 
     def __init__(self, context: NodeContext, startup_check: StartupCheck) -> None:
         super().__init__(context)
@@ -59,9 +61,9 @@ class PartitionTransfers(Service):
         self._timer = context.timers.add(self._advance)
         self._delays = self._congestion.delays
         self._owned = 0  # partitions
-        self._queue: deque[Partition] = deque()  # Recovering partitions. The first is in progress.
+        self._queue: deque[Partition] = deque()  # Recovering partitions. The first ones are in progress.
         self.taking_over = 0  # Queued partitions that are new to this node, whose reads other nodes still serve.
-        self._request: Request | None = None
+        self._in_flight: dict[int, Request] = {}  # By partition.
         self._requests = 0
         self._layout = 0
         self._backoff_until_ms: dict[NodeId, int] = {}  # When each peer's backoff ends.
@@ -82,7 +84,7 @@ class PartitionTransfers(Service):
         reason = ""
         if before is None or before.layout != placement.layout:
             self._owned = sum(placement.me in owners for owners in placement.writers)
-            self._layout, self._request = placement.layout, None  # A page of the previous layout is invalid.
+            self._layout, self._in_flight = placement.layout, {}  # A page of the previous layout is invalid.
             reason = self._replica.adopt(placement, before)
         self._replica.votes.adopt(placement, before)
         if self._startup_check.record_stale_report(view.old_copy):
@@ -90,8 +92,7 @@ class PartitionTransfers(Service):
             self._replica.votes.reincarnate()
             self._partitions.recover_owned(reason)
             self._partitions.mark_rounds(lost=True)
-        if self._request is not None and placement.is_down(self._request.peer):
-            self._request = None
+        self._in_flight = {number: sent for number, sent in self._in_flight.items() if not placement.is_down(sent.peer)}
         self._rebuild_queue(now.monotonic_ms)
         if not reason:
             return []
@@ -116,8 +117,7 @@ class PartitionTransfers(Service):
                 return []
         was_recovering = not partition.is_settled
         partition.quarantine(round, STALE_PARTITION)
-        if self._request is not None and self._request.partition == number:
-            self._request = None  # Ignore the response, and request the page again.
+        self._in_flight.pop(number, None)  # Ignore the response, and request the page again.
         self._rebuild_queue(0)
         self._counters["partitions.quarantined"] += 1
         if was_recovering:
@@ -141,13 +141,13 @@ class PartitionTransfers(Service):
 
     def on_page(self, sender: NodeId, message: PartitionPage, placement: Placement, now: Now) -> list[Effect]:
         """Merge a page from a peer and request the next page."""
-        sent, number = self._request, message.partition
-        if sent is None or (sent.peer, sent.number, sent.partition) != (sender, message.request, number):
+        sent, number = self._in_flight.get(message.partition), message.partition
+        if sent is None or (sent.peer, sent.number) != (sender, message.request):
             return []
         if message.round > ROUND_MAX:
             return []  # The request times out and is retried.
-        self._request = None
-        self._paused_until_ms = now.monotonic_ms + min(message.rest_ms, PAUSE_MS_MAX)
+        del self._in_flight[number]
+        self._paused_until_ms = max(self._paused_until_ms, now.monotonic_ms + min(message.rest_ms, PAUSE_MS_MAX))
         if message.layout != placement.layout:
             self._back_off(sender, now, LAYOUT_RETRY_MS)
             return self._advance(placement, now)
@@ -160,7 +160,7 @@ class PartitionTransfers(Service):
             if should_pause:
                 self._back_off(sender, now)
                 if message.last or self._store.disk_space == "little":
-                    self._queue.rotate(-1)  # A partition that cannot complete must not block the others.
+                    self._requeue(partition)  # A partition that cannot complete must not block the others.
         return effects + self._advance(placement, now)
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
@@ -202,47 +202,49 @@ class PartitionTransfers(Service):
         self._timer.set(due_ms if self._queue else NEVER)
 
     def _advance(self, placement: Placement, now: Now) -> list[Effect]:
-        """Advance the queued partitions until a request, the throttle or the disk requires a wait."""
+        """Advance the queued partitions until the requests in flight, the throttle or the disk require a wait."""
         now_ms = now.monotonic_ms
-        if self._request is not None:
-            if now_ms < (due_ms := self._request.due_ms + self._delays.round_trip_ms([self._request.peer], now_ms)):
-                self._timer.set(due_ms)
-                return []
-            self._back_off(self._request.peer, now)
-            self._request = None
-        pause_ms = max(self._throttle.pause_ms(now_ms), self._paused_until_ms - now_ms) if self._queue else 0
-        space = self._store.disk_space
-        if self._queue and space == "none":
-            pause_ms = RETRY_MS
-        if pause_ms:
-            self._timer.set(now_ms + pause_ms)
-            return []
+        self._timer.set(self._expire_requests(now))
         effects: list[Effect] = []
-        retry_times: list[int] = []
-        for _ in range(len(self._queue)):
-            partition = self._queue[0]
+        space = self._store.disk_space
+        for partition in [each for each in self._queue if each.number not in self._in_flight]:
+            if len(self._in_flight) >= self._round_trips.window(placement.readers[partition.number]):
+                return effects
+            pause_ms = max(self._throttle.pause_ms(now_ms), self._paused_until_ms - now_ms)
+            if pause_ms or space == "none":
+                self._timer.by(now_ms + (RETRY_MS if space == "none" else pause_ms))
+                return effects
             proven = self._proven(partition, placement)
             if partition.state == "quarantined" and proven is not None:
                 may_drop = proven or self._is_enough(partition, placement, self._buckets.w_min, is_stale=True)
                 partition.advance("dropping" if may_drop else "restoring")
             if partition.state in ("quarantining", "restoring") and space == "little":  # Both rewrite every record.
-                retry_times.append(now_ms + RETRY_MS)
-                self._queue.rotate(-1)
-                continue
-            if partition.state not in ("comparing", "quarantined"):
+                self._timer.by(now_ms + RETRY_MS)
+                self._requeue(partition)
+            elif partition.state not in ("comparing", "quarantined"):
                 self._move_quarantine(partition, placement)
-                self._timer.set(now_ms + self._throttle.pause_ms(now_ms))
+                self._timer.by(now_ms + self._throttle.pause_ms(now_ms))
                 return effects
-            if proven is not None:
+            elif proven is not None:
                 effects += self._settle(partition, placement)
-                continue
-            if peer := self._choose_source(partition, placement, now):
-                return [*effects, self._request_page(peer, partition, now)]
-            self._queue.rotate(-1)
-        retry_times += [due_ms for due_ms in self._backoff_until_ms.values() if due_ms > now_ms]
-        # Every remaining partition waits for disk space, or for peers that are down or in backoff.
-        self._timer.set(min(retry_times, default=NEVER) if self._queue else NEVER)
+            elif peer := self._choose_source(partition, placement, now):
+                effects.append(self._request_page(peer, partition, now))
+            else:
+                self._requeue(partition)
+        if len(self._queue) > len(self._in_flight):  # The others wait for disk space, or for peers.
+            self._timer.by(min((at_ms for at_ms in self._backoff_until_ms.values() if at_ms > now_ms), default=NEVER))
         return effects
+
+    def _expire_requests(self, now: Now) -> int:
+        """Abandon the requests that have timed out, and return the time of the next timeout."""
+        next_ms = NEVER
+        for number, sent in list(self._in_flight.items()):
+            if now.monotonic_ms < (due_ms := sent.due_ms + self._delays.round_trip_ms([sent.peer], now.monotonic_ms)):
+                next_ms = min(next_ms, due_ms)
+            else:
+                self._back_off(sent.peer, now)
+                del self._in_flight[number]
+        return next_ms
 
     def _choose_source(self, partition: Partition, placement: Placement, now: Now) -> NodeId | None:
         """Choose an owner to copy from: the one being replaced, else one in progress, else the nearest settled one."""
@@ -265,8 +267,8 @@ class PartitionTransfers(Service):
         after = partition.transfer_from(peer).after
         timeout_ms = self._response_times.timeout_ms([peer], PartitionPage, TIMEOUT_MS)
         self._response_times.on_request([peer], PartitionPage, self._requests, now.monotonic_ms)
-        self._request = Request(self._requests, peer, partition.number, now.monotonic_ms + timeout_ms)
-        self._timer.set(self._request.due_ms)
+        self._in_flight[partition.number] = Request(self._requests, peer, now.monotonic_ms + timeout_ms)
+        self._timer.by(now.monotonic_ms + timeout_ms)
         return Send(
             peer, FetchPartition(self._requests, partition.number, after, PAGE_BYTES, partition.round, self._layout)
         )
@@ -345,6 +347,10 @@ class PartitionTransfers(Service):
                     self._replica.restore(key, stored)
         if not batch:
             partition.advance("comparing")
+
+    def _requeue(self, partition: Partition) -> None:
+        self._queue.remove(partition)
+        self._queue.append(partition)
 
     def _back_off(self, peer: NodeId, now: Now, for_ms: int = RETRY_MS) -> None:
         self._backoff_until_ms[peer] = now.monotonic_ms + for_ms
