@@ -1,7 +1,7 @@
 """The interface between the core and a storage engine."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Literal, Protocol
 
 from msgspec import Struct
@@ -38,6 +38,14 @@ class Store(Protocol):
     compaction: CompactionStatus
 
     def get(self, key: bytes) -> bytes | None: ...
+
+    def prefetch(self, keys: Iterable[bytes]) -> None:
+        """Announce keys that will be read before the next commit, so that their disk reads can overlap.
+
+        This changes no result. The engine iterates over `keys` later, and only if reads are slow, so a generator costs
+        almost nothing while the data is cached. The generator must not use the store.
+        """
+        ...
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
         """Stage a write. If `synced` is set, its commit fsyncs regardless of the durability setting."""

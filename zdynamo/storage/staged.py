@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from heapq import merge
 from operator import itemgetter
 
@@ -32,6 +32,9 @@ class StagingStore(ABC):
 
     def get(self, key: bytes) -> bytes | None:
         return self._staged[key] if key in self._staged else self._get(key)
+
+    def prefetch(self, keys: Iterable[bytes]) -> None:  # noqa: B027 (only an engine with a disk overrides it)
+        """Ignore the announcement."""
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
         self._staged[key] = value
