@@ -2,11 +2,12 @@
 
 from msgspec.structs import replace
 
-from support.nodes import view
+from support.nodes import member, view
 from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
 from zdynamo.core.admin.request_metrics import BOUNDS_US, RequestStatistics
+from zdynamo.core.ring.layout import first_layout
 from zdynamo.protocol.client import Done, Found, Get, Modified, Modify, NodeDescription, Put, QuorumNotMet, Topology
-from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, Layout
+from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, Layout, MemberView
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, Statistics, StoreSizes
 
 NOTHING = Histogram(0, (0,) * (len(BOUNDS_US) + 1))
@@ -59,6 +60,15 @@ def snapshot(*answers: NodeDescription | str, down: str = "") -> ClusterSnapshot
     seen = view(others=names[1:], down=down, layout=names)
     topology = Topology(bytes(16), "c", "a", CONSTANTS, seen.members, seen.layout, 1, 0)
     return snapshot_of(topology, answers)
+
+
+def zoned_snapshot(down: str = "", **zones: str) -> ClusterSnapshot:
+    """Return a snapshot of a cluster with these zones, each given as a string of one-letter node names."""
+    records = sorted((member(node, zone=zone) for zone in zones for node in zones[zone]), key=lambda each: each.id)
+    members = tuple(MemberView(each, "down" if each.id in down else "alive", 0.0) for each in records)
+    layout = first_layout([each.in_layout for each in records], CONSTANTS)
+    topology = Topology(bytes(16), "c", "a", CONSTANTS, members, layout, 1, 0)
+    return snapshot_of(topology, ["down" if each.id in down else description(each.id) for each in records])
 
 
 def with_locks(layout: Layout) -> Layout:

@@ -150,11 +150,11 @@ def summarize_rebalance(rebalance: Rebalance, *, with_counts: bool = True) -> st
     elif with_counts:
         parts.append(f"{rebalance.moved} of {rebalance.copies} partition replicas transferred")
     if rebalance.takers:
-        parts.append(f"receiving: {_join_names(rebalance.takers)}")
+        parts.append(f"receiving: {join_names(rebalance.takers)}")
     if rebalance.leavers:
-        parts.append(f"leaving: {_join_names(rebalance.leavers)}")
+        parts.append(f"leaving: {join_names(rebalance.leavers)}")
     if rebalance.waits_for:
-        parts.append(f"waiting for {_join_names(map(_format_blocker, rebalance.waits_for))}")
+        parts.append(f"waiting for {join_names(map(_format_blocker, rebalance.waits_for))}")
     return "; ".join(parts)
 
 
@@ -208,6 +208,6 @@ def _format_blocker(blocker: Blocker) -> str:
     return f"{blocker.name} ({state}{f' for {minutes} min' if minutes else ''})"
 
 
-def _join_names(names: Iterable[str]) -> str:
+def join_names(names: Iterable[str]) -> str:
     *others, last = names
     return f"{', '.join(others)} and {last}" if others else last

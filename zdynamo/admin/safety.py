@@ -1,11 +1,14 @@
-"""Checks whether every partition keeps enough owners if a node is stopped or removed."""
+"""Checks whether every partition keeps enough owners if some nodes are stopped or removed together."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence, Set
 from typing import Literal
 
 from msgspec import Struct
 
 from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.core.admin.member_changes import refusal_reason
+from zdynamo.errors import Refused
+from zdynamo.protocol.client import ChangeMember, Topology
 from zdynamo.protocol.cluster import NodeId, Owners
 
 Action = Literal["stop", "remove"]
@@ -15,17 +18,17 @@ BLOCKED_BUCKET = "another node refuses a bucket that it cannot create as configu
 
 
 class SafetyViolation(Struct):
-    """A requirement that the cluster would not meet without the node."""
+    """A requirement that the cluster would not meet without the nodes."""
 
     reason: str
     partitions: list[int]  # Every partition, if the requirement is cluster-wide.
 
 
-def find_violations(action: Action, node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
-    """Return the requirements that stopping or removing the node would violate. An empty list means it is safe."""
+def find_violations(action: Action, nodes: Set[NodeId], snapshot: ClusterSnapshot) -> list[SafetyViolation]:
+    """Return the requirements that stopping or removing the nodes would violate. If there are none, it is safe."""
     topology = snapshot.topology
     readers, others = topology.owners, topology.layout.other_owners
-    up = _up_without(node, snapshot)
+    up = _up_without(nodes, snapshot)
     up_to_date = up - _stale_nodes(snapshot)
     (r, for_reads), (w, for_writes) = _quorums(snapshot)
     found = [
@@ -41,20 +44,19 @@ def find_violations(action: Action, node: NodeId, snapshot: ClusterSnapshot) -> 
     ]
     needed = [SafetyViolation(reason, sorted(partitions)) for reason, partitions in found if partitions]
     blocked = {each for each, its in snapshot.descriptions.items() if its.counters.get("buckets.blocked")}
-    if action == "stop" and blocked and node not in blocked:  # A node with the wrong file must be able to restart.
+    if action == "stop" and blocked and not nodes <= blocked:  # A node with the wrong file must be able to restart.
         needed.append(SafetyViolation(BLOCKED_BUCKET, [*range(len(readers))]))
-    return needed if action == "stop" else [*needed, *removal_violations(node, snapshot)]
+    return needed if action == "stop" else [*needed, *removal_violations(nodes, snapshot)]
 
 
-def removal_violations(node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
+def removal_violations(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> list[SafetyViolation]:
     """Return the violations that block removal: possible data loss, or no majority to reassign partitions."""
-    layout, up = snapshot.topology.layout, _up_without(node, snapshot)
+    layout, up = snapshot.topology.layout, _up_without(nodes, snapshot)
     readers, found = layout.owners, []
-    if last := [
-        partition for partition in _below_quorum(readers, up - _stale_nodes(snapshot), 1) if node in readers[partition]
-    ]:
+    without_replica = _below_quorum(readers, up - _stale_nodes(snapshot), 1)
+    if last := [partition for partition in without_replica if not nodes.isdisjoint(readers[partition])]:
         found.append(SafetyViolation("no other owner is up and has all its data", last))
-    lost = set(snapshot.missing_majorities(removed=[node]).incomplete) - set(snapshot.missing_majorities().incomplete)
+    lost = set(snapshot.missing_majorities(removed=nodes).incomplete) - set(snapshot.missing_majorities().incomplete)
     if lost:
         found.append(SafetyViolation(NEEDS_RECOVERY, sorted(lost)))
     if not layout.may_change(up, snapshot.topology.removed):
@@ -64,16 +66,22 @@ def removal_violations(node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyVi
     return found
 
 
-def surviving_replicas(node: NodeId, snapshot: ClusterSnapshot) -> list[int]:
-    """Return the number of responding owners other than `node` for each partition."""
-    up = _up_without(node, snapshot)
+def check_requests(requests: Sequence[ChangeMember], topology: Topology) -> None:
+    """Raise Refused unless the cluster can accept all requests together, so that a change is not applied in part."""
+    if requests and (reason := refusal_reason(requests, topology)):
+        raise Refused(reason)
+
+
+def surviving_replicas(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> list[int]:
+    """Return the number of responding owners other than `nodes` for each partition."""
+    up = _up_without(nodes, snapshot)
     return [len(up.intersection(owners)) for owners in snapshot.topology.owners]
 
 
-def _up_without(node: NodeId, snapshot: ClusterSnapshot) -> set[NodeId]:
-    """Return the members other than `node` that are alive and responded."""
+def _up_without(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> set[NodeId]:
+    """Return the members other than `nodes` that are alive and responded."""
     alive = {each.record.id for each in snapshot.topology.members if each.state == "alive"}
-    return (alive & snapshot.descriptions.keys()) - {node}
+    return alive.intersection(snapshot.descriptions).difference(nodes)
 
 
 def _below_quorum(table: Owners, available: set[NodeId], needed: int) -> Iterable[int]:

@@ -50,7 +50,7 @@ SUGGESTIONS = {
 }
 # Further NODE arguments arrive as extra arguments, because typer shows list types in Python syntax. `set` reads
 # them to recognize a user who means `put`.
-VARIADIC_COMMANDS = {"join", "plan", "set"}
+VARIADIC_COMMANDS = {"join", "leave", "remove", "plan", "safe", "set"}
 DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
 LONG_RUNNING = {"start", "local", "gateway", "top", "watch"}  # Commands for which Ctrl-C is a normal exit.
 

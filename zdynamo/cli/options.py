@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, TypeVar
 import typer
 
 from zdynamo.compat.names import ADDRESS_VARIABLE
-from zdynamo.console import as_usage
+from zdynamo.console import WrongUsage, as_usage
 from zdynamo.errors import ConfigError, Unreachable
 from zdynamo.parsing.values import parse_duration_ms, parse_path, parse_size
 from zdynamo.system.addresses import NODES_VARIABLE
@@ -93,6 +93,9 @@ TimeoutOption = Annotated[
 ]
 FullSpeed = Annotated[bool, typer.Option("--full-speed", help="Do not throttle to protect other clients.")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")]
+ZonesOption = Annotated[
+    list[str] | None, typer.Option("--zone", metavar="NAME", help="Select all members in this zone. Repeatable.")
+]
 BucketOption = Annotated[str, typer.Option("--bucket", metavar="NAME", help="The bucket that contains the key.")]
 
 
@@ -140,6 +143,31 @@ def find_member(name: str, topology: "Topology") -> "MemberView":
         raise typer.BadParameter(f"several nodes are named {name}: use an ID from zdynamo members", param_hint="NODE")
     names = ", ".join(member.record.name for member in members)
     raise typer.BadParameter(f"there is no node {name!r}: use one of {names}", param_hint="NODE")
+
+
+def node_arguments(first: str, context: typer.Context) -> list[str]:
+    """Return all NODE arguments of a variadic command, whose parameter receives only the first."""
+    return [first, *context.args] if first or context.args else []
+
+
+def require_nodes(names: Sequence[str], zones: Sequence[str] | None) -> None:
+    """Raise WrongUsage unless the command line selects a node."""
+    if not names and not zones:
+        raise WrongUsage("missing argument NODE: name one or more members, or pass --zone")
+
+
+def find_members(names: Sequence[str], zones: Sequence[str] | None, topology: "Topology") -> list["MemberView"]:
+    """Return the named members and the members in `zones`, each once. Raises: typer.BadParameter."""
+    from zdynamo.admin.snapshot import by_name
+
+    members = [find_member(name, topology) for name in names]
+    known = sorted({member.record.zone for member in topology.members} - {""})
+    for zone in zones or ():
+        if zone not in known:
+            remedy = f"use one of {', '.join(known)}" if known else "no member has set node.zone"
+            raise typer.BadParameter(f"there is no zone {zone!r:.80}: {remedy}", param_hint="--zone")
+        members += [member for member in by_name(topology) if member.record.zone == zone]
+    return list({member.record.id: member for member in members}.values())
 
 
 def parse_json(text: str | bytes, option: str) -> Any:

@@ -4,10 +4,12 @@ import json
 from typing import Any
 
 import pytest
+from support.cli import zdynamo
 from support.clusters import eventually
 from support.ipc_cluster import IpcCluster, ipc_cluster
 
 KEYS = {f"k{number}": number for number in range(50)}
+ZONES = {"a": "west", "b": "south", "c": "north", "d": "east", "e": "east"}
 
 
 def json_output(cluster: IpcCluster, *arguments: str) -> Any:
@@ -117,3 +119,62 @@ def test_safe_reports_whether_a_node_may_be_stopped() -> None:
         assert json_output(cluster, "safe", "remove", "c") == {"safe": True, "dangers": []}
         verdict = cluster.run("safe", "remove", "c").stdout
         assert verdict == "safe to remove c: every partition keeps at least 2 of 3 replicas\n"
+
+
+@pytest.mark.slow
+def test_a_zone_leaves_in_one_rebalance():
+    with ipc_cluster(5, zones=ZONES) as cluster:
+        client = cluster.client("a")
+        client.put_many(KEYS)
+        before = client.topology().layout.number
+
+        refused, done = cluster.run("leave", "c", "--zone", "east"), cluster.run("leave", "--zone", "east")
+
+        assert (refused.returncode, refused.stdout) == (1, "")
+        assert "only 2 of 3 replicas would remain" in refused.stderr
+        assert (done.returncode, done.stdout, done.stderr) == (0, "d has left\ne has left\n", "")
+        assert owned(cluster) == {"a": 16, "b": 16, "c": 16}
+        assert client.topology().layout.number <= before + 5  # Three steps, and one to drop each former owner.
+        assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
+
+
+@pytest.mark.slow
+def test_a_zone_is_checked_and_removed_as_a_unit():
+    with ipc_cluster(5, zones=ZONES) as cluster:
+        client = cluster.client("a")
+        client.put_many(KEYS)
+        eventually(lambda: cluster.run("safe", "stop", "d", "e").returncode == 0)
+        two_zones = cluster.run("safe", "stop", "--zone", "east", "--zone", "west")
+        cluster.kill("d")
+        cluster.wait_until_down("d")
+        half_down = cluster.run("remove", "--zone", "east", "--yes")
+        cluster.kill("e")
+        cluster.wait_until_down("e")
+
+        verdict, done = cluster.run("safe", "remove", "--zone=east"), cluster.run("remove", "--zone=east", "--yes")
+
+        assert (two_zones.returncode, half_down.returncode) == (1, 1)
+        assert "d, e and a are needed by" in two_zones.stderr
+        assert "e is up" in half_down.stderr
+        assert verdict.stdout == "safe to remove d and e: every partition keeps at least 2 of 3 replicas\n"
+        assert (done.returncode, done.stdout) == (0, "d was removed\ne was removed\n")
+        assert owned(cluster) == {"a": 16, "b": 16, "c": 16}
+        assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
+
+
+@pytest.mark.slow
+def test_an_unknown_or_empty_zone_is_a_usage_error_that_lists_the_zones():
+    with ipc_cluster(3, zones={"a": "west", "b": "\x1b[2J"}) as cluster:
+        for command in (["safe", "stop"], ["leave"], ["remove"], ["join"]):
+            for zone in ("east", ""):
+                done = cluster.run(*command, "--zone", zone)
+
+                assert (done.returncode, done.stderr.count("\n")) == (2, 1)
+                assert f"there is no zone {zone!r}: use one of \\x1b[2J, west" in done.stderr
+
+
+@pytest.mark.parametrize("command", [["safe", "stop"], ["remove"], ["join"]])
+def test_a_command_without_a_node_or_zone_is_a_usage_error(command):
+    done = zdynamo(*command)
+
+    assert (done.returncode, done.stderr.count(b"--zone")) == (2, 1)

@@ -1,20 +1,23 @@
 """The commands `join`, `leave` and `remove`. They change a member's status, and the cluster then rebalances."""
 
+import shlex
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
+from msgspec.structs import replace
 
 from zdynamo.admin.documents import member_document
 from zdynamo.admin.ownership import partitions_owned, target_owners
 from zdynamo.admin.plans import plan_rebalance
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
-from zdynamo.admin.safety import removal_violations, surviving_replicas
-from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
-from zdynamo.cli.commands.safe import summarize_violations
+from zdynamo.admin.safety import check_requests, removal_violations, surviving_replicas
+from zdynamo.admin.snapshot import CONCURRENCY, ClusterSnapshot, take_snapshot
+from zdynamo.cli.commands.safe import member_names, summarize_violations, with_verb
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -22,9 +25,12 @@ from zdynamo.cli.options import (
     NodesOption,
     TimeoutOption,
     YesOption,
+    ZonesOption,
     check_addresses,
     connect,
-    find_member,
+    find_members,
+    node_arguments,
+    require_nodes,
 )
 from zdynamo.console import WrongUsage, note, one_line, progress_bar, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
@@ -46,9 +52,9 @@ POLL_SECONDS = 0.05  # Polling interval.
 
 JoinArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members.")]
 LeaveArgument = Annotated[
-    str, typer.Argument(metavar="NODE", help="A member's name, ID or address. Default: the member at --node.")
+    str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members. Default: the member at --node.")
 ]
-RemoveArgument = Annotated[str, typer.Argument(metavar="NODE", help="A dead member's name, ID or address.")]
+RemoveArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of dead members.")]
 FewerOption = Annotated[bool, typer.Option("--fewer-copies", help="Leave even if fewer than N members would remain.")]
 ForceOption = Annotated[
     bool, typer.Option("--force", help="Remove even if half of the owners or more are down. This can lose data.")
@@ -57,7 +63,8 @@ ForceOption = Annotated[
 
 def join(
     context: typer.Context,
-    name: JoinArgument,
+    name: JoinArgument = "",
+    zones: ZonesOption = None,
     nodes: NodesOption = DEFAULT_NODES,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
@@ -69,51 +76,63 @@ def join(
 
     Example: zdynamo join d e
     """
-    names = [name, *context.args]
+    names = node_arguments(name, context)
+    require_nodes(names, zones)
     with connect(nodes, timeout_ms) as client:
         topology = client.topology(deadline_ms=timeout_ms)
-        members = [find_member(each, topology) for each in names]
-        for member in members:
-            _request_change("join", member, topology, client, timeout_ms)
+        members = find_members(names, zones, topology)
+        _request_change("join", members, topology, client, timeout_ms)
         ids = {member.record.id for member in members}
-        with _note_on_interrupt(f"the join of {', '.join(names)} continues in the background: see zdynamo status"):
+        with _note_on_interrupt(f"the join of {member_names(members)} continues in the background: see zdynamo status"):
             topology = _watch_rebalance(client, lambda latest: _have_joined(ids, latest), "joining", timeout_ms)
     _show("owns {owns} partitions", members, topology, as_json=as_json)
 
 
 def leave(
+    context: typer.Context,
     name: LeaveArgument = "",
+    zones: ZonesOption = None,
     nodes: NodesOption = DEFAULT_NODES,
     fewer_copies: FewerOption = False,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Decommission a member after transferring its data.
+    """Decommission members after transferring their data.
 
-    The node serves requests until the transfer is complete. Then the node and this command exit with code 0. Ctrl-C
-    stops only the progress display; repeat the command to resume it. To cancel the leave, run zdynamo join.
+    The nodes serve requests until the transfer is complete. Then they and this command exit with code 0. If several
+    nodes leave together, their data moves only once. Ctrl-C stops only the progress display; repeat the command to
+    resume it. To cancel the leave, run zdynamo join.
 
-    Example: zdynamo leave d
+    Example: zdynamo leave d; for a whole zone: zdynamo leave --zone east
     """
-    if not name and len(check_addresses(nodes, timeout_ms)) > 1:
+    names = node_arguments(name, context)
+    if not names and not zones and len(check_addresses(nodes, timeout_ms)) > 1:
         raise typer.BadParameter("specify the node to decommission", param_hint="NODE")
     with connect(nodes, timeout_ms) as client:
         topology = client.topology(deadline_ms=timeout_ms)
-        member = find_member(name or topology.answered_by, topology)  # A new client knows only the node at --node.
-        name, id = member.record.name, member.record.id
-        _request_change("leave", member, topology, client, timeout_ms, force=fewer_copies)
+        if not names and not zones:
+            names = [topology.answered_by]  # A new client knows only the node at --node.
+        members = find_members(names, zones, topology)
+        ids = {member.record.id for member in members}
+        _request_change("leave", members, topology, client, timeout_ms, force=fewer_copies)
         if topology.layout.buckets:
-            targets = [each for each in target_owners(topology) if each.id != id]
+            targets = [each for each in target_owners(topology) if each.id not in ids]
             snapshot = take_snapshot(client, timeout_ms, STATUS_TIMEOUT_MS)._replace(topology=topology)
             for warning in plan_rebalance(snapshot, targets).warnings:
                 note(f"warning: {warning}")
-        with _note_on_interrupt(f"{name} is still leaving: see zdynamo status, or cancel with zdynamo join {name}"):
-            topology = _watch_rebalance(client, lambda latest: id in latest.removed, f"{name} is leaving", timeout_ms)
-    _show("has left", [member], topology, as_json=as_json)
+        subject = with_verb(members, "is", "are")
+        cancel = shlex.join(["zdynamo", "join", *(member.record.name for member in members)])
+        with _note_on_interrupt(f"{subject} still leaving: see zdynamo status, or cancel with {cancel}"):
+            topology = _watch_rebalance(
+                client, lambda latest: ids.issubset(latest.removed), f"{subject} leaving", timeout_ms
+            )
+    _show("has left", members, topology, as_json=as_json)
 
 
 def remove(
-    name: RemoveArgument,
+    context: typer.Context,
+    name: RemoveArgument = "",
+    zones: ZonesOption = None,
     nodes: NodesOption = DEFAULT_NODES,
     yes: YesOption = False,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
@@ -121,69 +140,70 @@ def remove(
     *,
     force: ForceOption = False,
 ) -> None:
-    """Remove a dead member permanently.
+    """Remove dead members permanently.
 
-    Other nodes copy its partitions from the remaining owners. If the member returns, it stops with an error. Replacing
-    it with zdynamo start --replace NODE moves less data. Ctrl-C stops the progress display, not the removal.
+    Other nodes copy their partitions from the remaining owners. If a removed member returns, it stops with an error.
+    Replacing it with zdynamo start --replace NODE moves less data. Ctrl-C stops the progress display, not the removal.
 
-    If half of the owners or more are lost, switch their machines off and remove each one with --force.
+    If half of the owners or more are lost, switch their machines off and remove them with --force.
 
-    Example: zdynamo remove c
+    Example: zdynamo remove c; for a destroyed site: zdynamo remove --zone east
     """
+    names = node_arguments(name, context)
+    require_nodes(names, zones)
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
         topology = snapshot.topology
-        member = find_member(name, topology)
-        name, id = member.record.name, member.record.id
-        violations = removal_violations(id, snapshot) if member.state == "down" else []
+        members = find_members(names, zones, topology)
+        ids, removed = {member.record.id for member in members}, with_verb(members, "was removed", "were removed")
+        violations = removal_violations(ids, snapshot) if all(member.state == "down" for member in members) else []
         if violations:
             if not force:
                 raise Refused(
-                    f"{name} cannot be removed because it is needed by {summarize_violations(violations)}; "
+                    f"nothing was removed, because {summarize_violations(members, violations)}; "
                     "start other nodes, use zdynamo start --replace, or accept data loss with --force"
                 )
-            note(_data_loss_warning(member, snapshot))
+            note(_data_loss_warning(members, snapshot))
         if not yes:
-            _confirm_removal(f"{name} ({member.record.addresses.client})")
-        _request_change("remove", member, topology, client, timeout_ms, accept_data_loss=bool(violations))
+            _confirm_removal(", ".join(f"{each.record.name} ({each.record.addresses.client})" for each in members))
+        _request_change("remove", members, topology, client, timeout_ms, accept_data_loss=bool(violations))
         up = {each.record.id for each in topology.members if each.state != "down"}
-        if violations and (dead := topology.layout.voters.difference(up, topology.removed, [id])):
-            names = ", ".join(sorted(each.record.name for each in topology.members if each.record.id in dead))
-            note(f"still down: {names}; start or remove each to complete the recovery")
+        if violations and (dead := topology.layout.voters.difference(up, topology.removed, ids)):
+            down = ", ".join(sorted(each.record.name for each in topology.members if each.record.id in dead))
+            note(f"still down: {down}; start or remove each to complete the recovery")
             topology = client.topology(deadline_ms=timeout_ms)
-        elif snapshot.missing_majorities(removed=[id]).incomplete:
+        elif snapshot.missing_majorities(removed=ids).incomplete:
             note("rebalancing waits until linearizable buckets are recovered: run zdynamo bucket recover")
             topology = client.topology(deadline_ms=timeout_ms)
         else:
-            with _note_on_interrupt(
-                f"{name} was removed, and rebalancing continues in the background: see zdynamo status"
-            ):
+            with _note_on_interrupt(f"{removed}, and rebalancing continues in the background: see zdynamo status"):
                 topology = _watch_rebalance(
-                    client, lambda latest: _is_removed(id, latest), f"removing {name}", timeout_ms
+                    client, lambda latest: _are_removed(ids, latest), f"removing {member_names(members)}", timeout_ms
                 )
-    _show("was removed", [member], topology, as_json=as_json)
+    _show("was removed", members, topology, as_json=as_json)
 
 
-def _data_loss_warning(member: MemberView, snapshot: ClusterSnapshot) -> str:
-    replicas = surviving_replicas(member.record.id, snapshot)
+def _data_loss_warning(members: Sequence[MemberView], snapshot: ClusterSnapshot) -> str:
+    replicas = surviving_replicas({member.record.id for member in members}, snapshot)
     return (
         "warning: writes and deletes that only removed nodes stored are lost permanently. "
         f"{replicas.count(0)} of {len(replicas)} partitions have no surviving replica. "
-        f"Make sure that {member.record.name} is switched off: if it is only disconnected, the cluster splits in two"
+        f"Make sure that {with_verb(members, 'is', 'are')} switched off: a node that is only disconnected splits the "
+        "cluster in two"
     )
 
 
-def _confirm_removal(node: str) -> None:
+def _confirm_removal(nodes: str) -> None:
     """Prompt for confirmation. Raise Refused if the user declines, or WrongUsage if there is no terminal."""
     if not sys.stdin.isatty():
-        raise WrongUsage(f"{node} would be removed permanently: pass --yes to confirm")
-    if not typer.confirm(one_line(f"Remove {node} permanently?"), err=True):
+        raise WrongUsage(f"{nodes} would be removed permanently: pass --yes to confirm")
+    if not typer.confirm(one_line(f"Remove {nodes} permanently?"), err=True):
         raise Refused("cancelled: nothing was changed")
 
 
 def _request_change(
     action: Action,
-    member: MemberView,
+    members: Sequence[MemberView],
     topology: Topology,
     client: "Client",
     timeout_ms: int,
@@ -191,31 +211,46 @@ def _request_change(
     force: bool = False,
     accept_data_loss: bool = False,
 ) -> None:
-    """Repeat a request until the member's status reflects it. Raises: Refused, Unreachable."""
-    from zdynamo.admin.rpc import send_request
+    """Repeat a request for each member until its status reflects it. Raises: Refused, Unreachable.
 
-    id, cluster = member.record.id, topology.cluster
+    The requests are sent concurrently, so that the cluster plans one rebalance for all of them.
+    """
+
+    def unconfirmed() -> list[MemberView]:
+        return [each for each in members if _status(each.record.id, topology) not in CONFIRMING_STATUSES[action]]
+
     deadline_s = time.monotonic() + timeout_ms / 1000
-    must_send = force  # The status does not show whether a pending leave has the override.
-    while must_send or _status(id, topology) not in CONFIRMING_STATUSES[action]:
-        must_send = False
+    pending = members if force else unconfirmed()  # The status does not show whether a pending leave has the override.
+    while pending:
         if time.monotonic() > deadline_s:
             raise Unreachable(
-                f"the {action} request for {member.record.name} was not confirmed within {timeout_ms} ms: try again"
+                f"the {action} request for {member_names(pending)} was not confirmed within {timeout_ms} ms: try again"
             )
-        contact = next(each for each in topology.members if each.record.id == topology.answered_by)
-        address = contact.record.addresses.client
-        response = send_request(
-            address,
-            lambda request: ChangeMember(request, cluster, id, action, force, accept_data_loss=accept_data_loss),
-            timeout_ms,
-        )
-        if not isinstance(response, MemberChanged):
-            raise Refused(getattr(response, "reason", str(response)))
+        requests = [
+            ChangeMember(b"", topology.cluster, each.record.id, action, force, accept_data_loss=accept_data_loss)
+            for each in pending
+        ]
+        check_requests(requests, topology)
+        _send_concurrently(requests, topology, timeout_ms)
         retry_at_s = time.monotonic() + RETRY_SECONDS
-        while _status(id, topology) not in CONFIRMING_STATUSES[action] and time.monotonic() < retry_at_s:
+        while (pending := unconfirmed()) and time.monotonic() < retry_at_s:
             time.sleep(POLL_SECONDS)
             topology = client.topology(deadline_ms=timeout_ms)
+
+
+def _send_concurrently(requests: Sequence[ChangeMember], topology: Topology, timeout_ms: int) -> None:
+    """Send the requests to the node that reported the topology. Raises: Refused, Unreachable."""
+    from zdynamo.admin.rpc import send_request
+
+    contact = next(each.record for each in topology.members if each.record.id == topology.answered_by)
+
+    def send(request: ChangeMember) -> None:
+        response = send_request(contact.addresses.client, lambda id: replace(request, request=id), timeout_ms)
+        if not isinstance(response, MemberChanged):
+            raise Refused(getattr(response, "reason", str(response)))
+
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
+        list(pool.map(send, requests))
 
 
 def _status(node: NodeId, topology: Topology) -> str:
@@ -238,10 +273,11 @@ def _have_joined(nodes: set[NodeId], topology: Topology) -> bool:
     return topology.layout.step == "rest" and nodes <= topology.layout.voters
 
 
-def _is_removed(node: NodeId, topology: Topology) -> bool:
-    """Return True if the node is removed and its partitions have been rebalanced."""
+def _are_removed(nodes: set[NodeId], topology: Topology) -> bool:
+    """Return True if the nodes are removed and their partitions have been rebalanced."""
     layout = topology.layout
-    return node in topology.removed and layout.step == "rest" and all(member.id != node for member in layout.members)
+    in_layout = {member.id for member in layout.members}
+    return nodes.issubset(topology.removed) and layout.step == "rest" and nodes.isdisjoint(in_layout)
 
 
 def _show(done: str, members: Sequence[MemberView], topology: Topology, *, as_json: bool) -> None:

@@ -1,10 +1,12 @@
-"""The command `safe`, which checks whether the cluster stays available without a node."""
+"""The command `safe`, which checks whether the cluster stays available without some nodes."""
 
+from collections.abc import Sequence
 from typing import Annotated
 
 import typer
 from msgspec import to_builtins
 
+from zdynamo.admin.rebalance import join_names
 from zdynamo.admin.safety import SafetyViolation, find_violations, surviving_replicas
 from zdynamo.admin.snapshot import take_snapshot
 from zdynamo.cli.options import (
@@ -13,54 +15,74 @@ from zdynamo.cli.options import (
     JsonOption,
     NodesOption,
     TimeoutOption,
+    ZonesOption,
     connect,
-    find_member,
+    find_members,
+    node_arguments,
+    require_nodes,
 )
 from zdynamo.console import FAILED, counted, note, show_json, show_line
+from zdynamo.protocol.cluster import MemberView
 
 LISTED_MAX = 5  # Maximum partitions listed in a message.
 
 ActionArgument = Annotated[str, typer.Argument(metavar="stop|remove", help="The action to check.")]
-NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A member's name, ID or address.")]
+NodeArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members.")]
 
 
 def safe(
+    context: typer.Context,
     action: ActionArgument,
-    name: NodeArgument,
+    name: NodeArgument = "",
+    zones: ZonesOption = None,
     nodes: NodesOption = DEFAULT_NODES,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Check whether a node can be stopped or removed safely.
+    """Check whether nodes can be stopped or removed safely.
 
-    Prints the verdict. Exits with 0 if it is safe, and with 1 otherwise.
+    Prints one verdict for all selected nodes together. Exits with 0 if it is safe, and with 1 otherwise.
 
     Stopping is safe if every partition keeps enough up-to-date owners for reads and writes, and a voting majority
     for linearizable buckets. Removing also requires a majority of the owners to be up.
 
-    Example: zdynamo safe stop b; to wait until it is safe: until zdynamo safe stop b; do sleep 1; done
+    Example: zdynamo safe stop b; to wait for a zone: until zdynamo safe stop --zone east; do sleep 1; done
     """
     if action not in ("stop", "remove"):
         raise typer.BadParameter(f"{action!r} is neither stop nor remove", param_hint="stop|remove")
+    names = node_arguments(name, context)
+    require_nodes(names, zones)
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
-    member = find_member(name, snapshot.topology)
-    violations = find_violations(action, member.record.id, snapshot)  # type: ignore[arg-type]
+    members = find_members(names, zones, snapshot.topology)
+    ids = {member.record.id for member in members}
+    violations = find_violations(action, ids, snapshot)  # type: ignore[arg-type]
     if as_json:
         show_json({"safe": not violations, "dangers": to_builtins(violations)})
     elif violations:
-        note(f"{member.record.name} is needed by {summarize_violations(violations)}")
+        note(summarize_violations(members, violations))
     else:
-        replicas = f"{min(surviving_replicas(member.record.id, snapshot))} of {snapshot.topology.constants.n} replicas"
-        show_line(f"safe to {action} {member.record.name}: every partition keeps at least {replicas}")
+        replicas = f"{min(surviving_replicas(ids, snapshot))} of {snapshot.topology.constants.n} replicas"
+        show_line(f"safe to {action} {member_names(members)}: every partition keeps at least {replicas}")
     if violations:
         raise typer.Exit(FAILED)
 
 
-def summarize_violations(violations: list[SafetyViolation]) -> str:
-    """Describe the affected partitions and the reasons in one line."""
+def member_names(members: Sequence[MemberView]) -> str:
+    """List the members in a sentence, such as `a, b and c`."""
+    return join_names(member.record.name for member in members)
+
+
+def with_verb(members: Sequence[MemberView], singular: str, plural: str) -> str:
+    """Return the members' names, followed by the matching form of a verb."""
+    return f"{member_names(members)} {singular if len(members) == 1 else plural}"
+
+
+def summarize_violations(members: Sequence[MemberView], violations: list[SafetyViolation]) -> str:
+    """Describe the partitions that need the members, and the reasons, in one line."""
     partitions = sorted({partition for violation in violations for partition in violation.partitions})
     named, more = ", ".join(map(str, partitions[:LISTED_MAX])), len(partitions) - LISTED_MAX
     others = f" and {more} others" if more > 0 else ""
     reasons = "; ".join(violation.reason for violation in violations)
-    return f"{counted(len(partitions), 'partition')} ({named}{others}): {reasons}"
+    affected = f"{counted(len(partitions), 'partition')} ({named}{others})"
+    return f"{with_verb(members, 'is', 'are')} needed by {affected}: {reasons}"

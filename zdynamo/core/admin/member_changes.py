@@ -4,12 +4,15 @@ An accepted request only sets a status in the member table, and `membership/reba
 Requests are therefore idempotent, and the change continues if the client disconnects.
 """
 
+from collections.abc import Collection, Sequence
+
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.events import Effect, Now, Reply, ToRouter
 from zdynamo.core.ring.layout import owners_min
-from zdynamo.core.ring.placement import Placement
-from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused
-from zdynamo.protocol.cluster import MemberStatus, NodeId
+from zdynamo.core.ring.placement import UNAVAILABLE, Placement
+from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused, Topology
+from zdynamo.protocol.cluster import MemberStatus, MemberView, NodeId, Owners
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.layouts import MemberStatusChange
 
 STATUS: dict[str, MemberStatus] = {"join": "member", "leave": "leaving", "remove": "removed"}
@@ -23,29 +26,33 @@ class MemberChanges(Component):
 
     def on_change(self, client: bytes, request: ChangeMember, placement: Placement, now: Now) -> list[Effect]:
         """Pass a join, leave or remove request to the membership (router) thread, or refuse it."""
-        reason = _refusal_reason(request, placement)
-        if reason:
+        if reason := refusal_reason([request], placement.view):
             return [Reply(client, Refused(request.request, reason))]
         change = MemberStatusChange(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
         return [ToRouter(placement.view.cluster, placement.me, change), Reply(client, MemberChanged(request.request))]
 
 
-def _refusal_reason(request: ChangeMember, placement: Placement) -> str:
-    """Return the reason to refuse the request, or an empty string."""
-    member = placement.members.get(request.member)
-    if member is None:
-        return f"member {request.member} does not exist: see zdynamo members"
-    name = member.record.name
+def refusal_reason(requests: Sequence[ChangeMember], cluster: View | Topology) -> str:
+    """Return the reason to refuse requests that differ only in their member, or an empty string.
+
+    A node receives one request at a time. The command line checks all of its requests before it sends the first.
+    """
+    request, members = requests[0], {member.record.id: member for member in cluster.members}
+    nodes = dict.fromkeys(each.member for each in requests).keys()
+    if unknown := nodes - members.keys():
+        return f"member {min(unknown)} does not exist: see zdynamo members"
+    changed = [members[node] for node in nodes]
+    down = next((member.record.name for member in changed if member.state in UNAVAILABLE), None)
     if request.wish == "join":
-        return f"{name} is down: start it" if placement.is_down(request.member) else ""
-    others = [id for id, each in placement.members.items() if each.record.status == "member" and id != request.member]
+        return f"{down} is down: start it" if down else ""
+    others = [id for id, each in members.items() if each.record.status == "member" and id not in nodes]
     if not others:
-        return f"{name} is the only member that owns data: add another node first"
+        return f"no member other than {_names(changed)} owns data: add another node first"
     if request.wish == "remove":
-        return _removal_refusal_reason(request, name, placement)
-    if placement.is_down(request.member):
-        return f"{name} is down: start it so that it can hand off its data, or remove it (zdynamo remove {name})"
-    layout, replicas = placement.view.layout, placement.view.constants.n
+        return _removal_refusal_reason(changed, cluster, accept_data_loss=request.accept_data_loss)
+    if down:
+        return f"{down} is down: start it so that it can hand off its data, or remove it (zdynamo remove {down})"
+    layout, replicas = cluster.layout, cluster.constants.n
     if len(others) < (minimum := owners_min(layout)):
         return f"linearizable buckets need {minimum} owners, and only {len(others)} would remain: add a node first"
     if len(others) < replicas and not request.force:
@@ -53,30 +60,33 @@ def _refusal_reason(request: ChangeMember, placement: Placement) -> str:
     return ""
 
 
-def _removal_refusal_reason(request: ChangeMember, name: str, placement: Placement) -> str:
-    node, layout, up = request.member, placement.view.layout, placement.members.keys() - placement.down
-    if not placement.is_down(node):
-        return f"{name} is up: decommission it instead, so that it hands off its data (zdynamo leave {name})"
-    if request.accept_data_loss:
-        if placement.members[node].state != "down":
+def _removal_refusal_reason(removed: list[MemberView], cluster: View | Topology, *, accept_data_loss: bool) -> str:
+    layout, up = cluster.layout, {each.record.id for each in cluster.members if each.state not in UNAVAILABLE}
+    for member in removed:
+        name = member.record.name
+        if member.record.id in up:
+            return f"{name} is up: decommission it instead, so that it hands off its data (zdynamo leave {name})"
+        if accept_data_loss and member.state != "down":
             return f"other members still reach {name}: repair the network, or stop {name} first"
+    if accept_data_loss:
         return "" if layout.voters & up else "no owner is up: start one, or restore a backup"
-    lost = partitions_without(node, placement)
-    if lost:
-        return f"no other live node owns {_format_partitions(lost)}: start {name}, or another of their owners"
-    if not layout.may_change(up, placement.view.removed):
-        down = placement.names_of_down(sorted(layout.voters))
+    if lost := _partitions_without({member.record.id for member in removed}, up, layout.owners):
+        names = _names(removed)
+        return f"no other live node owns {_format_partitions(lost)}: start {names}, or another of their owners"
+    if not layout.may_change(up, cluster.removed):
+        missing = layout.voters - up
+        down = _names([each for each in cluster.members if each.record.id in missing])
         return f"a majority of the owners must be up to change the layout; down: {down}"
     return ""
 
 
-def partitions_without(node: NodeId, placement: Placement) -> list[int]:
-    """Return the partitions of `node` that have no other live owner."""
-    return [
-        partition
-        for partition, owners in enumerate(placement.readers)
-        if node in owners and all(owner == node or placement.is_down(owner) for owner in owners)
-    ]
+def _partitions_without(nodes: set[NodeId], up: set[NodeId], table: Owners) -> list[int]:
+    """Return the partitions of `nodes` that have no live owner."""
+    return [partition for partition, owners in enumerate(table) if up.isdisjoint(owners) and nodes.intersection(owners)]
+
+
+def _names(members: Collection[MemberView]) -> str:
+    return ", ".join(member.record.name for member in members)
 
 
 def _format_partitions(partitions: list[int]) -> str:
