@@ -22,13 +22,13 @@ from support.local import local
 from support.nodes import layout_changing
 from support.processes import Nodes
 from support.secured import key_file
-from support.snapshots import description, snapshot, voting_snapshot
+from support.snapshots import description, snapshot, voting_snapshot, zoned_snapshot
 
 from zdynamo.admin.documents import cluster_document, layout_document
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.http.broadcaster import RETRY_AFTER_S, STREAMS_MAX
-from zdynamo.protocol.statistics import HintsHeld
+from zdynamo.protocol.statistics import HintsHeld, RoundTrip
 from zdynamo.security.tokens import Grant, token_for
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
@@ -318,6 +318,24 @@ def test_a_missing_voting_majority_is_shown_with_its_cause(browser: Browser, ser
             "Linearizable buckets lack a voting majority. Owners are down in 1 partition: start them. "
             "Too few owners have complete data in 1 partition: run zdynamo bucket recover."
         )
+
+
+@pytest.mark.parametrize("width", [PHONE, 1280])
+def test_nodes_are_grouped_by_zone_with_round_trips_and_a_warning(browser, server, width):
+    zone = HOSTILE + LONG
+    seen = zoned_snapshot(**{zone: "bd", "west": "ac"}, down="d")
+    seen.descriptions["a"] = replace(description("a"), round_trips=(RoundTrip("b", 40, False),))
+
+    with open_page(browser, server.url, width=width, events=stream_of_snapshots(seen, seen)) as opened:
+        page = opened.page
+        rows = [f"Zone {zone}1 of 2 alive", "b:client", "d:client", "Zone west2 of 2 alive", "a:client", "c:client"]
+        expect(page.locator("#nodes tbody tr")).to_contain_text(rows)
+        expect(page.get_by_role("rowheader").last).to_contain_text(f"40 ms to {zone}")
+        expect(page.locator("[data-node=b] [data-title=RTT]")).to_have_text("40 ms")
+        expect(page.locator("#zone-warning")).to_contain_text(f"zones {zone} and west each have 2 of 4 owners")
+
+        assert (page.locator("img[src=x]").count(), opened.problems) == (0, [])
+        assert width_of(page) <= width
 
 
 def test_rebalancing_is_shown_first(browser: Browser, server: RunningServer) -> None:

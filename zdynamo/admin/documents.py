@@ -2,12 +2,14 @@
 
 from typing import Any
 
+from msgspec import to_builtins
 from msgspec.structs import asdict
 
 from zdynamo.admin.ownership import partitions_owned
 from zdynamo.admin.rates import Load, loads_between, total_load
 from zdynamo.admin.rebalance import rebalance_document
 from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.admin.zones import summarize_zones, zone_warning
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.statistics import Digests
@@ -50,12 +52,15 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
         "quorum": max((max(node.statistics.r, node.statistics.w) for node in nodes), default=0),  # 0 if none responds.
         "without_majority": {cause: len(each) for cause, each in after.missing_majorities()._asdict().items()},
         "total": total.document() if total else None,
+        "zones": to_builtins(summarize_zones(after)),
+        "zone_warning": zone_warning(topology) or None,
         "nodes": [
             {
                 **member_document(member),
                 "http": member.record.addresses.http,
                 "zone": member.record.zone,
                 "phi": round(member.phi, 2),
+                "round_trip_ms": after.round_trip_ms(member.record.id),
                 "owns": owned[member.record.id],
                 "error": after.errors.get(member.record.id),
                 **_node_status(after.descriptions.get(member.record.id), loads.get(member.record.id)),

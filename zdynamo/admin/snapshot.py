@@ -34,6 +34,11 @@ class ClusterSnapshot(NamedTuple):
         not_voting = {node: each.not_voting for node, each in self.descriptions.items() if node not in without}
         return missing_majorities(self.topology.layout, not_voting, (*self.topology.removed, *removed))
 
+    def round_trip_ms(self, node: NodeId) -> int | None:
+        """Return the round trip to a node from its nearest peer, or None if no peer has measured it."""
+        reported = (each for peer in self.descriptions.values() for each in peer.round_trips)
+        return min((each.ms for each in reported if each.peer == node), default=None)
+
     def notices(self, members: Iterable[MemberView]) -> list[str]:
         """Return the warnings that the members report, and the errors of unresponsive members not marked down."""
         lines = []

@@ -11,6 +11,7 @@ from zdynamo.admin.explanations import names_of
 from zdynamo.admin.rates import FAILED, PUT_KINDS, load_between
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot, matches_name, take_snapshot
+from zdynamo.admin.zones import Zone, summarize_zones, zone_warning
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
 from zdynamo.compat.documents import with_former_status_fields
 from zdynamo.compat.names import without_former_counters
@@ -33,6 +34,8 @@ COLUMNS = (
     "RECOVERING", "KEYS", "DISK", "FREE",
 )  # fmt: skip
 TEXT_COLUMNS = 3  # Number of leading text columns. The rest are numeric.
+ZONE_COLUMNS = ("ZONE", "ALIVE", "OWNS", "FIRST OF", "RTT MS TO OTHER ZONES")
+ROUND_TRIPS_MAX = 5  # The nearest zones that are listed with their round trip.
 UNKNOWN = dict.fromkeys(  # JSON fields that are null for an unresponsive node.
     (
         "engine",
@@ -65,7 +68,9 @@ def status(
     kept for other nodes. DIFFER counts partitions known to differ from another owner, and RECOVERING those that may be
     missing records.
 
-    Rebalance progress and warnings follow the table.
+    If the cluster has zones, nodes are grouped by zone, and a second table has a row for each zone. OWNS counts its
+    partition replicas, and FIRST OF the partitions whose linearizable writes it proposes. Rebalance progress and
+    warnings come last.
 
     Example: zdynamo status; for one node: zdynamo status node-2
     """
@@ -82,18 +87,40 @@ def status(
         for member in members:
             show_table(("", member.record.name), list(_details(member, snapshot)), right=(member.record.name,))
     else:
-        show_table(COLUMNS, [row(member, snapshot) for member in members], right=COLUMNS[TEXT_COLUMNS:])
-        if change := current_rebalance(snapshot):
-            show_line(summarize_rebalance(change))
+        show_cluster(snapshot)
     for notice in snapshot.notices(members):
         print(one_line(notice))
+
+
+def show_cluster(snapshot: ClusterSnapshot) -> None:
+    """Print the tables of nodes and zones, the rebalance and the warning about zones."""
+    if zones := summarize_zones(snapshot):
+        members = sorted(snapshot.members, key=lambda member: member.record.zone)
+        rows = [(member.record.name, member.record.zone or "-", *row(member, snapshot)[1:]) for member in members]
+        show_table(("NAME", "ZONE", *COLUMNS[1:]), rows, right=COLUMNS[TEXT_COLUMNS:])
+        show_line("")
+        show_table(ZONE_COLUMNS, map(_zone_row, zones), right=ZONE_COLUMNS[1:-1])
+    else:
+        show_table(COLUMNS, [row(member, snapshot) for member in snapshot.members], right=COLUMNS[TEXT_COLUMNS:])
+    if change := current_rebalance(snapshot):
+        show_line(summarize_rebalance(change))
+    if warning := zone_warning(snapshot.topology):
+        show_line(f"warning: {warning}")
+
+
+def _zone_row(zone: Zone) -> tuple[object, ...]:
+    round_trips = [f"{each.zone or '-'}: {each.ms}" for each in zone.round_trips]
+    if len(round_trips) > ROUND_TRIPS_MAX:
+        round_trips[ROUND_TRIPS_MAX:] = ["..."]
+    return zone.name or "-", f"{zone.alive} of {zone.nodes}", zone.owns, zone.first_of, ", ".join(round_trips) or "-"
 
 
 def document(member: MemberView, snapshot: ClusterSnapshot) -> dict[str, Any]:
     """Return a member's JSON status. The statistics are null if the node did not respond."""
     id = member.record.id
     node = snapshot.descriptions.get(id)
-    return {**member_document(member), "error": snapshot.errors.get(id), **(_document(node) if node else UNKNOWN)}
+    named = {**member_document(member), "zone": member.record.zone}
+    return {**named, "error": snapshot.errors.get(id), **(_document(node) if node else UNKNOWN)}
 
 
 def _document(node: NodeDescription) -> dict[str, Any]:
@@ -119,7 +146,7 @@ def row(member: MemberView, snapshot: ClusterSnapshot) -> tuple[object, ...]:
     node = snapshot.descriptions.get(member.record.id)
     if node is None:
         return (*named, *("-",) * (len(COLUMNS) - TEXT_COLUMNS))
-    load = load_between(None, node)
+    load, round_trip_ms = load_between(None, node), snapshot.round_trip_ms(node.id)
     outcomes = [counts.outcomes for counts in node.statistics.requests]
     return (
         *named,
@@ -128,17 +155,12 @@ def row(member: MemberView, snapshot: ClusterSnapshot) -> tuple[object, ...]:
         short_count(sum(each.get(outcome, 0) for each in outcomes for outcome in FAILED)),
         short_latency(*load.latency(*PUT_KINDS)),
         short_latency(*load.latency("get")),
-        min(_round_trips_to(node, snapshot), default="-"),
+        "-" if round_trip_ms is None else round_trip_ms,
         short_count(sum(hints.count for hints in node.hints)),
         node.counters.get("compare.known", 0),
         node.counters.get("partitions.recovering", 0),
         *_sizes(node.statistics.store),
     )
-
-
-def _round_trips_to(node: NodeDescription, snapshot: ClusterSnapshot) -> list[int]:
-    """Return the round trips that the other nodes measure to this one, in milliseconds."""
-    return [each.ms for other in snapshot.descriptions.values() for each in other.round_trips if each.peer == node.id]
 
 
 def _sizes(store: StoreSizes) -> tuple[str, str, str]:
@@ -153,6 +175,8 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
     yield "address", member.record.addresses.client
     yield "id", member.record.id
     yield "state", member.state
+    if member.record.zone:
+        yield "zone", member.record.zone
     node = snapshot.descriptions.get(member.record.id)
     if node is None:
         return

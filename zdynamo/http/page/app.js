@@ -25,6 +25,7 @@ listen({
     const colours = coloursOf(snapshot.nodes);
     headline(snapshot);
     warnOfMajorities(snapshot.without_majority);
+    warnOfZones(snapshot.zone_warning);
     ring.show(snapshot, colours);
     nodes.show(snapshot, colours);
     activity.show(snapshot);
@@ -51,6 +52,11 @@ function warnOfMajorities({ down, incomplete } = {}) {
   ].filter(Boolean);
   byId("majority").hidden = !causes.length;
   setText(byId("majority"), causes.length ? ["Linearizable buckets lack a voting majority.", ...causes].join(" ") : "");
+}
+
+function warnOfZones(warning) {
+  byId("zone-warning").hidden = !warning;
+  setText(byId("zone-warning"), warning ? `Warning: ${warning}.` : "");
 }
 
 function headline(snapshot) {

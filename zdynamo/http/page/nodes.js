@@ -1,4 +1,4 @@
-// The table of members, with their state and load.
+// The table of members, with their state and load, grouped by zone.
 
 import { html, setText, table } from "./dom.js";
 import { bytes, count, ms, plural, duration, stateOf } from "./format.js";
@@ -7,6 +7,7 @@ const COLUMNS = [
   { title: "Node" }, { title: "State" }, { title: "Busy" },
   { title: "Puts/s", number: true }, { title: "Gets/s", number: true },
   { title: "Put p99", number: true }, { title: "Get p99", number: true },
+  { title: "RTT", number: true, minor: true },
   { title: "Failed/s", number: true }, { title: "Hints", number: true },
   { title: "Owns", number: true, minor: true }, { title: "Keys", number: true }, { title: "Disk", number: true },
 ];
@@ -14,6 +15,7 @@ const COLUMNS = [
 // Puts include atomic operations and updates of counters, sets and maps.
 const puts = ({ requests_per_s: rates }) => rates.put + (rates.mutate ?? 0) + (rates.modify ?? 0);
 
+const ROUND_TRIPS_MAX = 5;  // The nearest zones that are listed with their round trip.
 const HOST_PORT = /^([\w.-]+|\[[\da-f:.]+\]):\d+$/i;
 
 export class Nodes {
@@ -28,7 +30,8 @@ export class Nodes {
 
   show(snapshot, colours) {
     const updated = table("Nodes", COLUMNS, snapshot.nodes.map(node => row(node, colours)));
-    [...updated.tBodies[0].rows].forEach((line, index) => {
+    const body = updated.tBodies[0], lines = [...body.rows];
+    lines.forEach((line, index) => {
       const node = snapshot.nodes[index];
       line.classList.add(stateOf(node).name);
       line.dataset.node = node.name;
@@ -36,6 +39,9 @@ export class Nodes {
       line.addEventListener("pointerenter", () => this.#highlight(node.id));
       line.addEventListener("pointerleave", () => this.#highlight(null));
     });
+    for (const zone of snapshot.zones ?? []) {
+      body.append(zoneHeading(zone), ...lines.filter((_, index) => snapshot.nodes[index].zone === zone.name));
+    }
     if (this.#table && hasSameNodes(this.#table, updated)) updateCells(this.#table, updated);
     else this.#container.replaceChildren(this.#table = updated);
     const alive = snapshot.nodes.filter(node => node.state === "alive").length;
@@ -55,12 +61,25 @@ function updateCells(table, updated) {
   });
 }
 
+/** Nodes measure round trips in whole milliseconds. */
+const roundTrip = time => time === null || time === undefined ? "–" : `${time || "<1"} ms`;
+
+function zoneHeading({ name, nodes, alive, first_of: firstOf, round_trips: roundTrips }) {
+  const facts = [
+    `${alive} of ${nodes} alive`,
+    `first owner of ${plural(firstOf, "partition")}`,
+    ...roundTrips.slice(0, ROUND_TRIPS_MAX).map(each => `${roundTrip(each.ms)} to ${each.zone || "no zone"}`),
+  ];
+  const title = html("b", {}, html("bdi", {}, name ? `Zone ${name}` : "No zone"));
+  const cell = html("th", { role: "rowheader", colspan: COLUMNS.length }, title, ...facts.map(fact => html("span", {}, fact)));
+  return html("tr.zone-heading", { role: "row", "data-id": `zone ${name}` }, cell);
+}
+
 function row(node, colours) {
   const swatch = html("span.swatch", { "aria-hidden": "true" });
   swatch.style.background = colours.get(node.id);
-  const where = [node.zone && `zone ${node.zone}`, node.address].filter(Boolean).join(" · ");
   const name = html("div.node-name", {}, swatch,
-    html("div", {}, html("b", {}, dashboardLink(node)), html("small.soft", { title: node.id }, where)));
+    html("div", {}, html("b", {}, dashboardLink(node)), html("small.soft", { title: node.id }, node.address)));
   const { mark, about, name: stateClass } = stateOf(node);
   const up = node.uptime_ms ? `up ${duration(node.uptime_ms)}, phi ${node.phi}` : about;
   const state = html(`span.state.${stateClass}`, { title: up }, html("span", { "aria-hidden": "true" }, `${mark} `), node.state,
@@ -69,7 +88,7 @@ function row(node, colours) {
   const hints = node.hints ? count(node.hints.reduce((sum, hint) => sum + hint.count, 0)) : "–";
   return [
     name, state, load ? meter(load.busy) : "–", count(load ? puts(load) : null), count(load?.requests_per_s.get),
-    ms(latency.put?.p99), ms(latency.get?.p99), count(load?.failed_per_s), hints,
+    ms(latency.put?.p99), ms(latency.get?.p99), roundTrip(node.round_trip_ms), count(load?.failed_per_s), hints,
     count(node.owns), count(node.store?.keys),
     node.store && node.store.free_bytes >= 0 ? bytes(node.store.disk_bytes) : "–",
   ];

@@ -1,0 +1,88 @@
+"""The zones of a cluster: their members, the round trips between them, and whether the cluster depends on one."""
+
+from collections import Counter, defaultdict
+from statistics import median_low
+
+from msgspec import Struct
+
+from zdynamo.admin.ownership import partitions_owned
+from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.protocol.client import Topology
+
+
+class ZoneRoundTrip(Struct):
+    """The median of the round trips that the nodes of one zone measure to the nodes of another."""
+
+    zone: str
+    ms: int
+
+
+class Zone(Struct):
+    """The members that have the same `node.zone`. The name is empty for those that have not set it."""
+
+    name: str
+    nodes: int
+    alive: int
+    owns: int  # Partition replicas.
+    first_of: int  # Partitions whose first owner, which proposes their linearizable writes, is in this zone.
+    round_trips: list[ZoneRoundTrip]  # To the other zones, nearest first.
+
+
+def summarize_zones(snapshot: ClusterSnapshot) -> list[Zone]:
+    """Return the zones by name, or an empty list if no member has a zone."""
+    topology = snapshot.topology
+    names = sorted({member.record.zone for member in topology.members})
+    if not any(names):
+        return []
+    owned, first = partitions_owned(topology.owners), Counter(owners[0] for owners in topology.owners if owners)
+    zones = []
+    for name in names:
+        members = [member for member in topology.members if member.record.zone == name]
+        zones.append(
+            Zone(
+                name,
+                nodes=len(members),
+                alive=sum(member.state == "alive" for member in members),
+                owns=sum(owned[member.record.id] for member in members),
+                first_of=sum(first[member.record.id] for member in members),
+                round_trips=_round_trips_from(name, snapshot),
+            )
+        )
+    return zones
+
+
+def _round_trips_from(zone: str, snapshot: ClusterSnapshot) -> list[ZoneRoundTrip]:
+    zone_of = {member.record.id: member.record.zone for member in snapshot.topology.members}
+    samples_ms = defaultdict[str, list[int]](list)
+    for node, description in snapshot.descriptions.items():
+        for each in description.round_trips if zone_of[node] == zone else ():
+            if zone_of.get(each.peer, zone) != zone:
+                samples_ms[zone_of[each.peer]].append(each.ms)
+    round_trips = [ZoneRoundTrip(other, median_low(samples)) for other, samples in samples_ms.items()]
+    return sorted(round_trips, key=lambda each: (each.ms, each.zone))
+
+
+def zone_warning(topology: Topology) -> str:
+    """Return a warning if one of several zones has at least half of the owners, or else an empty string.
+
+    The other owners then have no majority to change the layout. One of two zones always has half, so the remedy for
+    them is a third zone. A cluster in a single zone does not expect to survive its loss, and gets no warning.
+    """
+    voters = topology.layout.voters
+    owners = Counter(sorted(member.record.zone for member in topology.members if member.record.id in voters))
+    if len(owners) < 2:
+        return ""
+    (zone, count), (second, second_count) = owners.most_common(2)
+    missing = 2 * count - owners.total() + 1
+    if missing <= 0:
+        return ""
+    share = f"{count} of {owners.total()} owners"
+    if not zone:
+        return f"{share} have no zone, and count as a single zone: set node.zone on them"
+    subject = f"zone {zone} has {share}, so its loss"
+    if count == second_count:
+        subject = f"zones {zone} and {second} each have {share}, so the loss of either"
+    nodes = f"{missing} node{'s' * (missing > 1)}"
+    if len(owners) > 2:
+        return f"{subject} would block membership changes: add {nodes} in the other zones"
+    return f"{subject} would block membership changes and linearizable buckets: add {nodes} in a third zone"
