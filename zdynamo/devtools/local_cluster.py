@@ -11,7 +11,7 @@ import socket
 import string
 import subprocess
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -49,6 +49,7 @@ class Child:
         self.port = port
         self.address = f"{HOST}:{port}"
         self.redis_port = 0  # If zero, the node has no Redis port.
+        self.zone = ""  # If empty, the configuration decides.
         self.tls = False  # Whether the sidecars have a certificate.
         self.data = folder / name
         self.log = folder / f"{name}.log"
@@ -72,11 +73,12 @@ class Child:
         """Start the process; its output goes to the log."""
         ports = [f"--{kind}port={self.port + step}" for step, kind in enumerate(("", "peer-", "gossip-", "http-"))]
         ports += [f"--redis-port={self.redis_port}"] if self.redis_port else []
+        named = ["--name", self.name, *([f"--zone={self.zone}"] if self.zone else [])]
         self.log.parent.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as log:
             self._log_offset = log.tell()
             self.process = subprocess.Popen(
-                [*self.program, "start", "--stop-with-stdin", "--name", self.name, *ports, *self.flags, *flags],
+                [*self.program, "start", "--stop-with-stdin", *named, *ports, *self.flags, *flags],
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
@@ -163,16 +165,19 @@ class LocalCluster:
         names: Sequence[str] = string.ascii_lowercase,
         redis_port: int = 0,
         tls: bool = False,
+        zones: Sequence[str] = (),
     ) -> None:
         """Define the nodes without starting them.
 
         HTTP is off by default, so that sidecars do not disturb benchmarks. If `redis_port` is not zero, the nodes serve
-        Redis on consecutive ports from that one. Set `tls` if the nodes are configured with a certificate.
+        Redis on consecutive ports from that one. Set `tls` if the nodes are configured with a certificate. `zones`
+        has the zone of each node, if any.
         """
         self.children = [Child(name, port + PORTS_PER_NODE * at, folder) for at, name in enumerate(names[:nodes])]
         for at, child in enumerate(self.children):
             child.redis_port = redis_port + at if redis_port else 0
             child.tls = tls
+            child.zone = zones[at] if zones else ""
         self._memory = memory
         self._flags = list(flags) if http else [*flags, "--http=off"]
         self._min_members = nodes  # Every node is an owner before the first put.
@@ -292,12 +297,32 @@ def node_names(folder: Path, count: int | None) -> list[str]:
     return [*existing, *(name for name in letters if name not in existing)][: count or len(existing)]
 
 
+def new_zones(nodes: int, count: int) -> list[str]:
+    """Return the zone of each node, if the nodes take turns among `count` zones."""
+    return [f"site-{at % count + 1}" for at in range(nodes)]
+
+
+def saved_zones(names: Sequence[str], folder: Path) -> list[str]:
+    """Return the zone in which each node last ran. A new node gets the zone with the fewest nodes."""
+    records = sorted(_saved_records(folder), key=lambda record: (record.status != "removed", record.version))
+    saved = {record.name: record.zone for record in records}
+    zones = {name: saved[name] for name in names if name in saved}
+    for name in names:
+        sizes = Counter(zones.values())
+        zones.setdefault(name, min(sorted(sizes), key=sizes.__getitem__, default=""))
+    return [zones[name] for name in names]
+
+
 def saved_names(folder: Path) -> tuple[set[str], set[str]]:
     """Return the names of the current and the removed members, according to the data directories in `folder`."""
-    records = [record for path in folder.glob(f"*/{IDENTITY}") for record in _saved_members(path.parent)]
+    records = _saved_records(folder)
     removed_ids = {record.id for record in records if record.status == "removed"}
     members = {record.name for record in records if record.id not in removed_ids}
     return members, {record.name for record in records} - members
+
+
+def _saved_records(folder: Path) -> list[MemberRecord]:
+    return [record for path in folder.glob(f"*/{IDENTITY}") for record in _saved_members(path.parent)]
 
 
 def _saved_members(data: Path) -> list[MemberRecord]:

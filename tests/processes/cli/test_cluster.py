@@ -345,6 +345,24 @@ def test_a_port_in_use_is_named_in_a_one_line_error(cluster: Local) -> None:
 
 
 @pytest.mark.slow
+def test_local_spreads_nodes_over_zones_and_keeps_them_across_a_restart(tmp_path: Path) -> None:
+    flags = f"--data={tmp_path}", f"--port={free_ports(4)}"
+    with local(*flags, "--zones=2") as cluster:
+        first = [node["zone"] for node in cluster.json("status")]
+        assert b"warning: zone site-1 has 2 of 3 owners" in cluster.run("status").stdout
+
+    with local(*flags, nodes=4) as cluster:
+        assert first == ["site-1", "site-2", "site-1"]
+        assert [node["zone"] for node in cluster.json("status")] == [*first, "site-2"]
+
+
+def test_local_refuses_more_zones_than_nodes() -> None:
+    done = zdynamo("local", "--memory", "--nodes=2", "--zones=3")
+
+    assert (done.returncode, done.stderr.count(b"\n")) == (2, 1)
+    assert b"each zone needs a node" in done.stderr
+
+
 def test_the_command_that_local_prints_restarts_a_dead_node(tmp_path: Path) -> None:
     with local("--data", str(tmp_path / "my data"), f"--port={free_ports(3)}") as cluster:
         os.kill(cluster.nodes[1]["pid"], signal.SIGKILL)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from zdynamo.cli.options import JsonOption, path_parser
-from zdynamo.console import as_usage, note, show_json
+from zdynamo.console import as_usage, note, show_json, show_line
 from zdynamo.errors import ConfigError
 from zdynamo.system.processes import program, signal_name
 
@@ -65,22 +65,28 @@ def local(
             help="The first node's Redis port. Each further node adds 1. Default: off.",
         ),
     ] = None,
+    zones: Annotated[
+        int | None,
+        typer.Option(
+            "--zones", metavar="N", min=1, max=26, help="Spread the nodes over N zones. Default: the zones in --data."
+        ),
+    ] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Run a cluster on this machine, until Ctrl-C.
 
     Data persists across restarts with the same --data directory. A node that exits is reported but not restarted.
 
-    Example: zdynamo local --nodes 3 --data data
+    Example: zdynamo local --nodes 3 --data data; for three sites: zdynamo local --nodes 6 --zones 3
     """
     if memory and data is not None:
         raise typer.BadParameter("cannot be combined with --memory, which stores nothing on disk", param_hint="--data")
-    from zdynamo.devtools.local_cluster import DEFAULT_COUNT, LocalCluster, check_folders, check_ports, node_names
+    from zdynamo.devtools.local_cluster import LocalCluster, check_folders, check_ports
 
     settings = _load_settings(config)
     http, tls = settings.node.http == "process", bool(settings.security.http_certificate)
     redis_port = settings.node.redis_port if redis_port is None else redis_port
-    names = list(ascii_lowercase[: nodes or DEFAULT_COUNT]) if memory else node_names(data or DEFAULT_DATA, nodes)
+    names, node_zones = _choose_nodes(None if memory else data or DEFAULT_DATA, nodes, zones, settings)
     nodes = len(names)
     with as_usage(ConfigError):
         check_ports(nodes, port, redis_port)
@@ -92,16 +98,9 @@ def local(
     signal.signal(signal.SIGINT, signal.default_int_handler)  # Background jobs of scripts start with SIGINT ignored.
     try:
         with LocalCluster(
-            nodes=nodes,
-            port=port,
-            folder=folder,
-            memory=memory,
-            flags=flags,
-            http=http,
-            names=names,
-            redis_port=redis_port,
-            tls=tls,
-        ) as cluster:
+            nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http, names=names,
+            redis_port=redis_port, tls=tls, zones=node_zones,
+        ) as cluster:  # fmt: skip
             cluster.start()
             starting = "1 node is starting; its log" if nodes == 1 else f"{nodes} nodes are starting; their logs"
             note(f"{starting}: {folder}/*.log")
@@ -112,6 +111,24 @@ def local(
         note("stopped")
         if memory:
             shutil.rmtree(folder, ignore_errors=True)
+
+
+def _choose_nodes(
+    folder: Path | None, nodes: int | None, zones: int | None, settings: "Config"
+) -> tuple[list[str], list[str]]:
+    """Return the name and the zone of each node. `folder` is None if the nodes store nothing."""
+    from zdynamo.devtools.local_cluster import DEFAULT_COUNT, new_zones, node_names, saved_zones
+
+    def names_of(count: int | None) -> list[str]:
+        return node_names(folder, count) if folder else list(ascii_lowercase[: count or DEFAULT_COUNT])
+
+    names = names_of(nodes)
+    if not zones:
+        return names, saved_zones(names, folder) if folder and not settings.node.zone else []
+    if nodes and zones > nodes:
+        raise typer.BadParameter(f"each zone needs a node: use at most {nodes}, or raise --nodes", param_hint="--zones")
+    names = names if zones <= len(names) else names_of(zones)
+    return names, new_zones(len(names), zones)
 
 
 def _load_settings(config: Path | None) -> "Config":
@@ -152,6 +169,7 @@ def _report_ready(cluster: "LocalCluster", as_json: bool, http: bool, redis: dic
             {
                 "name": child.name,
                 "address": child.address,
+                "zone": child.zone or None,
                 "http": served.get(child.name),
                 "redis": redis.get(child.name),
                 "pid": child.process.pid,
@@ -162,6 +180,8 @@ def _report_ready(cluster: "LocalCluster", as_json: bool, http: bool, redis: dic
         ]
         show_json({"ready": cluster.addresses, "nodes": nodes})
         return
+    for zone in sorted({child.zone for child in cluster.children} - {""}):
+        show_line(f"{zone}: {' '.join(child.name for child in cluster.children if child.zone == zone)}")
     if served:
         print(f"HTTP API and dashboard: {' '.join(served.values())}", flush=True)
     if redis:
@@ -195,4 +215,5 @@ def _restart_hint(child: "Child", flags: tuple[str, ...]) -> str:
         return "it is no longer a member of the cluster"
     identity = ("--name", child.name, "--port", str(child.port), "--data", str(child.data))
     redis = ("--redis-port", str(child.redis_port)) if child.redis_port else ()
-    return f"to restart it, run: {program()} start {shlex.join([*identity, *redis, *flags])}"
+    zone = ("--zone", child.zone) if child.zone else ()
+    return f"to restart it, run: {program()} start {shlex.join([*identity, *zone, *redis, *flags])}"
