@@ -74,7 +74,9 @@ def value_fields(found: "Value", warn: Warn | None = None) -> dict[str, Any]:
 
 def event_fields(event: "WatchEvent", warn: Warn | None = None) -> dict[str, Any]:
     """Return the JSON fields of a watch event. A put whose value cannot be decoded has `error` instead of the value."""
-    fields = {} if event.key is None else {"key": json_value(event.key)}
+    if event.key is None:
+        return {"error": str(event.error)} if event.error else {}
+    fields = {"key": json_value(event.key)}
     try:
         if found := event.found:
             fields |= {**value_fields(found, warn), "context": encode_context(found.context)}

@@ -1,9 +1,9 @@
-"""The file of `watch --state`, which lists the version of each key that has been printed."""
+"""The file of `watch --state`, which lists the version of each key that has been delivered."""
 
 import json
 import os
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -19,11 +19,21 @@ FILE_BYTES_MAX = 2**30  # A larger file is refused.
 REMEDY = "pass another file, or delete this one to start from the current state"
 
 
+class Revision(NamedTuple):
+    """The delivered state of a key."""
+
+    version: str
+    content: str = ""  # Like the version, but unaffected by expiry times. Release 0.3 did not save it.
+
+    def __str__(self) -> str:
+        return "/".join(filter(None, self))
+
+
 class SavedState(Struct, forbid_unknown_fields=True):
     """The content of the file. It is one JSON document, so a truncated file is never valid."""
 
     bucket: str
-    known: list[tuple[Any, str]]  # Each key with its version.
+    known: list[tuple[Any, str]]  # Each key with its `Revision`.
     key: Any = None
     prefix: Any = None
 
@@ -35,7 +45,7 @@ class SavedState(Struct, forbid_unknown_fields=True):
 
 
 class StateFile:
-    """The printed versions of one key or prefix, and the file that stores them."""
+    """The delivered versions of one key or prefix, and the file that stores them."""
 
     def __init__(self, path: Path, bucket: str, key: bytes | None, prefix: bytes | None) -> None:
         """Load the file. A missing or blank file lists no keys.
@@ -47,35 +57,40 @@ class StateFile:
         self._path = Path(os.path.realpath(path))  # Replacing a symbolic link would leave its target outdated.
         self._empty = SavedState(bucket, [], json_value(key), json_value(prefix))
         self._is_watched = lambda each: each == key if prefix is None else each.startswith(prefix)
-        self._is_saved = False
+        self.is_saved = False
         try:
-            self.known = self._load()
+            self.revisions = self._load()
         except OSError as error:
             raise WrongUsage(f"cannot read the state file {path}: {error.strerror}") from None
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise WrongUsage(f"{path} is damaged or is not a state file ({error}): {REMEDY}") from None
 
-    def record(self, key: bytes, version: str | None) -> None:
-        """Record a key's version, or its deletion if `version` is None."""
-        self._is_saved = False
-        if version is None:
-            self.known.pop(key, None)
+    @property
+    def known(self) -> dict[bytes, str]:
+        """The versions from which a watch resumes."""
+        return {key: revision.version for key, revision in self.revisions.items()}
+
+    def record(self, key: bytes, revision: Revision | None) -> None:
+        """Record a key's revision, or its deletion if `revision` is None."""
+        self.is_saved = False
+        if revision is None:
+            self.revisions.pop(key, None)
         else:
-            self.known[key] = version
+            self.revisions[key] = revision
 
     def save(self) -> None:
         """Replace the file atomically, unless it is up to date. Raises: ZdynamoError."""
-        if self._is_saved:
+        if self.is_saved:
             return
-        known = [(json_value(key), version) for key, version in self.known.items()]
+        known = [(json_value(key), str(revision)) for key, revision in self.revisions.items()]
         document = msgspec.structs.asdict(self._empty) | {"known": known}
         try:
             write_atomically(self._path, json.dumps(document).encode() + b"\n")
         except OSError as error:
             raise ZdynamoError(f"cannot write the state file {self._name}: {error.strerror}") from None
-        self._is_saved = True
+        self.is_saved = True
 
-    def _load(self) -> dict[bytes, str]:
+    def _load(self) -> dict[bytes, Revision]:
         if not self._path.exists():
             return {}
         if not self._path.is_file():  # Saving would replace a device or a pipe.
@@ -87,7 +102,7 @@ class StateFile:
         saved = msgspec.json.decode(text, type=SavedState)
         if saved.selection != self._empty.selection:
             raise WrongUsage(f"{self._name} is the state of {saved.selection}, not {self._empty.selection}: {REMEDY}")
-        known = {decode_key(key): version for key, version in saved.known}
+        known = {decode_key(key): Revision(*text.split("/", 1)) for key, text in saved.known}
         if not all(map(self._is_watched, known)):
             raise ValueError(f"a listed key is outside {saved.selection}")
         return known

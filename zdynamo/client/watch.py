@@ -36,6 +36,8 @@ class BaseWatch(ABC):
     """
 
     def __init__(self, client: BaseClient, scope: Scope, known: Known | None, resolver: Resolver | None) -> None:
+        if resolver is not None and not callable(resolver):
+            raise TypeError(f"resolver must be a function that merges siblings, not {type(resolver).__name__}")
         self._client = client
         self._scope = scope
         self._resolver = resolver

@@ -1,13 +1,15 @@
 """The command `watch`."""
 
 import codecs
+import io
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout, suppress
 from pathlib import Path
 
 import pytest
@@ -15,9 +17,12 @@ from harness.cluster import wait_until
 from support.cli import ENVIRONMENT
 from support.ipc_cluster import IpcCluster, ipc_cluster
 
-from zdynamo.cli.watch_state import StateFile
+from zdynamo.cli.commands.watch import watch
+from zdynamo.cli.watch_consumers import Reader
+from zdynamo.cli.watch_state import Revision, StateFile
 from zdynamo.client import Client
 from zdynamo.console import WrongUsage
+from zdynamo.keyspace import partition_of
 
 WITHIN_S = 60
 
@@ -98,6 +103,84 @@ def test_a_state_file_resumes_with_only_the_differences(cluster: IpcCluster, db:
     assert len(StateFile(tmp_path / "state", "default", None, b"resume/").known) == 3
 
 
+def test_only_json_has_events_that_change_only_a_ttl(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
+    arguments = ("--prefix", "ttl/", "--state", str(tmp_path / "state"))
+    db.put("ttl/renewed", 1, ttl_ms=3_600_000)
+    lines_of(cluster, 1, *arguments)
+    db.touch("ttl/renewed", ttl_ms=7_200_000)
+    assert len(lines_of(cluster, 1, *arguments, "--json")) == 1
+    db.touch("ttl/renewed", ttl_ms=9_000_000)
+    keys = (f"ttl/{number}" for number in range(1_000))
+    later = next(key for key in keys if partition(db, key) > partition(db, "ttl/renewed"))  # It is read later.
+    db.put(later, 2)
+
+    assert lines_of(cluster, 1, *arguments) == [f"put {later} 2"]
+
+
+def partition(db: Client, key: str) -> int:
+    return partition_of(b"default", key.encode(), db.topology().constants.partitions)
+
+
+@pytest.mark.parametrize("connect", [os.pipe, lambda: [end.detach() for end in socket.socketpair()]])
+def test_only_the_lines_that_the_reader_has_taken_are_saved(tmp_path: Path, connect) -> None:
+    reading, writing = connect()
+    with os.fdopen(writing, "w") as output, redirect_stdout(output):
+        reader = Reader(StateFile(tmp_path / "state", "default", None, b""), wait_s=0)
+        for key in (b"kept", b"deleted"):
+            reader.send(key)
+            reader.record(key, Revision("1"))
+            os.read(reading, 100)
+        reader.send(b"delete deleted")
+        reader.record(b"deleted", None)
+        reader.record(b"hidden", Revision("1"))
+        reader.save()
+        os.close(reading)
+        reader.save()
+
+    assert StateFile(tmp_path / "state", "default", None, b"").known == {b"kept": "1", b"deleted": "1"}
+
+
+@pytest.mark.slow
+def test_a_reader_that_buffers_and_exits_loses_no_later_event(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
+    arguments = ("--prefix", "pipe/", "--state", str(tmp_path / "state"))
+    db.put_many({f"pipe/{number}": 1 for number in range(20)})
+    command = [sys.executable, "-m", "zdynamo", "watch", "--node", cluster.address("a"), *arguments]
+
+    with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as process:
+        first = [process.stdout.readline().rstrip() for _ in range(5)]
+        process.stdout.close()
+
+    assert (process.returncode, len({*first, *lines_of(cluster, 15, *arguments)})) == (0, 20)
+
+
+def test_a_change_that_could_not_be_sent_is_not_saved(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
+    class Broken(io.BytesIO):
+        def write(self, data):
+            raise BrokenPipeError
+
+    db.put("unsent", 1)
+
+    with redirect_stdout(io.TextIOWrapper(Broken())), suppress(OSError):
+        watch("unsent", nodes=[cluster.address("a")], state_path=tmp_path / "state")
+
+    assert StateFile(tmp_path / "state", "default", b"unsent", None).known == {}
+
+
+@pytest.mark.slow
+def test_an_event_is_repeated_until_its_command_succeeds(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
+    arguments = ("exec", "--state", str(tmp_path / "state"))
+    db.put("exec", "$(false)")
+
+    failed = cluster.run("watch", *arguments, "--exec", "exit 7")
+    lines_of(cluster, 1, *arguments, "--exec", f"cat >> {tmp_path}/log")
+    db.delete("exec")
+    lines_of(cluster, 1, *arguments, "--json", "--exec", f"cat >> {tmp_path}/log")
+
+    assert (failed.returncode, "exited with code 7" in failed.stderr) == (1, True)
+    put, delete = (tmp_path / "log").read_text().splitlines()
+    assert (put, json.loads(delete)["type"]) == ('put exec "$(false)"', "delete")
+
+
 def test_json_lines_have_a_type(cluster: IpcCluster, db: Client) -> None:
     db.put("json", [1])
 
@@ -126,6 +209,8 @@ def test_the_end_of_the_duration_is_an_error_only_before_the_count(
         (("k", "--count", "0"), 2, "--count"),
         (("",), 1, "key"),
         (("k", "-r", "9"), 1, "r "),
+        (("--prefix", "none", "--pr", "9"), 1, "pr is 9"),
+        (("k", "--exec", " "), 2, "is empty"),
         (("k", "--state", "/dev/null/state"), 1, "cannot write the state file"),
     ],
 )
@@ -139,7 +224,7 @@ def test_bad_arguments_get_one_line(cluster: IpcCluster, arguments: tuple[str, .
 @pytest.fixture
 def saved(tmp_path: Path) -> Path:
     state = StateFile(tmp_path / "state", "default", None, b"a")
-    state.record(b"a\xff", "v1")
+    state.record(b"a\xff", Revision("v1"))
     state.save()
     return tmp_path / "state"
 

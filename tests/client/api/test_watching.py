@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from support.nodes import LoneNode, request_id, responses, view
 
 from zdynamo import errors
+from zdynamo.admin.json_values import event_fields
 from zdynamo.client.api.watching import Watcher, scope_of
 from zdynamo.client.api.watching.scan import PAGES_MAX
 from zdynamo.client.api.watching.watcher import LIST_AHEAD_MAX, READ_AHEAD_BYTES, READ_AHEAD_MAX, RESYNC_MS
@@ -288,11 +289,20 @@ def test_failed_reads_are_retried_and_make_the_watch_stale_but_never_delete():
     script.notify(b"k")
     assert script.run(9_999) == []
     assert script.run(1) == [("stale", None)]
+    assert event_fields(script.events[0]) == {"error": str(errors.QuorumNotMet(2, 1, ""))}
     assert script.run(60_000) == []
     assert len(script.reads) < 45
     script.results[b"k"] = found(b"2")
 
     assert script.run(2_000) == [("put", b"k"), ("synced", None)]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"), [({"pr": 9}, "pr is 9"), ({"r": 4}, "r is 4"), ({"prefix": "k" * 5_000}, "5000 bytes")]
+)
+def test_arguments_are_refused_even_if_no_key_has_the_prefix(arguments, message):
+    with pytest.raises(errors.Refused, match=message):
+        Script(**{"prefix": "k", **arguments}).run(1_000)
 
 
 def test_a_partition_that_cannot_be_listed_delays_only_its_own_keys():

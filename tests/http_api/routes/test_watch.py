@@ -297,3 +297,11 @@ def test_the_server_ends_its_streams_when_it_stops(cluster: InProcessCluster) ->
 
     with pytest.raises(Problem, match="shutting down"):
         server.server.state.watch_streams.add(lambda: None)
+
+
+def test_a_quorum_is_refused_before_the_stream_starts(http: Http, db: Client) -> None:
+    db.create_bucket("exact", consistency="linearizable")
+    http.run(http.client.topology())
+
+    assert http.get(f"{WATCH}?prefix=none&pr=9&limit=2").status_and_code == (400, "refused")
+    assert http.get("/v1/buckets/exact/watch?prefix=none&pr=1&limit=2").status_and_code == (400, "refused")

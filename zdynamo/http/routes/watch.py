@@ -120,7 +120,7 @@ class WatchStream:
                 yield _encode("reset", {}, self._id)
             else:
                 is_comparing = is_comparing and event.type != "synced"
-                yield _encode(event.type, {})
+                yield _encode(event.type, event_fields(event))
             event = await self.next_event()
 
     @property

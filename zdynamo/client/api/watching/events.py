@@ -18,6 +18,7 @@ class WatchEvent:
             the watch has caught up.
         key: The key as bytes, or None for `"synced"` and `"stale"`.
         version: An opaque string for a put, and otherwise None. Compare versions only for equality.
+        error: For `"stale"`, the exception of the last failed read or listing, and otherwise None.
     """
 
     def __init__(
@@ -26,11 +27,14 @@ class WatchEvent:
         key: bytes | None = None,
         version: str | None = None,
         response: Found | Absent | None = None,
+        *,
+        error: Exception | None = None,
     ) -> None:
         self.type = type
         self.key = key
         self.version = version
         self.response = response
+        self.error = error
         self.resolver: Resolver | None = None
 
     @cached_property

@@ -7,6 +7,7 @@ from msgspec import Struct
 from zdynamo.client.api.validation import DEFAULT, check_bucket, check_copies, check_int, check_key
 from zdynamo.errors import Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.client import Topology
 
 KEYS_MAX = 100_000  # The default limit on keys with a value. A watch that exceeds its limit fails.
 
@@ -23,6 +24,23 @@ class Scope(Struct, frozen=True):
 
     def includes(self, key: bytes) -> bool:
         return key.startswith(self.key) if self.is_prefix else key == self.key
+
+    def refusal(self, topology: Topology) -> str:
+        """Return why the cluster would refuse the reads, or an empty string.
+
+        A watch cannot leave this to the nodes, because it reads nothing until a key has its prefix.
+        """
+        n, limits = topology.constants.n, topology.limits
+        for name, copies in (("r", self.r), ("pr", self.pr)):
+            if copies > n:
+                return f"{name} is {copies}: use 1 to {n}, the replication factor, or 0 for the default"
+        if limits and len(self.key) > limits.key_bytes_max:
+            name = "prefix" if self.is_prefix else "key"
+            return f"the {name} has {len(self.key)} bytes: use at most {limits.key_bytes_max}"
+        bucket = next((each for each in topology.layout.buckets if each.name == self.bucket), None)
+        if bucket and bucket.consistency == "linearizable" and (self.r or self.pr):
+            return "a linearizable bucket always uses a majority: omit r and pr"
+        return ""
 
     def check_known(self, known: Mapping[bytes, str] | Mapping[str, str] | None) -> dict[bytes, str]:
         """Return a copy of saved versions, by encoded key. Raises: TypeError, ValueError."""

@@ -25,7 +25,17 @@ from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.engine.outcomes import DriverEnded, NoNodeReached, Outcome, fail, raw_outcome
 from zdynamo.client.engine.polls import Poll
 from zdynamo.client.values import Resolver
-from zdynamo.protocol.client import Absent, Changes, DescribeCluster, Found, Get, Refused, Topology, digest_of_result
+from zdynamo.protocol.client import (
+    Absent,
+    Changes,
+    DescribeCluster,
+    Found,
+    Get,
+    KeysListed,
+    Refused,
+    Topology,
+    digest_of_result,
+)
 
 READ_AHEAD_MAX = 64  # Reads in flight plus undelivered events. Further keys wait for the consumer.
 READ_AHEAD_BYTES = 4 * 2**20  # Fewer keys are read ahead if values of the latest size would exceed this.
@@ -77,6 +87,7 @@ class Watcher:
         self._events: deque[WatchEvent] = deque()
         self._handlers: dict[Submission[Any], Callable[[Any, int], None]] = {}  # For submissions other than polls.
         self._error: BaseException | None = None
+        self._last_failure: Outcome | None = None  # Of a read, a page or a topology request.
         self._topology: Topology | None = None
         self._layout = 0  # The highest layout number that a node has reported.
         self._describe_at_ms = 0  # When the topology may be requested. `NEVER` during a request.
@@ -104,10 +115,10 @@ class Watcher:
 
     def advance(self, topology: Topology | None, now_ms: int) -> list[Action]:
         """Return the actions that are due, and update `due_ms`. `topology` is the newest one that the client knows."""
+        if topology is not None and topology is not self._topology and not self._error:
+            self._follow(topology, now_ms)
         if self._error:
             return self.close()
-        if topology is not None and topology is not self._topology:
-            self._follow(topology, now_ms)
         actions: list[Action] = [*self._describe(now_ms), *self._feeds.advance(now_ms)]
         self._report_status(now_ms)  # An overdue resync must not postpone `synced`.
         if self._topology and now_ms >= self._next_resync_ms():
@@ -125,6 +136,8 @@ class Watcher:
             self._on_polled(submission, outcome, now_ms)
         elif handler := self._handlers.pop(submission, None):
             for each in outcome if isinstance(outcome, list) else [outcome]:
+                if not isinstance(each, Found | Absent | KeysListed | Topology):
+                    self._last_failure = each
                 if isinstance(each, DriverEnded) or (isinstance(each, Refused) and not each.retry):
                     self._fail(each)
             handler(outcome, now_ms)
@@ -137,6 +150,8 @@ class Watcher:
     # Topology and notifications
 
     def _follow(self, topology: Topology, now_ms: int) -> None:
+        if reason := self._scope.refusal(topology):
+            self._error = errors.Refused(reason)
         if self._topology is None:
             self._failing_since_ms = NEVER
         elif self._topology.layout.number != topology.layout.number:
@@ -295,7 +310,9 @@ class Watcher:
         if now_ms >= self._stale_at_ms():
             self._is_stale, self._awaited_resync = True, self._resyncs_begun + 1
             self._request_resync(now_ms)
-            self._events.append(WatchEvent("stale"))
+            self._events.append(
+                WatchEvent("stale", error=_error_of(self._last_failure) if self._last_failure else None)
+            )
         is_resynced = 0 < self._awaited_resync <= self._resyncs_ended and self._failing_since_ms == NEVER
         if is_resynced and not self._reads.has_required:
             self._is_stale, self._awaited_resync = False, 0
@@ -311,10 +328,14 @@ class Watcher:
         return min([at_ms for at_ms in times if at_ms > now_ms], default=NEVER)
 
     def _fail(self, outcome: Outcome) -> None:
-        try:
-            fail(outcome)
-        except Exception as error:
-            self._error = self._error or error
+        self._error = self._error or _error_of(outcome)
+
+
+def _error_of(outcome: Outcome) -> Exception:
+    try:
+        fail(outcome)
+    except Exception as error:
+        return error
 
 
 def _version_of(digest: int) -> str:

@@ -1,0 +1,147 @@
+"""The consumers of `watch`: standard output or a command. Each decides when an event counts as delivered."""
+
+import array
+import fcntl
+import os
+import select
+import stat
+import subprocess
+import sys
+import tempfile
+import termios
+import time
+from collections import deque
+from contextlib import suppress
+
+from zdynamo.cli.watch_state import Revision, StateFile
+from zdynamo.errors import ZdynamoError
+
+READER_WAIT_S = 5.0  # If a reader takes no event for this long, later events accumulate in the pipe.
+POLL_MIN_S, POLL_MAX_S = 0.0001, 0.02  # The interval between checks whether the reader has taken an event.
+
+Changes = dict[bytes, Revision | None]  # None marks a deletion.
+
+
+class Consumer:
+    """Prints lines, without a state file."""
+
+    def send(self, line: bytes) -> None:
+        """Pass on one line. Raises: BrokenPipeError, ZdynamoError."""
+        sys.stdout.buffer.write(line)
+        sys.stdout.buffer.flush()
+
+    def record(self, key: bytes, revision: Revision | None) -> None:
+        """Add a change to the state, once all lines so far have been delivered."""
+
+    def finish(self) -> None:
+        """Wait briefly for the remaining lines to be delivered."""
+
+    def save(self) -> None:
+        """Save the state. Raises: ZdynamoError."""
+
+    def close(self) -> None:
+        self.save()
+
+
+class Reader(Consumer):
+    """Prints lines, and records a change when its line has left the pipe or socket.
+
+    Most readers buffer all available input, and lose it if they exit. Each line therefore waits for the previous one.
+    """
+
+    def __init__(self, state: StateFile, *, wait_s: float = READER_WAIT_S) -> None:
+        self._state = state
+        self._wait_s = wait_s
+        self._written = 0  # In bytes.
+        self._unread: deque[tuple[int, Changes]] = deque()  # The end of each unread line, and the changes up to it.
+        self._mode = 0
+        with suppress(OSError):  # The output has no file descriptor.
+            self._mode = os.fstat(sys.stdout.fileno()).st_mode
+
+    def send(self, line: bytes) -> None:
+        self._collect()
+        if len(self._unread) == 1:  # With more, the reader has already exceeded the wait.
+            self._wait()
+        super().send(line)
+        self._written += len(line)
+        self._unread.append((self._written, {}))
+
+    def record(self, key: bytes, revision: Revision | None) -> None:
+        if self._unread:
+            self._unread[-1][1][key] = revision
+        else:
+            self._state.record(key, revision)
+
+    def finish(self) -> None:
+        self._wait()
+
+    def save(self) -> None:
+        self._collect()
+        if stat.S_ISREG(self._mode) and not self._state.is_saved:  # After a power cut, the state must not be ahead.
+            os.fsync(sys.stdout.fileno())
+        self._state.save()
+
+    def _wait(self) -> None:
+        end_at, pause_s = time.monotonic() + self._wait_s, POLL_MIN_S
+        while self._unread and time.monotonic() < end_at and not is_output_closed():
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, POLL_MAX_S)
+            self._collect()
+
+    def _collect(self) -> None:
+        delivered = self._written - self._count_unread()
+        while self._unread and self._unread[0][0] <= delivered:
+            for key, revision in self._unread[0][1].items():
+                self._state.record(key, revision)
+            self._unread.popleft()
+
+    def _count_unread(self) -> int:
+        """Return an upper bound on the bytes that the reader has yet to take."""
+        count = array.array("i", [0])
+        if stat.S_ISFIFO(self._mode):
+            fcntl.ioctl(sys.stdout, termios.FIONREAD, count)
+        elif stat.S_ISSOCK(self._mode) and sys.platform == "linux":
+            fcntl.ioctl(sys.stdout, termios.TIOCOUTQ, count)
+            if is_output_closed():  # Closing a socket discards its unread input.
+                return self._written
+        return count[0]
+
+
+class Command(Consumer):
+    """Runs a shell command with each line as its input, and records a change when the command has succeeded."""
+
+    def __init__(self, command: str, state: StateFile | None) -> None:
+        self._command = command
+        self._state = state
+
+    def send(self, line: bytes) -> None:
+        with tempfile.TemporaryFile() as file:  # Unlike a pipe, it has the whole line even if this process is killed.
+            file.write(line)
+            file.seek(0)
+            process = subprocess.Popen(self._command, shell=True, stdin=file)
+        try:
+            code = process.wait()
+        finally:
+            process.wait()  # After a signal too, so that the next run does not overlap this command.
+        if code:
+            ending = f"exited with code {code}" if code > 0 else f"was ended by signal {-code}"
+            remedy = "; the next run repeats its event" if self._state else ""
+            raise ZdynamoError(f"the command of --exec {ending}{remedy}")
+
+    def record(self, key: bytes, revision: Revision | None) -> None:
+        if self._state:
+            self._state.record(key, revision)
+
+    def save(self) -> None:
+        if self._state:
+            self._state.save()
+
+
+def is_output_closed() -> bool:
+    """Return True if the reader of standard output has exited."""
+    poller = select.poll()
+    try:
+        poller.register(sys.stdout, select.POLLERR)
+    except OSError:  # The output has no file descriptor.
+        return False
+    return any(flags & (select.POLLERR | select.POLLHUP) for _, flags in poller.poll(0))
