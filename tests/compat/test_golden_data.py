@@ -159,7 +159,10 @@ def test_a_level_1_membership_is_written_with_the_fields_of_0_2():
 
     written = json.loads(encode_membership(membership_in(Path("a"))))
 
-    assert written.pop("layout") == [*original.pop("layout"), [], [], 0]
+    layout = original.pop("layout")
+    for member in (*layout[3], *original["records"]):
+        member.append(0)  # The priority.
+    assert written.pop("layout") == [*layout, [], [], 0]
     assert written.pop("vote").items() >= original.pop("vote").items()
     assert written.items() >= original.items()
 

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from zdynamo.core.ring.layout import owners_min
+from zdynamo.core.ring.layout import needs_spreading, owners_min
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 
@@ -40,7 +40,8 @@ def leaving_members(topology: Topology) -> set[NodeId]:
 
 
 def needs_rebalance(topology: Topology) -> bool:
-    """Return True if the nodes that should own data, their zones or their weights differ from the current owners'."""
+    """Return True if the owners or their settings have changed, or their replicas must be spread over the zones."""
     current = topology.layout.voters
     owning = [member for member in topology.layout.members if member.id in current]
-    return not topology.is_forming and target_owners(topology) != owning
+    is_uneven = needs_spreading(topology.layout, topology.level.active)
+    return not topology.is_forming and (target_owners(topology) != owning or is_uneven)

@@ -9,9 +9,10 @@ from msgspec.structs import replace
 
 from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot
-from zdynamo.core.ring.layout import at_rest, change_to, with_reads_moved
+from zdynamo.core.ring.layout import at_rest, change_to, needs_spreading, with_reads_moved
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
+from zdynamo.protocol.levels import NEWEST_LEVEL
 
 FAULT_TOLERANT_OWNERS = 3  # The fewest owners of which a majority survives a failure.
 
@@ -46,6 +47,7 @@ class Plan(Struct):
     after: Distribution
     members: list[Share]
     warnings: list[str] = []  # How the change would affect the availability of linearizable buckets.
+    finalizing: "Plan | None" = None  # The further change that finalizing the upgrade would cause, if any.
 
 
 def plan_rebalance(
@@ -56,10 +58,21 @@ def plan_rebalance(
     If `targets` is None, describe the current or pending rebalance instead. The `removed` members hand off no data.
     """
     topology, layout = snapshot.topology, snapshot.topology.layout
+    unavailable = [member.record.id for member in topology.members if member.state != "alive"]
     if targets is not None or layout.step == "rest":
         owning = target_owners(topology) if targets is None else targets
-        unavailable = [member.record.id for member in topology.members if member.state != "alive"]
-        layout = change_to(owning, _final_layout(layout), topology.constants, unavailable)
+        layout = change_to(owning, _final_layout(layout), topology.constants, unavailable, level=topology.level.active)
+    plan, final = _estimate(snapshot, layout, removed), _final_layout(layout)
+    if topology.level.active < NEWEST_LEVEL and needs_spreading(final, NEWEST_LEVEL):
+        voters = final.voters
+        owning = [member for member in final.members if member.id in voters]
+        plan.finalizing = _estimate(snapshot, change_to(owning, final, topology.constants, unavailable), removed)
+    return plan
+
+
+def _estimate(snapshot: ClusterSnapshot, layout: Layout, removed: Collection[NodeId]) -> Plan:
+    """Estimate the effect of the moves in a layout."""
+    topology = snapshot.topology
     before, after = owners_before_and_after(layout)
     owned_before, owned_after, received = partitions_owned(before), partitions_owned(after), Counter[NodeId]()
     keys, size = defaultdict[NodeId, float](float), defaultdict[NodeId, float](float)  # Incoming data per node.

@@ -34,6 +34,8 @@ PARTITION_STATES = {
     "returning": "restoring",
 }
 
+MemberV1 = tuple[NodeId, str, int]  # ID, zone and weight.
+
 
 class MembershipV1(Struct, frozen=True):
     """The content of `membership.json` in format 1."""
@@ -43,7 +45,7 @@ class MembershipV1(Struct, frozen=True):
     epoch: int
     constants: tuple[int, int, int, int, NodeId] | None  # The last element is the founder.
     records: tuple[MemberRecord, ...]
-    layout: tuple[int, int, tuple[LayoutMember, ...]] | None  # Number, digest, members. None if there is no data yet.
+    layout: tuple[int, int, tuple[MemberV1, ...]] | None  # Number, digest, members. None if there is no data yet.
     took_over: bool
     old_copy: int
 
@@ -65,9 +67,10 @@ class MembershipV1(Struct, frozen=True):
             if not founders:
                 raise ValueError("the node that bootstrapped the cluster is not a member")
             return first_layout(founders, constants)
-        number, digest, members = self.layout
-        if digest != xxhash.xxh3_64_intdigest(msgpack.encode((number, members))):
+        number, digest, fields = self.layout
+        if digest != xxhash.xxh3_64_intdigest(msgpack.encode((number, fields))):
             raise ValueError("the saved ring layout does not match its digest")
+        members = tuple(LayoutMember(*each) for each in fields)
         return build_layout(LAYOUT_NUMBER, "rest", members, assign_owners(members, constants.partitions, constants.n))
 
 

@@ -12,7 +12,7 @@ from msgspec import Meta, Struct, field
 
 from zdynamo.keyspace import PARTITIONS_MAX
 from zdynamo.protocol.client import TTL_MS_MAX
-from zdynamo.protocol.cluster import Bucket, ClusterBucket, Consistency
+from zdynamo.protocol.cluster import PRIORITY_MAX, Bucket, ClusterBucket, Consistency
 from zdynamo.system.addresses import CLIENT_PORT
 
 BUCKETS = "buckets"  # The only section with nested tables: [buckets.NAME].
@@ -78,6 +78,10 @@ class NodeSettings(Section):
 
     weight: Annotated[int, Meta(ge=1, le=1000)] = 1
     """The node's share of the data, relative to the weights of the other nodes."""
+
+    priority: Annotated[int, Meta(ge=0, le=PRIORITY_MAX)] = 0
+    """Preference for this node as the first owner of its keys, which serves linearizable and conditional requests. Give
+    the nodes of one zone the highest priority to make it the home site. Moves no data. Requires feature level 3."""
 
 
 class ClusterSettings(Section):

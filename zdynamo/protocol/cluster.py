@@ -17,6 +17,7 @@ Dot = tuple[int, int, int]  # (node actor, birth, counter), which identifies one
 # and frame, so each node can recognize a replaced directory, however often that directory is restarted. Epochs above
 # zero require feature level 2, because release 0.2 rejects such generations.
 GENERATIONS_PER_EPOCH = 2**32
+PRIORITY_MAX = 100
 
 
 class Addresses(Struct, array_like=True, frozen=True):
@@ -46,11 +47,12 @@ class MemberRecord(Struct, array_like=True, frozen=True):
     zone: str
     weight: int
     status: MemberStatus = "member"
+    priority: int = 0  # always 0 below feature level 3
 
     @property
     def in_layout(self) -> "LayoutMember":
         """The fields that determine partition ownership."""
-        return LayoutMember(self.id, self.zone, self.weight)
+        return LayoutMember(self.id, self.zone, self.weight, self.priority)
 
     @property
     def epoch(self) -> int:
@@ -69,6 +71,7 @@ class LayoutMember(Struct, array_like=True, frozen=True, order=True):
     id: NodeId
     zone: str
     weight: int
+    priority: int = 0  # a partition's owners are ordered by descending priority
 
 
 class Bucket(Struct, array_like=True, frozen=True):

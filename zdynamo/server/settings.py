@@ -35,6 +35,7 @@ def profile_of(config: Config, name: str, addresses: Addresses) -> Profile:
         addresses=addresses,
         zone=config.node.zone,
         weight=config.node.weight,
+        priority=config.node.priority,
         seeds=tuple(cluster.seeds),
         found=cluster.bootstrap or cluster.found,
         replaces=cluster.replace,

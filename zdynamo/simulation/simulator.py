@@ -59,6 +59,7 @@ class Simulation:
         self._replaces: dict[str, str] = {}  # The `cluster.replace` setting of each node.
         self.weights: dict[str, int] = {}  # Applied when a node starts. The default is 1.
         self.zones: dict[str, str] = {}  # Applied when a node starts.
+        self.priorities: dict[str, int] = {}  # Applied when a node starts. The default is 0.
         self.buckets: tuple[Section, ...] = ()  # Bucket settings, applied when a node starts.
         self.other_buckets: dict[str, tuple[Section, ...]] = {}  # Overrides of `buckets`, by node name.
         self.nodes: dict[str, SimulatedNode] = {}
@@ -296,6 +297,7 @@ def _profile(name: str, seeds: tuple[str, ...], simulation: Simulation, found: b
         addresses=addresses,
         zone=simulation.zones.get(name, ""),
         weight=simulation.weights.get(name, 1),
+        priority=simulation.priorities.get(name, 0),
         seeds=seeds,
         found=found,
         replaces=replaces,

@@ -54,7 +54,7 @@ def fewest_moves(before: Owners, after: Members) -> int:
 memberships = st.lists(st.tuples(st.sampled_from(["", "x", "y", "z", "u"]), st.integers(1, 5)), min_size=1, max_size=9)
 
 
-@given(memberships, memberships, st.integers(0, 9), st.integers(1, 5), st.integers(1, 5))
+@given(memberships, memberships, st.integers(0, 9), st.integers(1, 7), st.integers(1, 7))
 @settings(max_examples=200)
 def test_every_change_keeps_owners_distinct_zones_spread_and_shares_exact(
     before: list[tuple[str, int]], after: list[tuple[str, int]], first: int, n_before: int, n: int
@@ -67,6 +67,8 @@ def test_every_change_keeps_owners_distinct_zones_spread_and_shares_exact(
 
     assert {len(set(group)) for group in owned} == {copies}
     assert {len({zones[owner] for owner in group}) for group in owned} == {min(copies, len(set(zones.values())))}
+    fullest_zone = max(max(Counter(zones[owner] for owner in group).values()) for group in owned)
+    assert sum(min(size, fullest_zone - 1) for size in Counter(zones.values()).values()) < copies
     load = loads(owned)
     dues = target_shares(of, 64, copies)
     assert all(floor(due) <= load[member.id] <= ceil(due) for member, due in zip(of, dues, strict=True))
@@ -164,3 +166,13 @@ def test_with_enough_zones_a_zone_share_is_capped_at_one_replica_per_partition()
 
 def test_with_fewer_zones_than_replicas_each_zone_gets_every_partition() -> None:
     assert shares_of(("x", 1), ("y", 1), ("y", 1), ("y", 1), ("y", 1)) == [240, 120, 120, 120, 120]
+
+
+def test_an_even_spread_caps_the_share_of_a_heavy_zone() -> None:
+    of = members(*[("x", 9)] * 4, *[("y", 1)] * 2, *[("z", 1)] * 2)
+
+    for is_even, expected in ((True, {"x": 40, "y": 40, "z": 40}), (False, {"x": 80, "y": 20, "z": 20})):
+        shares = Counter()
+        for member, share in zip(of, target_shares(of, 20, 6, is_even=is_even), strict=True):
+            shares[member.zone] += share
+        assert shares == expected

@@ -1,5 +1,7 @@
 """Layouts are deterministic, change owners in three steps, and are validated."""
 
+from collections import Counter
+
 import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -11,6 +13,7 @@ from zdynamo.core.ring.layout import (
     change_to,
     first_layout,
     is_valid_layout,
+    needs_spreading,
     owners_min,
     roll_back,
     with_reads_moved,
@@ -204,3 +207,51 @@ def test_linearizable_buckets_need_enough_owners_for_the_same_majority(owners: i
     layout = first_layout(members, replace(CONSTANTS, n=5))
 
     assert (owners_min(layout), owners_min(amended(layout, (LOCKS,), ()))) == (0, minimum)
+
+
+def in_sites(per_site, **priorities):
+    return [LayoutMember(f"{site}{at}", site, 1, priorities.get(site, 0)) for site in "xyz" for at in range(per_site)]
+
+
+def first_owners(layout):
+    return Counter(owners[0] for owners in layout.owners)
+
+
+def test_a_priority_orders_the_owners_and_moves_no_data() -> None:
+    constants = Constants(24, 6, HASH_VERSION, 1)
+    before = first_layout(in_sites(3), constants)
+
+    after = change_to(in_sites(3, y=9, x=5), before, constants)
+
+    assert (after.step, list(map(set, after.owners))) == ("rest", list(map(set, before.owners)))
+    assert {"".join(owner[0] for owner in owners) for owners in after.owners} == {"yyxxzz"}
+    assert all(7 <= count <= 9 for count in first_owners(after).values())
+    assert is_valid_layout(after, constants)
+    assert not is_valid_layout(replace(after, members=before.members), constants)
+
+
+def test_withdrawing_a_priority_shares_the_first_places_again() -> None:
+    constants = Constants(24, 3, HASH_VERSION, 1)
+    home = first_layout(in_sites(1, x=1), constants)
+
+    assert first_owners(home) == {"x0": 24}
+    assert first_owners(change_to(in_sites(1), home, constants)) == {"x0": 8, "y0": 8, "z0": 8}
+
+
+def test_a_priority_that_changes_with_a_join_applies_whether_or_not_the_join_completes() -> None:
+    constants = Constants(24, 3, HASH_VERSION, 1)
+    taking = change_to([*in_sites(1, y=1), LayoutMember("z1", "z", 1)], first_layout(in_sites(1), constants), constants)
+
+    for final in (at_rest(with_reads_moved(taking)), roll_back(range(24), taking)):
+        assert first_owners(final) == {"y0": 24}
+
+
+def test_replicas_are_spread_evenly_only_from_feature_level_3() -> None:
+    constants = Constants(24, 6, HASH_VERSION, 1)
+    uneven = first_layout(in_sites(4), constants, level=2)
+
+    even = with_reads_moved(change_to(uneven.members, uneven, constants))
+
+    assert change_to(uneven.members, uneven, constants, level=2).owners == uneven.owners
+    assert [needs_spreading(uneven, 2), needs_spreading(uneven, 3), needs_spreading(even, 3)] == [False, True, False]
+    assert {"".join(sorted(owner[0] for owner in owners)) for owners in even.owners} == {"xxyyzz"}

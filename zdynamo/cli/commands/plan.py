@@ -50,7 +50,7 @@ def plan(
     counts are estimates, which assume that a node's partitions are equal in size.
 
     REPLICAS is the number of copies per key, and ZONES the number of zones that they span. FULLEST is the largest
-    node's share relative to the weighted mean.
+    node's share relative to the weighted mean. If finalizing an upgrade will move data, a second plan shows how much.
 
     Example: zdynamo plan leave b; with two more machines: zdynamo plan join 2
     """
@@ -70,6 +70,9 @@ def plan(
     if rebalance:
         note(f"rebalance in progress: {summarize_rebalance(rebalance)}")
     show(planned)
+    if planned.finalizing:
+        print("\nFinalizing the upgrade will spread the replicas evenly over the zones:", flush=True)
+        show(planned.finalizing)
 
 
 def owners_after(change: str, names: list[str], topology: Topology) -> list[LayoutMember] | None:

@@ -11,6 +11,7 @@ from typer import Option
 from zdynamo.cli.options import path_parser
 from zdynamo.console import as_usage
 from zdynamo.errors import ConfigError
+from zdynamo.protocol.cluster import PRIORITY_MAX
 from zdynamo.system.addresses import joined
 from zdynamo.system.processes import end_with_stdin, signals
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 PARENT_GONE_GRACE_SECONDS = 10.0  # Time allowed for a clean shutdown after the parent process exits.
 
 PORT_FLAGS = ("port", "peer_port", "gossip_port", "http_port", "redis_port")
-NODE_FLAGS = ("name", "host", *PORT_FLAGS, "http", "bind", "data", "zone")
+NODE_FLAGS = ("name", "host", *PORT_FLAGS, "http", "bind", "data", "zone", "priority")
 SETTINGS = {flag: f"node.{flag}" for flag in NODE_FLAGS}  # Flags that map directly to a setting.
 SETTINGS |= {
     "min_members": "cluster.min_members",
@@ -84,6 +85,16 @@ Durability = Annotated[
     Text, Option("--durability", metavar="always|interval|never", help="When writes are fsynced. Default: interval.")
 ]
 Zone = Annotated[Text, Option("--zone", metavar="TEXT", help="The failure domain, such as a rack or region.")]
+Priority = Annotated[
+    Number,
+    Option(
+        "--priority",
+        metavar="N",
+        min=0,
+        max=PRIORITY_MAX,
+        help="The owner with the highest priority serves a key's linearizable requests. Default: 0.",
+    ),
+]
 MinMembers = Annotated[
     Number,
     Option(
@@ -121,6 +132,7 @@ def start(
     insecure: Insecure = False,
     durability: Durability = None,
     zone: Zone = None,
+    priority: Priority = None,
     min_members: MinMembers = None,
     log_level: LogLevel = None,
     as_json: LogJson = False,

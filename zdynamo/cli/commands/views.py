@@ -73,6 +73,7 @@ def ring(
             **member_document(each),
             "zone": each.record.zone,
             "weight": each.record.weight,
+            "priority": each.record.priority,
             "owns": owned[each.record.id],
             "will_own": will_own[each.record.id],
             "first_of": first[each.record.id],
@@ -87,9 +88,10 @@ def ring(
     copies = max((len(owners) for owners in topology.owners), default=0)
     print(f"layout {layout}: {counted(partitions, 'partition')}, {copies} of {n} replicas each")
     changing = ("will_own",) if topology.layout.step != "rest" else ()
-    columns = ("name", "address", "zone", "weight", "owns", *changing, "first_of", "share")
+    priority = ("priority",) if any(each["priority"] for each in shares) else ()
+    columns = ("name", "address", "zone", "weight", *priority, "owns", *changing, "first_of", "share")
     rows = [{**each, "zone": each["zone"] or "-", "share": f"{each['share']:.1%}"} for each in shares]
-    _show(columns, rows, right=("WEIGHT", "OWNS", "WILL OWN", "FIRST OF", "SHARE"))
+    _show(columns, rows, right=("WEIGHT", "PRIORITY", "OWNS", "WILL OWN", "FIRST OF", "SHARE"))
 
 
 def _show(columns: Sequence[str], documents: Iterable[dict[str, Any]], right: Sequence[str]) -> None:

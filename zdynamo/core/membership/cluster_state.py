@@ -10,7 +10,7 @@ from zdynamo.core.membership.validation import LEAP_MAX, is_valid_record
 from zdynamo.core.ring.layout import NUMBER_MAX, first_layout, is_valid_layout
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import GENERATIONS_PER_EPOCH, Layout, MemberRecord, MemberStatus, NodeId, is_replaced
-from zdynamo.protocol.levels import EPOCH_LEVEL, FeatureLevel
+from zdynamo.protocol.levels import EPOCH_LEVEL, PRIORITY_LEVEL, FeatureLevel
 from zdynamo.protocol.peer import Table
 
 
@@ -32,6 +32,7 @@ class ClusterState:
         self.keeps_replicas = saved.keeps_replicas
         self._buckets = Buckets(profile.buckets, profile.limits)
         self._replaces = profile.replaces
+        self._priority = profile.priority
         self._bootstrap_level = profile.bootstrap_level
         me = saved.node or random_id(random)
         known = self.table.get(me)
@@ -62,6 +63,11 @@ class ClusterState:
         return self._buckets
 
     @property
+    def priority(self) -> int:
+        """The priority that this node may announce at the active feature level."""
+        return self._priority if self.level.active >= PRIORITY_LEVEL else 0
+
+    @property
     def others(self) -> list[MemberRecord]:
         return [record for record in self.table.members if record.id != self.me.id]
 
@@ -81,9 +87,9 @@ class ClusterState:
 
     def bootstrap(self, cluster: str) -> None:
         """Bootstrap a cluster in which this node owns every partition."""
-        self.id, self.me = cluster, replace(self.me, status="member")
+        self.id, self.level = cluster, self._bootstrap_level
+        self.me = replace(self.me, status="member", priority=self.priority)
         self.layout = first_layout([self.me.in_layout], self.constants)
-        self.level = self._bootstrap_level
 
     def abandon(self) -> None:
         """Abandon the current cluster, which must not have accepted any data."""
@@ -131,7 +137,7 @@ class ClusterState:
 
     def increment_version(self) -> MemberRecord:
         """Increment the version of this node's record, and return the record."""
-        self.me = replace(self.me, version=self.me.version + 1)
+        self.me = replace(self.me, version=self.me.version + 1, priority=self.priority)
         self.table.put(self.me)
         return self.me
 

@@ -21,6 +21,7 @@ class Profile(Struct, frozen=True, kw_only=True):
     addresses: Addresses
     zone: str
     weight: int
+    priority: int = 0
     seeds: tuple[str, ...]
     found: bool
     replaces: str = ""  # The name, address or ID of the dead member that this node replaces.

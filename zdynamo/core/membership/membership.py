@@ -268,7 +268,9 @@ class Membership:
         if not self._upgrade.adopt(level):
             return []
         raised = LogEvent("level.raised", asdict(self.cluster.level))
-        return [*self._announce([], now_ms), raised, *self._gossiper.heartbeat(now_ms)]
+        is_record_outdated = self.cluster.me.priority != self.cluster.priority
+        announcements = self._announce_self(now_ms) if is_record_outdated else self._announce([], now_ms)
+        return [*announcements, raised, *self._gossiper.heartbeat(now_ms)]
 
     def _on_status_change(self, change: MemberStatusChange, now_ms: int) -> list[MembershipEffect]:
         """Apply a removal or a change of this node's status. Forward any other change to the member concerned."""

@@ -11,7 +11,16 @@ from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.detector.failure_detector import FailureDetector
 from zdynamo.core.membership.events import MembershipEffect
 from zdynamo.core.membership.layout_paxos import LayoutPaxos
-from zdynamo.core.ring.layout import at_rest, change_to, first_layout, owners_min, roll_back, with_reads_moved, without
+from zdynamo.core.ring.layout import (
+    at_rest,
+    change_to,
+    first_layout,
+    needs_spreading,
+    owners_min,
+    roll_back,
+    with_reads_moved,
+    without,
+)
 from zdynamo.core.ring.placement import UNAVAILABLE
 from zdynamo.core.ring.ring import Ring, ring_of
 from zdynamo.protocol.cluster import FIRST, Layout, LayoutMember, MemberRecord, MemberState, NodeId
@@ -73,7 +82,8 @@ class Rebalancer:
         self._reports: dict[NodeId, LayoutStatusResponse] = {}  # Progress reports under the current layout.
         self._down_since_ms: dict[NodeId, int] = {}
         self._obstacles = Obstacles()
-        self._planned_around: tuple[set[NodeId], set[NodeId]] = set(), set()  # The stuck and the stalled members.
+        # The stuck members, the stalled members and the feature level that the plan assumes.
+        self._planned_around: tuple[set[NodeId], set[NodeId], int] = set(), set(), 0
         self._retained: list[MemberRecord] = []  # Leaving members that are needed as owners.
         self._poll_due_ms = now_ms
         self._desired: tuple[LayoutMember, ...] = ()
@@ -150,10 +160,16 @@ class Rebalancer:
         return (
             layout.step == "rest"
             and self._desired == layout.members
-            and (len(self._paxos.voters) == len(layout.members) or self._desired == self._satisfied)
+            and (self._desired == self._satisfied or not self._needs_plan())
             and not self._obstacles.stuck
             and all(record.status != "leaving" for record in self._cluster.table.members)
         )
+
+    def _needs_plan(self) -> bool:
+        """Return True if the current owners differ from the desired ones, or are not spread evenly over the zones."""
+        layout, owners = self._layout, self._paxos.voters
+        current = tuple(member for member in layout.members if member.id in owners)
+        return self._desired != current or needs_spreading(layout, self._level)
 
     def _poll(self, now_ms: int) -> list[MembershipEffect]:
         """Ask the members that cannot receive partitions, or cannot leave yet, whether that still applies."""
@@ -179,16 +195,20 @@ class Rebalancer:
     def _layout(self) -> Layout:
         return self._cluster.joined_layout
 
+    @property
+    def _level(self) -> int:
+        return self._cluster.level.active
+
     def _assign_initial_owners(self, now_ms: int) -> list[MembershipEffect]:
         """Assign all partitions in one step once enough members have joined. There is no data to move yet."""
         members = [record.in_layout for record in self._cluster.table.members if record.status == "member"]
         if len(members) < self._cluster.constants.min_members or self._cluster.me.id not in self._paxos.voters:
             return []
-        return self._paxos.propose(first_layout(members, self._cluster.constants, FIRST + 1), now_ms)
+        return self._paxos.propose(first_layout(members, self._cluster.constants, FIRST + 1, level=self._level), now_ms)
 
     def _update_plan(self, now_ms: int) -> None:
         """Update the desired owners, and plan the change once they have been stable for `STABLE_MS`."""
-        layout, owners = self._layout, self._paxos.voters
+        layout = self._layout
         for record in self._cluster.table.members:
             if self._state(record.id) not in UNAVAILABLE:
                 if self._down_since_ms.pop(record.id, None) is not None:
@@ -196,15 +216,15 @@ class Rebalancer:
             elif record.id not in self._down_since_ms:
                 self._down_since_ms[record.id] = now_ms
                 self._plan = None
-        if self._planned_around != (obstacles := (self._obstacles.stuck, set(self._obstacles.stalled))):
-            self._planned_around, self._plan, self._satisfied = obstacles, None, ()
+        if self._planned_around != (assumed := (self._obstacles.stuck, set(self._obstacles.stalled), self._level)):
+            self._planned_around, self._plan, self._satisfied = assumed, None, ()
         desired = self._choose_owners()
         if desired != self._desired:
             self._desired, self._desired_since_ms = desired, now_ms
             self._plan, self._progress_ms = None, now_ms
         is_stable = now_ms - self._desired_since_ms >= STABLE_MS
-        current = tuple(member for member in layout.members if member.id in owners)
-        if self._plan is None and layout.step == "rest" and is_stable and desired not in ((), current, self._satisfied):
+        may_plan = self._plan is None and layout.step == "rest" and is_stable
+        if may_plan and desired not in ((), self._satisfied) and self._needs_plan():
             plan = self._plan_change(desired)
             if (plan.members, plan.places, plan.others) == (layout.members, layout.places, ()):
                 self._satisfied = desired
@@ -233,7 +253,8 @@ class Rebalancer:
     def _plan_change(self, desired: tuple[LayoutMember, ...]) -> Layout:
         """Return the first layout of the change, without the moves that depend on a full or stalled member."""
         stuck = self._obstacles.stuck
-        plan = change_to(desired, self._layout, self._cluster.constants, away=stuck.union(self._down_since_ms))
+        away = stuck.union(self._down_since_ms)
+        plan = change_to(desired, self._layout, self._cluster.constants, away, level=self._level)
         blocked = _moves_involving(ring_of(plan), stuck, self._obstacles.stalled)
         return roll_back(blocked, plan, plan.number) if blocked else plan
 

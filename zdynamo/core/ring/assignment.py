@@ -2,7 +2,8 @@
 
 Each member has a target share of all replicas, proportional to its weight. A member owns a partition at most once, so
 no share exceeds the number of partitions. With at least as many zones as replicas, a zone has at most one replica of
-each partition. With fewer zones, it has at least one.
+each partition. With fewer zones, it has at least one, and an *even spread* gives it no more than necessary: six
+replicas in three zones are placed two by two.
 
 Vacancies left by departed members are filled by the members furthest below their targets. Replicas then move from
 members above their target (rounded up) to members below theirs (rounded down). If zones forbid a direct move, the
@@ -14,15 +15,28 @@ One node computes the assignment, and the layout distributes it. Members are ide
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from fractions import Fraction
+from itertools import compress
 from math import ceil, floor
 
 from zdynamo.core.ring.ring import rendezvous_hash
 from zdynamo.protocol.cluster import LayoutMember, NodeId
 
 
-def target_shares(members: Sequence[LayoutMember], partitions: int, replicas: int) -> list[Fraction]:
+def zone_replicas_max(members: Iterable[LayoutMember], replicas: int) -> int:
+    """Return the lowest limit on a partition's replicas per zone with which `members` can store all of them."""
+    sizes = Counter(member.zone for member in members).values()
+    return next(
+        (limit for limit in range(1, replicas) if sum(min(limit, size) for size in sizes) >= replicas), replicas
+    )
+
+
+def target_shares(
+    members: Sequence[LayoutMember], partitions: int, replicas: int, *, is_even: bool = True
+) -> list[Fraction]:
     """Return each member's target number of replicas, proportional to its weight within the member and zone bounds."""
     enough_zones = len({member.zone for member in members}) >= replicas
+    lowest = 0 if enough_zones else partitions
+    highest = partitions * (zone_replicas_max(members, replicas) if is_even or enough_zones else replicas)
     targets = [Fraction()] * len(members)
 
     def distribute(indexes: Iterable[int], total: int) -> None:
@@ -35,13 +49,16 @@ def target_shares(members: Sequence[LayoutMember], partitions: int, replicas: in
     while free:
         distribute([index for zone in free for index in zone], total)
         sums = [sum((targets[index] for index in zone), Fraction()) for zone in free]
-        bound = [target > partitions if enough_zones else target < partitions for target in sums]
-        if not any(bound):
+        above = [max(Fraction(), target - highest) for target in sums]
+        below = [max(Fraction(), lowest - target) for target in sums]
+        # Only the zones with the larger total violation are certain to remain at their bound.
+        bound, violations = (highest, above) if sum(above) > sum(below) else (lowest, below)
+        if not any(violations):
             break
-        for zone in (zone for zone, is_bound in zip(free, bound, strict=True) if is_bound):
-            distribute(zone, partitions)
-            total -= partitions
-        free = [zone for zone, is_bound in zip(free, bound, strict=True) if not is_bound]
+        for zone in compress(free, violations):
+            distribute(zone, bound)
+            total -= bound
+        free = [zone for zone, violation in zip(free, violations, strict=True) if not violation]
     return targets
 
 
@@ -58,20 +75,25 @@ def next_owners(
     partitions: int,
     n: int,
     unavailable: Collection[NodeId] = (),
+    *,
+    is_even: bool = True,
+    reprioritized: Collection[NodeId] = (),
 ) -> tuple[tuple[int, ...], ...]:
     """Return, for each partition, the indexes in `members` of N distinct owners, or of all members if there are fewer.
 
     `current` lists the current owners, and is empty for a new cluster. Members in `unavailable` receive additional
-    partitions only if no other member can.
+    partitions only if no other member can. `is_even` requires an even spread. The partitions of the `reprioritized`
+    members, whose priority has changed, choose their first owner again.
     """
     index_of = {member.id: index for index, member in enumerate(members)}
     before = [[index_of[owner] for owner in owners if owner in index_of] for owners in current] or [[]] * partitions
     avoided = frozenset(index_of[node] for node in unavailable if node in index_of)
-    plan = _Plan([*map(list, before)], members, min(n, len(members)), avoided)
+    plan = _Plan([*map(list, before)], members, min(n, len(members)), avoided, is_even=is_even)
     plan.spread_over_zones()
     plan.fill()
     plan.balance()
-    return tuple(map(tuple, _order_by_leader(plan.groups, before, plan.targets)))
+    kept = [[] if any(members[index].id in reprioritized for index in group) else group for group in before]
+    return tuple(map(tuple, _order_by_leader(plan.groups, kept, members, plan.targets)))
 
 
 Rounding = Callable[[float], int]
@@ -86,26 +108,30 @@ class _Plan:
         members: Sequence[LayoutMember],
         replicas: int,
         avoided: frozenset[int],
+        *,
+        is_even: bool,
     ) -> None:
         """Start from `groups`. Members in `avoided` receive additional partitions only as a last resort."""
         self.groups = groups
         self._avoided = avoided
-        self.targets = [float(target) for target in target_shares(members, len(groups), replicas)]
+        self.targets = [float(target) for target in target_shares(members, len(groups), replicas, is_even=is_even)]
         self._replicas = replicas
         self._ids = [member.id for member in members]
         self._zones = [member.zone for member in members]
         self._zones_min = min(replicas, len(set(self._zones)))  # Zones that each replica set must span.
+        self._zone_replicas_max = zone_replicas_max(members, replicas) if is_even else replicas
         self._owned: list[dict[int, None]] = [{} for _ in members]  # Each member's partitions, in insertion order.
         for partition, group in enumerate(groups):
             for member in group:
                 self._owned[member][partition] = None
 
     def spread_over_zones(self) -> None:
-        """Remove owners from replica sets that are too large or span too few zones, as N or zones may have changed."""
+        """Remove owners from replica sets that are too large or badly spread, as N or zones may have changed."""
         for partition, group in enumerate(self.groups):
+            while crowded := [member for member in group if self._in_zone_of(member, group) > self._zone_replicas_max]:
+                self._unassign(partition, max(crowded, key=self._excess))
             while len(group) > self._replicas or not self._can_spread(group):
-                zones = [self._zones[member] for member in group]
-                same_zone = [member for member in group if zones.count(self._zones[member]) > 1] or group
+                same_zone = [member for member in group if self._in_zone_of(member, group) > 1] or group
                 self._unassign(partition, max(same_zone, key=self._excess))
 
     def fill(self) -> None:
@@ -188,7 +214,15 @@ class _Plan:
 
     def _is_eligible(self, partition: int, member: int, instead_of: int = -1) -> bool:
         group = [other for other in self.groups[partition] if other != instead_of]
-        return member not in group and self._can_spread([*group, member])
+        return (
+            member not in group
+            and self._can_spread([*group, member])
+            and self._in_zone_of(member, group) < self._zone_replicas_max
+        )
+
+    def _in_zone_of(self, member: int, group: list[int]) -> int:
+        """Count the owners in `group` that are in the zone of `member`."""
+        return [self._zones[other] for other in group].count(self._zones[member])
 
     def _can_spread(self, group: list[int]) -> bool:
         """Return True if the replica set can still span the required number of zones once it is full."""
@@ -206,11 +240,13 @@ class _Plan:
         del self._owned[member][partition]
 
 
-def _order_by_leader(groups: list[list[int]], before: list[list[int]], targets: Sequence[float]) -> list[list[int]]:
+def _order_by_leader(
+    groups: list[list[int]], before: list[list[int]], members: Sequence[LayoutMember], targets: Sequence[float]
+) -> list[list[int]]:
     """Put each replica set's preferred coordinator first.
 
-    Unchanged sets keep their order. Otherwise choose the member that leads the fewest partitions relative to its
-    target.
+    Unchanged sets keep their order. Otherwise choose, among the members with the highest priority, the one that leads
+    the fewest partitions relative to its target.
     """
     leads = Counter(
         previous[0] for group, previous in zip(groups, before, strict=True) if sorted(group) == sorted(previous) != []
@@ -220,7 +256,7 @@ def _order_by_leader(groups: list[list[int]], before: list[list[int]], targets: 
         if sorted(group) == sorted(previous):
             ordered.append(previous)
             continue
-        leader = min(group, key=lambda member: (leads[member] / targets[member], member))
+        leader = min(group, key=lambda member: (-members[member].priority, leads[member] / targets[member], member))
         leads[leader] += 1
         ordered.append([leader, *(member for member in group if member != leader)])
     return ordered

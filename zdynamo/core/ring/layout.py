@@ -6,10 +6,13 @@ taking    New owners copy the data and receive all writes. The old owners serve 
 leaving   New owners have all data and serve reads. Old owners still receive writes, for nodes on the previous layout.
 rest      All nodes know the new owners. The old owners hand off their remaining records.
 
-Every transition keeps the buckets and voter IDs. An *amendment* changes only those, in any step.
+Every transition keeps the buckets and voter IDs. An *amendment* changes only those, in any step. Each
+partition's owners are ordered by descending priority. A new order moves no data, and takes a single layout.
 """
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
+from functools import lru_cache
 from itertools import pairwise
 
 import msgspec
@@ -17,8 +20,9 @@ import xxhash
 from msgspec.structs import replace
 
 from zdynamo.core.buckets.validation import is_valid_table
-from zdynamo.core.ring.assignment import next_owners
+from zdynamo.core.ring.assignment import next_owners, zone_replicas_max
 from zdynamo.protocol.cluster import FIRST, ClusterBucket, Constants, Layout, LayoutMember, LayoutStep, NodeId
+from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL, NEWEST_LEVEL
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -27,22 +31,35 @@ NUMBER_MAX = 2**53  # Higher than any real layout number.
 Table = tuple[tuple[int, ...], ...]  # For each partition, indexes into the layout's members.
 
 
-def first_layout(members: Iterable[LayoutMember], constants: Constants, number: int = FIRST) -> Layout:
+def first_layout(
+    members: Iterable[LayoutMember], constants: Constants, number: int = FIRST, *, level: int = NEWEST_LEVEL
+) -> Layout:
     """Return the layout for a cluster without data. The order of `members` does not affect the result."""
     ordered = tuple(sorted(members))
-    return build_layout(number, "rest", ordered, next_owners((), ordered, constants.partitions, constants.n))
+    places = next_owners((), ordered, constants.partitions, constants.n, is_even=level >= EVEN_SPREAD_LEVEL)
+    return build_layout(number, "rest", ordered, _by_priority(places, ordered))
 
 
 def change_to(
-    desired: Iterable[LayoutMember], layout: Layout, constants: Constants, away: Collection[NodeId] = ()
+    desired: Iterable[LayoutMember],
+    layout: Layout,
+    constants: Constants,
+    away: Collection[NodeId] = (),
+    *,
+    level: int = NEWEST_LEVEL,
 ) -> Layout:
     """Return the layout that starts moving ownership to `desired`, given one in which no partition is moving.
 
     If no data has to move, the result is final. Previous owners remain members, because they may still store
-    records. `away` lists the members that cannot receive partitions now.
+    records. `away` lists the members that cannot receive partitions now. `level` is the active feature level.
     """
     ordered = tuple(sorted(desired))
-    chosen = next_owners(layout.owners, ordered, constants.partitions, constants.n, away)
+    priorities = {member.id: member.priority for member in layout.members}
+    reprioritized = {member.id for member in ordered if member.priority != priorities.get(member.id)}
+    chosen = next_owners(
+        layout.owners, ordered, constants.partitions, constants.n, away,
+        is_even=level >= EVEN_SPREAD_LEVEL, reprioritized=reprioritized,
+    )  # fmt: skip
     members = tuple(sorted({member.id: member for member in (*layout.members, *ordered)}.values()))
     index_of = {member.id: index for index, member in enumerate(members)}
     old = tuple(tuple(index_of[owner] for owner in owners) for owners in layout.owners)
@@ -50,7 +67,19 @@ def change_to(
     others = tuple(() if set(new[index]) == set(places) else new[index] for index, places in enumerate(old))
     if not any(others):
         return _successor(layout, "rest", members, new)
-    return _successor(layout, "taking", members, old, others)
+    readers = tuple(old[index] if moves else new[index] for index, moves in enumerate(others))
+    return _successor(layout, "taking", members, readers, others)
+
+
+@lru_cache(maxsize=16)  # The rebalancer asks at every tick, but layouts rarely change.
+def needs_spreading(layout: Layout, level: int) -> bool:
+    """Return True if the feature level requires an even spread, and a zone has too many replicas of a partition."""
+    if level < EVEN_SPREAD_LEVEL:
+        return False
+    voters = layout.voters
+    limit = zone_replicas_max((each for each in layout.members if each.id in voters), max(map(len, layout.places)))
+    zones = [member.zone for member in layout.members]
+    return any(max(Counter(zones[index] for index in places).values()) > limit for places in set(layout.places))
 
 
 def with_reads_moved(layout: Layout) -> Layout:
@@ -142,14 +171,21 @@ def _successor(
     """Build the next layout, with the same buckets and the voter IDs of the remaining members."""
     ids = {member.id for member in members}
     voter_ids = tuple(entry for entry in layout.voter_ids if entry[0] in ids)
+    places, others = _by_priority(places, members), _by_priority(others, members)
     return _with_digest(
         Layout(number or layout.number + 1, 0, step, members, places, others, layout.buckets, voter_ids)
     )
 
 
+def _by_priority(table: Table, members: tuple[LayoutMember, ...]) -> Table:
+    """Order each partition's owners by descending priority. Owners of equal priority keep their order."""
+    return tuple(tuple(sorted(places, key=lambda index: -members[index].priority)) for places in table)
+
+
 def _with_digest(layout: Layout) -> Layout:
-    """Compute the digest. While the fields of feature level 2 are unused, it equals the digest of release 0.2."""
-    fields = layout.number, layout.step, layout.members, layout.places, layout.others
+    """Compute the digest. It omits unused fields of later feature levels, so that earlier releases agree with it."""
+    members = [each if each.priority else (each.id, each.zone, each.weight) for each in layout.members]
+    fields = layout.number, layout.step, members, layout.places, layout.others
     added = layout.buckets, layout.voter_ids, layout.amendments
     return replace(layout, digest=xxhash.xxh3_64_intdigest(_encode((*fields, *added) if any(added) else fields)))
 
