@@ -7,11 +7,11 @@ import pytest
 from support.scenarios import BUCKET, DEADLINE_MS, NAMES, cluster, delete, get, put, request_id, send_request, values
 from support.simulated_client import Client
 
-from zdynamo.core.replica.tombstones import KEY as INDEX
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.core.timers import NEVER
 from zdynamo.protocol.client import Absent, ClientAnswer, Delete, Done, Explain, Explained, Found
+from zdynamo.simulation.checks.cluster_invariants import index_entries
 from zdynamo.simulation.simulator import Simulation
 
 SEEDS = range(4)
@@ -24,7 +24,7 @@ def left_over(simulation: Simulation) -> dict[str, int]:
     found = {}
     for name, disk in simulation.disks.items():
         records = sum(1 for _ in disk.store.scan(b"", OWN_KEYS))
-        entries = sum(1 for _ in disk.store.scan(INDEX, INDEX + b"\xff\xff"))
+        entries = len(index_entries(disk.store))
         found[name] = records + entries
     return found
 

@@ -10,6 +10,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import StoreReplica
+from zdynamo.simulation.checks.cluster_invariants import index_entries
 from zdynamo.storage.memory import MemoryStore
 
 EXPIRES_MS = WALL_MS + 60_000
@@ -56,6 +57,15 @@ def node_with(
     for key, record in records:
         node.receive("b", StoreReplica(0, 1000, 1, node_round(node, key), key, record))
     return node
+
+
+def index_of(store: MemoryStore) -> list[tuple[bytes, int]]:
+    """Return the storage key and due time of each entry in the tombstone index."""
+    return [(entry.key, entry.due_ms) for entry in index_entries(store)]
+
+
+def has_copy_and_entry(node: LoneNode, key: bytes = KEY) -> tuple[bool, bool]:
+    return node.store.get(key) is not None, key in dict(index_of(node.store))
 
 
 def node_round(node: LoneNode, key: bytes = KEY) -> int:

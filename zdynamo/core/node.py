@@ -67,6 +67,7 @@ from zdynamo.core.subscriptions import Subscriptions
 from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import Reaper
+from zdynamo.core.tombstone_gc.migration import IndexMigration
 from zdynamo.core.tombstone_gc.reindexing import Reindexing
 from zdynamo.core.transfer.cleanup import PartitionCleanup
 from zdynamo.core.transfer.fetch import PartitionTransfers
@@ -164,6 +165,7 @@ class Node:
             AntiEntropy(context, transfers.on_peer_round, random.getrandbits(48)),
             self._reaper,
             Reindexing(context),
+            IndexMigration(context),
             handoff,
             cleanup,
             Upgrades(self._handshakes),

@@ -38,7 +38,7 @@ def disable(simulation: Simulation, without: Mechanism | Iterable[Mechanism]) ->
 def purge_tombstones(node: Node) -> int:
     """Erase a node's deleted records without consulting other nodes, and return their number."""
     replica = node.replica
-    indexed = [key for partition in list(replica.partitions) for key, _ in replica.tombstones.entries(partition, b"")]
+    indexed = [entry.key for partition in list(replica.partitions) for entry in replica.tombstones.entries(partition)]
     deleted = [key for key in indexed if all(sibling.tombstone for sibling in replica.load(key).record.siblings)]
     for key in deleted:
         replica.drop(key)

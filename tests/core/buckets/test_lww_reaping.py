@@ -3,12 +3,21 @@
 import pytest
 from support.nodes import WALL_MS, LoneNode, get, sent
 from support.records import merged, sibling
-from support.tombstones import KEY, LIMITS, PARTITION, advance_clocks, digest, node_round, node_with, until_next_pass
+from support.tombstones import (
+    KEY,
+    LIMITS,
+    PARTITION,
+    advance_clocks,
+    digest,
+    has_copy_and_entry,
+    node_round,
+    node_with,
+    until_next_pass,
+)
 
 from zdynamo.core.coordinator.get import LINGER
 from zdynamo.core.events import Send, Tick
 from zdynamo.core.records.record import EMPTY, Record, encode_record
-from zdynamo.core.replica.tombstones import KEY as INDEX
 from zdynamo.protocol.background import (
     BeginRound,
     Reap,
@@ -43,10 +52,6 @@ def in_round_two(node: LoneNode) -> LoneNode:
     return node
 
 
-def copy_and_entry(node: LoneNode) -> tuple[bool, bool]:
-    return node.store.get(KEY) is not None, node.store.get(INDEX + KEY) is not None
-
-
 @DEAD
 def test_a_record_whose_last_write_is_dead_is_reaped_entirely(dead: bytes) -> None:
     node = node_with((KEY, dead), buckets=LWW)
@@ -57,12 +62,12 @@ def test_a_record_whose_last_write_is_dead_is_reaped_entirely(dead: bytes) -> No
         ReapHeld(number, PARTITION, 0, "", ()), RoundBegun(number, PARTITION, 1, ""),
         RoundBegun(number, PARTITION, 2, ""), Reaped(number, PARTITION, ()),
     ):  # fmt: skip
-        before = copy_and_entry(node)
+        before = has_copy_and_entry(node)
         node.receive("b", message)
         node.receive("c", message)
 
     assert ask == ReapAsk(number, PARTITION, 1, 0, ((KEY, digest(dead)),))
-    assert (before, copy_and_entry(node)) == ((True, True), (False, False))
+    assert (before, has_copy_and_entry(node)) == ((True, True), (False, False))
 
 
 def test_a_hidden_sibling_that_arrives_after_the_pass_is_rejected() -> None:
@@ -72,7 +77,7 @@ def test_a_hidden_sibling_that_arrives_after_the_pass_is_rejected() -> None:
     node.receive("c", StoreReplica(9, 1000, 1, 0, KEY, encode_record(merged(HIDDEN))))
 
     assert node_round(node) == 2
-    assert copy_and_entry(node) == (False, False)
+    assert has_copy_and_entry(node) == (False, False)
 
 
 @DEAD
@@ -116,7 +121,7 @@ def test_an_owner_restarted_with_other_bucket_settings_keeps_visible_siblings() 
 
 def test_existing_records_are_indexed_after_a_bucket_becomes_lww() -> None:
     before = node_with((KEY, DELETED))
-    assert copy_and_entry(before) == (True, False)
+    assert has_copy_and_entry(before) == (True, False)
 
     node = node_with(store=before.store, buckets=LWW)
 
@@ -132,7 +137,7 @@ def test_records_with_a_distant_expiry_are_reindexed_after_a_bucket_becomes_lww(
         )
     )
     before = node_with((KEY, late))
-    assert copy_and_entry(before) == (True, True)
+    assert has_copy_and_entry(before) == (True, True)
 
     node = node_with(store=before.store, buckets=LWW)
 
@@ -148,7 +153,7 @@ def test_anti_entropy_does_not_send_a_dead_record_with_a_hidden_value_to_an_empt
     given = holds.receive("b", SwapRecords(7, PARTITION, 0, ((KEY, b""),)))
 
     assert taken == given == [Send("b", RecordsSwapped(7, PARTITION, 0, 1, 0, 0, ()))]
-    assert copy_and_entry(empty) == (False, False)
+    assert has_copy_and_entry(empty) == (False, False)
 
 
 @DEAD

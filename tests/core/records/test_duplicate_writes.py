@@ -5,8 +5,8 @@ from itertools import count
 
 import pytest
 from support.nodes import LoneNode, delete, get, put, responses, sent, view
+from support.tombstones import index_of
 
-from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Absent, Done, Found
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaStored, StoreReplica
 
@@ -110,8 +110,7 @@ def test_a_record_with_only_a_duplicate_left_is_dead() -> None:
     replicate(node, twin)
 
     assert isinstance(responses(node.submit(get(99, KEY, r=1)))[0], Absent)
-    entries = list(node.node.replica.tombstones.entries(partition_of_storage_key(node.key(KEY)), b""))
-    assert entries == [(node.key(KEY), 0)]
+    assert index_of(node.store) == [(node.key(KEY), 0)]
 
 
 def test_a_late_attempt_of_a_delete_keeps_later_writes() -> None:

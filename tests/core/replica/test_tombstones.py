@@ -1,8 +1,9 @@
 """The index of deleted and expiring records."""
 
 import pytest
+from msgspec.structs import replace
 from support.records import sibling
-from support.tombstones import EXPIRES_MS
+from support.tombstones import EXPIRES_MS, index_of
 
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.types import LAST_WRITE_WINS, SIBLINGS
@@ -23,12 +24,21 @@ EXPIRING_LATER = sibling(4, expires_ms=LATER_MS)
 LAST_DELETED = sibling(6, tombstone=True, ahead_ms=1)
 LAST_EXPIRES = sibling(5, expires_ms=EXPIRES_MS, ahead_ms=1)
 LAST_VALUE = sibling(7, ahead_ms=1)
+LWW_TABLE = (Bucket("last", conflict="lww"),)
 LWW_KEY = storage_key(b"last", b"k", 1)
 KEYS = sorted(storage_key(b"default", b"%d" % number, 1) for number in range(5))
 
 
-def index(store: MemoryStore, table: tuple[Bucket, ...] = (Bucket("last", conflict="lww"),)) -> Tombstones:
-    return Tombstones(store, Buckets(table, NodeLimits()), timer=Timers().add())
+@pytest.fixture(params=["by time", "by key"])
+def index(request):
+    """Return a function that opens the index of a store, for each order."""
+
+    def open_index(store, table=LWW_TABLE):
+        tombstones = Tombstones(store, Buckets(table, NodeLimits()), timer=Timers().add())
+        tombstones.is_by_time = request.param == "by time"
+        return tombstones
+
+    return open_index
 
 
 def record(*siblings: object) -> Record:
@@ -77,33 +87,29 @@ def test_an_lww_record_expires_with_its_last_write(siblings: tuple[object, ...],
     assert late == [ends == 0, ends is not None]
 
 
-def test_a_record_with_a_hidden_value_is_indexed_only_in_an_lww_bucket() -> None:
+def test_a_record_with_a_hidden_value_is_indexed_only_in_an_lww_bucket(index):
     store = MemoryStore()
-    tombstones = index(store)
 
     for key in (KEYS[0], LWW_KEY):
-        tombstones.add(key, record(VALUE, LAST_DELETED))
-    store.commit()
+        index(store).replace(key, EMPTY, record(VALUE, LAST_DELETED))
 
-    assert list(tombstones.entries(0, b"")) == [(LWW_KEY, 0)]
+    assert index_of(store) == [(LWW_KEY, 0)]
 
 
-def test_a_scan_indexes_a_record_stored_under_other_bucket_settings() -> None:
+def test_a_scan_indexes_a_record_stored_under_other_bucket_settings(index):
     store = MemoryStore()
-    before, after = index(store, ()), index(store)
-    before.add(LWW_KEY, record(VALUE, LAST_EXPIRES))
+    index(store, ()).replace(LWW_KEY, EMPTY, record(EXPIRING_LATER, LAST_EXPIRES))
 
-    for key, found in ((KEYS[0], record(VALUE, LAST_DELETED)), (LWW_KEY, record(VALUE, LAST_EXPIRES))):
-        after.on_scanned(key, found)
-    store.commit()
+    for key, found in ((KEYS[0], record(VALUE, LAST_DELETED)), (LWW_KEY, record(EXPIRING_LATER, LAST_EXPIRES))):
+        index(store).on_scanned(key, found)
 
-    assert list(after.entries(0, b"")) == [(LWW_KEY, EXPIRES_MS)]
+    assert index_of(store) == [(LWW_KEY, EXPIRES_MS)]
 
 
-def test_a_scan_does_not_rewrite_an_existing_entry() -> None:
+def test_a_scan_does_not_rewrite_an_existing_entry(index):
     store = SimulatedStore()
     tombstones = index(store)
-    tombstones.add(LWW_KEY, record(VALUE, LAST_DELETED))
+    tombstones.replace(LWW_KEY, EMPTY, record(VALUE, LAST_DELETED))
     store.commit()
 
     tombstones.on_scanned(LWW_KEY, record(VALUE, LAST_DELETED))
@@ -111,64 +117,73 @@ def test_a_scan_does_not_rewrite_an_existing_entry() -> None:
     assert not store.has_staged
 
 
-def test_an_entry_is_removed_when_the_bucket_is_no_longer_lww() -> None:
+def test_an_entry_is_removed_when_the_bucket_is_no_longer_lww(index):
     store = MemoryStore()
-    index(store).add(LWW_KEY, record(VALUE, LAST_DELETED))
-    store.commit()
+    index(store).replace(LWW_KEY, EMPTY, record(VALUE, LAST_DELETED))
 
     again = index(store, ())
-    again.renew(LWW_KEY, record(VALUE, LAST_DELETED))
-    store.commit()
+    again.renew(next(again.entries(0)), record(VALUE, LAST_DELETED))
 
-    assert list(again.entries(0, b"")) == []
+    assert index_of(store) == []
 
 
-def test_entries_are_listed_in_order_after_a_key() -> None:
+def test_a_dropped_record_loses_the_entry_that_it_had_under_other_bucket_settings(index):
+    store = MemoryStore()
+    index(store).replace(LWW_KEY, EMPTY, record(VALUE, LAST_DELETED))
+
+    index(store, ()).replace(LWW_KEY, record(VALUE, LAST_DELETED), EMPTY)
+
+    assert index_of(store) == []
+
+
+def test_a_scan_of_the_index_continues_after_any_entry(index):
+    tombstones = index(MemoryStore())
+    for key, sibling_of_key in zip(KEYS, (EXPIRING_LATER, TOMBSTONE, EXPIRING, TOMBSTONE, EXPIRING), strict=True):
+        tombstones.replace(key, EMPTY, record(sibling_of_key))
+
+    entries = list(tombstones.entries(0))
+
+    assert sorted(entry.key for entry in entries) == KEYS
+    for at, entry in enumerate(entries):
+        assert list(tombstones.entries(0, entry.position)) == entries[at + 1 :]
+    assert list(tombstones.entries(1)) == []
+
+
+def test_a_value_without_a_ttl_has_no_entry(index):
     store = MemoryStore()
     tombstones = index(store)
-    for key in reversed(KEYS):
-        tombstones.add(key, record(EXPIRING))
-    tombstones.add(KEYS[1], record(TOMBSTONE))
-    tombstones.forget(KEYS[3])
-    store.commit()
 
-    assert list(tombstones.entries(0, b"")) == [
-        (KEYS[0], EXPIRES_MS), (KEYS[1], 0), (KEYS[2], EXPIRES_MS), (KEYS[4], EXPIRES_MS)
-    ]  # fmt: skip
-    assert list(tombstones.entries(0, KEYS[1])) == [(KEYS[2], EXPIRES_MS), (KEYS[4], EXPIRES_MS)]
-    assert list(tombstones.entries(0, KEYS[4])) == list(tombstones.entries(1, b"")) == []
+    tombstones.replace(KEYS[0], EMPTY, record(TOMBSTONE, VALUE))
+
+    assert (index_of(store), tombstones.dirty) == ([], set())
 
 
-def test_a_value_without_a_ttl_has_no_entry() -> None:
+def test_a_new_record_replaces_the_entry_of_the_old_one(index):
     store = MemoryStore()
     tombstones = index(store)
 
-    tombstones.add(KEYS[0], record(TOMBSTONE, VALUE))
-    store.commit()
+    for key, new in zip(KEYS, (record(EXPIRING_LATER), record(VALUE), record(TOMBSTONE), EMPTY), strict=False):
+        tombstones.replace(key, EMPTY, record(EXPIRING))
+        tombstones.replace(key, record(EXPIRING), new)
 
-    assert (list(tombstones.entries(0, b"")), tombstones.dirty) == ([], set())
+    assert sorted(index_of(store)) == [(KEYS[0], LATER_MS), (KEYS[2], 0)]
+    assert index(store).queued == (2 if tombstones.is_by_time else 0)
 
 
-def test_an_entry_is_updated() -> None:
+def test_a_tombstone_with_a_negative_timestamp_is_indexed(index):
+    store = MemoryStore()
+
+    index(store).replace(KEYS[0], EMPTY, record(replace(TOMBSTONE, time=-1)))
+
+    assert index_of(store) == [(KEYS[0], 0)]
+
+
+def test_partitions_with_entries_are_known_after_a_restart(index):
     store = MemoryStore()
     tombstones = index(store)
-    for key in KEYS[:2]:
-        tombstones.add(key, record(EXPIRING))
-    store.commit()
-
-    tombstones.renew(KEYS[0], record(EXPIRING_LATER))
-    tombstones.renew(KEYS[1], record(VALUE))
-    store.commit()
-
-    assert list(tombstones.entries(0, b"")) == [(KEYS[0], LATER_MS)]
-
-
-def test_partitions_with_entries_are_known_after_a_restart() -> None:
-    store = MemoryStore()
-    tombstones = index(store)
-    for partition in (0, 3, 255, 256, 32_767):
+    for partition, only in {0: TOMBSTONE, 3: EXPIRING, 255: TOMBSTONE, 256: EXPIRING, 32_767: TOMBSTONE}.items():
         for name in (b"\x01bk", b"\x01bl"):
-            tombstones.add(partition.to_bytes(2, "big") + name, record(TOMBSTONE))
+            tombstones.replace(partition.to_bytes(2, "big") + name, EMPTY, record(only))
     store.commit()
 
     assert index(store).dirty == {0, 3, 255, 256, 32_767}

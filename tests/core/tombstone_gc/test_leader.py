@@ -20,6 +20,8 @@ from support.tombstones import (
     VALUE,
     advance_clocks,
     digest,
+    has_copy_and_entry,
+    index_of,
     keys_of,
     node_round,
     node_with,
@@ -27,8 +29,8 @@ from support.tombstones import (
 )
 
 from zdynamo.core.events import Effect, FromPeer, LogEvent, PeerUnreachable, Send, Tick, ViewChanged
+from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.startup_check import LOST_DISK
-from zdynamo.core.replica.tombstones import KEY as INDEX
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tombstone_gc.leader import PASSES_MAX, PAUSE_MS_MAX, SCANS_MAX, TIMEOUT_MS
 from zdynamo.core.tombstone_gc.participant import KEYS_MAX
@@ -85,17 +87,13 @@ def proven(node: LoneNode) -> int:
     return ask.request
 
 
-def has_copy_and_entry(node: LoneNode, key: bytes = KEY) -> tuple[bool, bool]:
-    return node.store.get(key) is not None, node.store.get(INDEX + key) is not None
-
-
 def blocking_reason(node: LoneNode, key: bytes = KEY) -> str:
     """Return the reason why a dead record has not been reaped."""
     return node.inspect(key).waits.partition("; ")[0]
 
 
 def entries(node: LoneNode) -> int:
-    """Return the number of tombstone index entries scanned so far."""
+    """Return the number of tombstone index entries."""
     return node.describe().counters["tombstones.waiting"]
 
 
@@ -122,7 +120,7 @@ def test_a_node_reports_the_size_of_its_tombstone_index() -> None:
     until_next_pass(node, 30_000)
     after = entries(node)
 
-    assert (before, meanwhile, after) == (0, 3, 1)
+    assert (before, meanwhile, after) == (3, 3, 1)
 
 
 def test_removal_follows_two_consecutive_round_increments() -> None:
@@ -357,7 +355,8 @@ def test_an_expired_value_is_proposed_once_it_has_expired_by_every_clock() -> No
 
 
 def test_an_entry_whose_record_has_a_value_again_is_dropped() -> None:
-    node = node_with((KEY, TOMBSTONE), (KEY, RECREATED))
+    node = node_with((KEY, TOMBSTONE))
+    node.store.put(KEY, bytes(8) + RECREATED)  # Release 0.3 leaves the entry of an overwritten tombstone.
     before = has_copy_and_entry(node)
 
     effects = until_next_pass(node, 300_000)
@@ -379,12 +378,14 @@ def test_an_entry_without_a_record_is_dropped() -> None:
 
 def test_an_entry_with_too_early_an_expiry_is_corrected() -> None:
     node = node_with((KEY, EXPIRING))
-    node.store.put(INDEX + KEY, (1).to_bytes(8, "big"))
+    node.node.replica.tombstones.replace(
+        KEY, decode_record(EXPIRING), decode_record(record_of(sibling(2, expires_ms=1)))
+    )
     node.store.commit()
 
     until_next_pass(node, 30_000)
 
-    assert node.store.get(INDEX + KEY) == EXPIRES_MS.to_bytes(8, "big")
+    assert index_of(node.store) == [(KEY, EXPIRES_MS)]
 
 
 def test_a_node_without_dead_records_is_idle() -> None:
@@ -521,7 +522,8 @@ def test_a_node_that_is_stopping_begins_nothing() -> None:
 
 def test_a_delete_in_the_same_batch_as_an_empty_scan_is_found_later() -> None:
     old, new = keys_of(2)
-    node = node_with((old, TOMBSTONE), (old, RECREATED))
+    node = node_with((old, TOMBSTONE))
+    node.store.put(old, bytes(8) + RECREATED)
     assert until_next_pass(node, 15_000) == []  # Drops the outdated entry.
     due_ms = node.next_due_ms
     assert due_ms is not None
@@ -902,4 +904,4 @@ def test_a_fallback_with_a_tombstone_neither_leads_nor_scans() -> None:
     effects = until_next_pass(node)
 
     assert sent(effects, ReapAsk) == []
-    assert (entries(node), node.counter("reap.blocked")) == (0, 0)
+    assert (node.counter("reap.passes"), node.counter("reap.blocked")) == (0, 0)

@@ -17,13 +17,13 @@ from support.tombstones import (
     VALUE,
     advance_clocks,
     digest,
+    has_copy_and_entry,
     keys_of,
     node_round,
     node_with,
 )
 
 from zdynamo.core.events import LogEvent, Send, ViewChanged
-from zdynamo.core.replica.tombstones import KEY as INDEX
 from zdynamo.core.tombstone_gc.participant import KEYS_MAX, PASSES_MAX, RESTARTED, STALE
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
@@ -95,7 +95,7 @@ def test_a_confirmed_record_is_removed_with_its_index_entry() -> None:
     answer = response_to(node, Reap(7, PARTITION, 1, 2, (ITEM,)))
 
     assert answer == Reaped(7, PARTITION, ())
-    assert (node.store.get(KEY), node.store.get(INDEX + KEY)) == (None, None)
+    assert has_copy_and_entry(node) == (False, False)
     assert node.node.counters["tombstones.reaped"] == 1
 
 

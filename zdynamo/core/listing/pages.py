@@ -1,19 +1,19 @@
 """Key ranges, and the page of keys that one replica lists from its store."""
 
+from functools import cache
 from itertools import pairwise
 from typing import NamedTuple
 
 from zdynamo.core.buckets.types import BucketType
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.record import decode_record, digest_of
+from zdynamo.core.records.record import decode_stored, digest_of
 from zdynamo.core.replica.replica import Replica
-from zdynamo.core.store import OWN_KEYS
-from zdynamo.keyspace import PREFIX_BYTES
+from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
 from zdynamo.protocol.peer import ReplicaListed
 
 SCAN_RECORDS = 500  # Records scanned per response, including dead ones. This takes about 2 ms.
 SCAN_BYTES = 2 * 2**20  # Bytes scanned per response. The last record may exceed the limit.
-NO_ENTRY = OWN_KEYS, 0  # Sorts after every storage key.
+LARGE_BYTES = 2**10  # A larger record may have many siblings, which take long to decode.
 
 
 class KeyRange(NamedTuple):
@@ -36,11 +36,11 @@ def visible_keys(
     """Return the visible keys with their digests, the last key scanned, and whether the scan completed the range.
 
     Deleted and expired keys are omitted. If another replica lists such a key, the lists differ and the key is read.
-    Only records in the tombstone index are checked, except under last-write-wins, because the bucket may have had
-    another type when they were stored.
+    A large record is decoded only if the tombstone index may have it as due, or under last-write-wins, because the
+    bucket may have had another type when the record was stored.
     """
-    tombstones = replica.tombstones.between(*range)
-    tombstone = next(tombstones, NO_ENTRY)
+    wall_ms = replica.clock.wall_ms
+    due_keys = cache(lambda: replica.tombstones.due_keys(partition_of_storage_key(range.start), wall_ms))
     entries: list[tuple[bytes, int]] = []
     reached = b""
     size = 0
@@ -48,10 +48,8 @@ def visible_keys(
         if len(entries) == limit or scanned == SCAN_RECORDS or size >= SCAN_BYTES:
             return tuple(entries), reached, False
         encoded = stored[BIRTH_BYTES:]
-        while tombstone[0] < key:
-            tombstone = next(tombstones, NO_ENTRY)
-        may_be_dead = bucket_type.discards_conflicts or tombstone[0] == key
-        if not may_be_dead or not replica.is_dead(key, decode_record(encoded)):
+        due = due_keys() if len(encoded) > LARGE_BYTES and not bucket_type.discards_conflicts else None
+        if (due is not None and key not in due) or not bucket_type.is_dead(decode_stored(encoded), wall_ms):
             entries.append((key, digest_of(encoded)))
         reached = key
         size += len(key) + len(stored)

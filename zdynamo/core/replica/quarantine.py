@@ -81,10 +81,11 @@ class Quarantine:
         self._store.put(KEY + key, round + (_merged(before, stored) if before else stored))
         self._store.delete(key)
         self._store.garbage[key[:2]] += len(stored)
-        self._tombstones.forget(key)
+        encoded = stored[BIRTH_BYTES:]
+        record = decode_record(encoded)
+        self._tombstones.replace(key, record, EMPTY)
         if partition.tree is not None:
-            encoded = stored[BIRTH_BYTES:]
-            partition.tree.replace(key, decode_record(encoded), encoded, EMPTY, b"")
+            partition.tree.replace(key, record, encoded, EMPTY, b"")
 
     def _is_new(self, stored: bytes) -> bool:
         """Return True if this process generated every dot in a stored copy's clock."""

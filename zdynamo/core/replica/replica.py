@@ -177,7 +177,7 @@ class Replica:
             tree.replace(key, local.record, local.encoded, EMPTY, b"")
         self.store.garbage[key[:2]] += len(local.encoded)
         self.store.delete(key)
-        self.tombstones.forget(key)
+        self.tombstones.replace(key, local.record, EMPTY)
         if self.observer:
             self.observer.on_changed(key, local.record, EMPTY)
 
@@ -249,9 +249,8 @@ class Replica:
             if self.store.disk_space == "none" or (self.store.disk_space == "little" and grows):
                 return ReplicaRefused(request, "disk")
             self.votes.promise(key[0] << 8 | key[1], register.term)
-            self._put(key, NO_BIRTH, local.record, local.encoded, record, encoded)
-            if register.expires_ms:
-                self.tombstones.add(key, record)
+            has_ttl = bool(register.expires_ms or register_in(local.record).expires_ms)
+            self._put(key, NO_BIRTH, local.record, local.encoded, record, encoded, has_ttl=has_ttl)
             self.store.want_sync()
         return ReplicaStored(request)
 
@@ -281,8 +280,10 @@ class Replica:
         return self.store.get(key)
 
     def _put(
-        self, key: bytes, birth: bytes, local: Record, local_encoded: bytes, record: Record, encoded: bytes
-    ) -> None:
+        self, key: bytes, birth: bytes, local: Record, local_encoded: bytes, record: Record, encoded: bytes,
+        *, has_ttl: bool = False,
+    ) -> None:  # fmt: skip
+        """Stage a record in place of `local`. `has_ttl` reports a TTL that the siblings do not show: a register's."""
         self.store.put(key, birth + encoded)
         self.store.garbage[key[:2]] += len(local_encoded)
         tree = self.partitions[key[0] << 8 | key[1]].tree
@@ -290,7 +291,7 @@ class Replica:
             tree.replace(key, local, local_encoded, record, encoded)
         if self.observer:
             self.observer.on_changed(key, local, record)
-        for sibling in record.siblings:
-            if sibling.tombstone or sibling.expires_ms:
-                self.tombstones.add(key, record)
+        for sibling in record.siblings + local.siblings:
+            if sibling.tombstone or sibling.expires_ms or has_ttl:
+                self.tombstones.replace(key, local, record)
                 break

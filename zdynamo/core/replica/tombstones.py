@@ -1,6 +1,12 @@
 """Tombstone GC's stored index of records that are *dead* (have no visible value) or will expire.
 
-Every dead record has an entry. An entry may be stale, so the record is read again before any action.
+Every such record has an entry, which is staged with the record. An entry may be stale, so the record is read again
+before any action. The index has three parts:
+
+- *Deleted* records are queued by the time of their last write, and are all due.
+- *Expiring* records are queued by the time at which they die, so that a sweep reads only those that are due.
+- Below `TIME_INDEX_LEVEL`, all entries are ordered *by key* instead, as release 0.3 expects, and a sweep reads them
+  all. From that level, `migrate` moves them to the queues.
 
 In an `lww` bucket, a record is dead once its last written sibling is, even if that sibling hides values. Removing the
 whole record is as safe as removing a single tombstone. Its clock also covers the hidden dots, so the proof that no
@@ -13,14 +19,34 @@ last-write-wins, so hidden values reappear if the bucket is switched back to sib
 """
 
 from collections.abc import Iterator
+from itertools import islice
+from typing import NamedTuple
 
 from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.buckets.types import LAST_WRITE_WINS, LINEARIZABLE, SIBLINGS, BucketType
+from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import Record
+from zdynamo.core.records.register import stamp_of
+from zdynamo.core.replica.time_queue import END_OF_TIME, TimeQueue, first_entries
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.core.timers import NEVER, Timer
-from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
+from zdynamo.keyspace import partition_of_storage_key, partition_range
 
-KEY = OWN_KEYS + b"dead"
+# The prefixes of the three parts, which sort in this order.
+BY_KEY = OWN_KEYS + b"dead"  # Followed by the storage key. The value is the due time.
+DELETED = OWN_KEYS + b"deleted"
+EXPIRING = OWN_KEYS + b"expiring"
+COUNT_KEY = OWN_KEYS + b"queued"  # The number of entries in both queues.
+LOOKAHEAD_MS = 600_000  # Bounds the search for the next expiry, which steps over deleted entries.
+DUE_KEYS_MAX = 256
+
+
+class Entry(NamedTuple):
+    """An entry of the index."""
+
+    position: bytes  # Its key in the store.
+    key: bytes  # The record's storage key.
+    due_ms: int  # The wall time from which the record is dead, or 0 if it is deleted.
 
 
 class Tombstones:
@@ -31,59 +57,130 @@ class Tombstones:
         self._store = store
         self._timer = timer
         self._buckets = buckets
-        self.dirty: set[int] = set()  # Partitions that may have gained entries since the reaper cleared this set.
-        start = KEY
-        while (found := next(store.scan(start, KEY + b"\xff\xff"), None)) is not None:
-            partition = partition_of_storage_key(found[0][len(KEY) :])
-            self.dirty.add(partition)
-            start = KEY + (partition + 1).to_bytes(PREFIX_BYTES, "big")
+        self._deleted, self._expiring = TimeQueue(store, DELETED), TimeQueue(store, EXPIRING)
+        count = store.get(COUNT_KEY)
+        self.is_by_time = count is not None  # If true, new entries are queued. This never reverts.
+        self.queued = int.from_bytes(count or b"", "big")
+        self.by_key = set(first_entries(store, BY_KEY))  # Partitions that may have entries in key order.
+        # Partitions that may have gained entries since the reaper cleared this set.
+        self.dirty = {*self.by_key, *self._deleted.heads, *self._expiring.heads}
         self.expiring = dict.fromkeys(self.dirty, 0)  # By partition, a wall time before which no value expires.
 
-    def add(self, key: bytes, record: Record) -> None:
-        """Stage an entry for a record that is being stored, if it is deleted or has an expiry time."""
-        due_ms = self._buckets.type_of_key(key).dead_at_ms(record)
-        if due_ms is not None:
-            self._stage(key, due_ms)
+    def replace(self, key: bytes, before: Record, after: Record) -> None:
+        """Stage the change of entry for a record that is being stored. A missing record has no siblings."""
+        new, possible = self._entry_of(key, after), self._possible_entries(key, before)
+        if possible == {new} and after.siblings:
+            return
+        is_certain = len(before.siblings) <= 1 and len(after.siblings) <= 1  # If true, no lookup is needed.
+        if partition_of_storage_key(key) in self.by_key:
+            self._store.delete(BY_KEY + key)
+            is_certain = False
+        for old in possible:
+            if old and old != new and self.is_by_time and (is_certain or self._has(old)):
+                self._forget(old)
+        if new and (is_certain or not self._has(new)):
+            self._add(new)
 
     def on_scanned(self, key: bytes, record: Record) -> None:
         """Index a record found by a scan, in case its bucket's type changed after it was stored."""
-        if len(record.siblings) > 1:
-            due_ms = self._buckets.type_of_key(key).dead_at_ms(record)
-            if due_ms is not None and self._store.get(KEY + key) != due_ms.to_bytes(8, "big"):
-                self._stage(key, due_ms)
+        if len(record.siblings) > 1 and (entry := self._entry_of(key, record)) and not self._has(entry):
+            self.replace(key, record, record)
 
     def on_owned(self, partition: int) -> None:
         """Wake tombstone GC if a newly owned partition already has entries."""
-        if next(self.entries(partition, b""), None) is not None:
+        if next(self.entries(partition), None) is not None:
             self.dirty.add(partition)
             self._timer.by(0)
 
-    def forget(self, key: bytes) -> None:
-        """Stage the removal of an entry."""
-        self._store.delete(KEY + key)
+    def renew(self, entry: Entry, record: Record) -> None:
+        """Replace a stored entry with the one that its record needs now, if any."""
+        new = self._entry_of(entry.key, record)
+        if new != entry:
+            self._forget(entry)
+            if new and not self._has(new):
+                self._add(new)
 
-    def renew(self, key: bytes, record: Record) -> None:
-        """Update or remove an entry to match the current record."""
-        if self._buckets.type_of_key(key).dead_at_ms(record) is None:
-            self.forget(key)
+    def migrate(self, entry: Entry) -> None:
+        """Move the entry of an expiring record from key order to its queue, without reading the record."""
+        self._forget(entry)
+        self._add(Entry(self._expiring.entry(entry.key, entry.due_ms), entry.key, entry.due_ms))
+
+    def entries(
+        self, partition: int, after: bytes = b"", *, since_ms: int = 0, until_ms: int = END_OF_TIME
+    ) -> Iterator[Entry]:
+        """Yield a partition's entries with positions greater than `after`, in order.
+
+        Queued entries are omitted if they are due before `since_ms`, and end with the first that is due after
+        `until_ms`. If that is far away, a placeholder without a key stands for it, and is due earlier.
+        """
+        yield from self.entries_by_key(partition, after)
+        if not since_ms:
+            yield from (Entry(position, key, 0) for position, key, _ in self._deleted.scan(partition, after))
+        end_ms = min(until_ms + LOOKAHEAD_MS, END_OF_TIME) if self.queued else END_OF_TIME
+        for entry in map(Entry._make, self._expiring.scan(partition, after, since_ms, end_ms)):
+            yield entry
+            if entry.due_ms > until_ms:
+                return
+        if end_ms < END_OF_TIME and partition in self._expiring.heads:
+            yield Entry(EXPIRING + b"\xff", b"", end_ms)
+
+    def due_keys(self, partition: int, wall_ms: int) -> set[bytes] | None:
+        """Return the keys of a partition's records that may be dead at `wall_ms`, or None if there are too many."""
+        entries = list(islice(self.entries(partition, until_ms=wall_ms), DUE_KEYS_MAX))
+        return {entry.key for entry in entries} if len(entries) < DUE_KEYS_MAX else None
+
+    def entries_by_key(self, partition: int, after: bytes) -> Iterator[Entry]:
+        """Yield those of a partition's entries in key order whose positions are greater than `after`."""
+        first, end = (BY_KEY + bound for bound in partition_range(partition))
+        if partition in self.by_key and (start := max(first, after + b"\0")) < end:
+            for position, due in self._store.scan(start, end):
+                yield Entry(position, position[len(BY_KEY) :], int.from_bytes(due, "big"))
+
+    def _possible_entries(self, key: bytes, record: Record) -> set[Entry | None]:
+        """Return the entries that a stored record may have, because its bucket's type may have changed since."""
+        if len(record.siblings) <= 1 or self._buckets.type_of_key(key).data_type:
+            return {self._entry_of(key, record)}
+        return {self._entry_under(SIBLINGS, key, record), self._entry_under(LAST_WRITE_WINS, key, record)}
+
+    def _entry_of(self, key: bytes, record: Record) -> Entry | None:
+        """Return the entry that a record needs. For one sibling, it does not depend on the bucket's settings."""
+        if len(record.siblings) == 1:
+            return self._entry_under(LINEARIZABLE if stamp_of(record) else SIBLINGS, key, record)
+        return self._entry_under(self._buckets.type_of_key(key), key, record) if record.siblings else None
+
+    def _entry_under(self, bucket_type: BucketType, key: bytes, record: Record) -> Entry | None:
+        due_ms = bucket_type.dead_at_ms(record)
+        if due_ms is None:
+            return None
+        if not self.is_by_time:
+            return Entry(BY_KEY + key, key, due_ms)
+        if due_ms:
+            return Entry(self._expiring.entry(key, due_ms), key, due_ms)
+        written_ms = wall_ms_of(max(0, *(sibling.time for sibling in record.siblings)))
+        return Entry(self._deleted.entry(key, written_ms), key, 0)
+
+    def _has(self, entry: Entry) -> bool:
+        return self._store.get(entry.position) == (b"" if self.is_by_time else entry.due_ms.to_bytes(8, "big"))
+
+    def _add(self, entry: Entry) -> None:
+        partition = partition_of_storage_key(entry.key)
+        if self.is_by_time:
+            (self._expiring if entry.due_ms else self._deleted).add(partition, entry.position)
+            self._count(1)
         else:
-            self.add(key, record)
-
-    def _stage(self, key: bytes, due_ms: int) -> None:
-        self._store.put(KEY + key, due_ms.to_bytes(8, "big"))
+            self._store.put(entry.position, entry.due_ms.to_bytes(8, "big"))
+            self.by_key.add(partition)
         if not self.dirty:
             self._timer.by(0)
-        partition = partition_of_storage_key(key)
         self.dirty.add(partition)
-        if 0 < due_ms < self.expiring.get(partition, NEVER):
-            self.expiring[partition] = due_ms
+        if 0 < entry.due_ms < self.expiring.get(partition, NEVER):
+            self.expiring[partition] = entry.due_ms
 
-    def entries(self, partition: int, after: bytes) -> Iterator[tuple[bytes, int]]:
-        """Iterate in order over a partition's (storage key, `dead_at_ms`) entries with keys greater than `after`."""
-        start = after + b"\0" if after else partition.to_bytes(PREFIX_BYTES, "big")
-        return self.between(start, (partition + 1).to_bytes(PREFIX_BYTES, "big"))
+    def _forget(self, entry: Entry) -> None:
+        self._store.delete(entry.position)
+        if not entry.position.startswith(BY_KEY):
+            self._count(-1)
 
-    def between(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, int]]:
-        """Yield the (storage key, `dead_at_ms`) entries with start <= key < end, in order."""
-        for key, due in self._store.scan(KEY + start, KEY + end):
-            yield key[len(KEY) :], int.from_bytes(due, "big")
+    def _count(self, change: int) -> None:
+        self.queued = max(0, self.queued + change)
+        self._store.put(COUNT_KEY, self.queued.to_bytes(8, "big"))

@@ -106,7 +106,8 @@ class Reaper(Service):
         self._timer.set(min(due_ms, self._schedule.fresh_due_ms, self._stripper.due_ms))
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        return {"tombstones.waiting": self._schedule.waiting}
+        index = self._replica.tombstones
+        return {"tombstones.waiting": index.queued if index.is_by_time else self._schedule.waiting}
 
     def in_progress(self) -> dict[str, int]:
         return {"passes": len(self._passes), "keys in passes": self._keys_in_progress}

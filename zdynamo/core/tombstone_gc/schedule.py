@@ -7,7 +7,6 @@ import xxhash
 from msgspec import Struct
 
 from zdynamo.core.events import Randomness
-from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
@@ -29,7 +28,7 @@ class Sweep(Struct, kw_only=True):
     reason: str = ""  # Why the last attempt left dead records.
     failed: bool = False  # True if the last pass failed.
     fresh: bool = True  # entries have been added since this sweep began
-    after: bytes = b""  # The last storage key scanned. Empty at the start of a sweep.
+    after: bytes = b""  # The position of the last entry scanned. Empty at the start of a sweep.
     seen: int = 0  # entries that this sweep has found
     waiting: int = 0  # entries that the last complete sweep found
     found_dead: bool = False  # True if this sweep found dead records, so the next follows after the usual interval.
@@ -85,7 +84,7 @@ class TombstoneSchedule:
 
     @property
     def waiting(self) -> int:
-        """The total number of index entries, as of each partition's latest sweep."""
+        """The number of entries that each partition's latest sweep found, which is all entries in key order."""
         return sum(max(sweep.waiting, sweep.seen) for sweep in self._sweeps.values())
 
     def of(self, partition: int) -> Sweep | None:
@@ -189,22 +188,20 @@ def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, saf
     keys_max = min(KEYS_AFTER_FAILURE if sweep.failed else KEYS_MAX, KEYS_PER_STEP_MAX - work.keys)
     entries_max = ENTRIES_MAX - work.entries
     scanned = 0
-    for key, expires_at_ms in islice(replica.tombstones.entries(partition, sweep.after), entries_max):
+    for entry in islice(replica.tombstones.entries(partition, sweep.after, until_ms=safe_wall_ms), entries_max):
         scanned += 1
-        sweep.after = key
+        sweep.after = entry.position
         sweep.seen += 1
-        if expires_at_ms > safe_wall_ms:
-            sweep.record_expiry(expires_at_ms)
+        if entry.due_ms > safe_wall_ms:
+            sweep.record_expiry(entry.due_ms)
             continue
-        encoded = replica.fetch(key)
-        work.bytes += len(key) + len(encoded)
-        if not encoded:
-            replica.tombstones.forget(key)
-        elif replica.is_dead(key, record := decode_record(encoded), at_ms=safe_wall_ms):
-            items.append((key, xxhash.xxh3_64_intdigest(encoded)))
+        copy = replica.load(entry.key)
+        work.bytes += len(entry.key) + len(copy.encoded)
+        if copy.encoded and replica.is_dead(entry.key, copy.record, at_ms=safe_wall_ms):
+            items.append((entry.key, xxhash.xxh3_64_intdigest(copy.encoded)))
             sweep.found_dead = True
         else:
-            replica.tombstones.renew(key, record)
+            replica.tombstones.renew(entry, copy.record)
         if len(items) == keys_max or work.bytes >= BYTES_MAX:
             break
     else:

@@ -9,6 +9,7 @@ Writing a delete instead would supersede that extended copy.
 from zdynamo.core.records.record import strip_expired
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.replica import Replica
+from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.core.tombstone_gc.schedule import Work
@@ -31,7 +32,8 @@ class Stripper:
         self._is_enabled = False
         self._step_at_ms = 0
         self._partitions: list[int] = []  # The rest of the current sweep. The last partition is in progress.
-        self._after = b""  # The last storage key visited in that partition.
+        self._after = b""  # The position of the last entry visited in that partition.
+        self._since_ms = 0  # Earlier sweeps have visited that partition's entries that were due before this time.
 
     @property
     def due_ms(self) -> int:
@@ -63,22 +65,23 @@ class Stripper:
     def _sweep(self, partition: int, cutoff_ms: int, work: Work) -> None:
         """Continue through a partition's entries until they end or the step has done enough work."""
         if not self._after:
-            self._expiring.pop(partition, None)
+            self._since_ms = max(1, self._expiring.pop(partition, 0))
         work.entries += 1
-        for key, ends_ms in self._replica.tombstones.entries(partition, self._after):
-            self._after = key
+        entries = self._replica.tombstones.entries(partition, self._after, since_ms=self._since_ms, until_ms=cutoff_ms)
+        for entry in entries:
+            self._after = entry.position
             work.entries += 1
-            if ends_ms > cutoff_ms:
-                self._expiring[partition] = min(ends_ms, self._expiring.get(partition, NEVER))
-            elif ends_ms:
-                self._strip(key, cutoff_ms, work)
+            if entry.due_ms > cutoff_ms:
+                self._expiring[partition] = min(entry.due_ms, self._expiring.get(partition, NEVER))
+            elif entry.due_ms:
+                self._strip(entry, cutoff_ms, work)
             if work.is_at_limit:
                 return
         self._partitions.pop()
         self._after = b""
 
-    def _strip(self, key: bytes, cutoff_ms: int, work: Work) -> None:
-        replica = self._replica
+    def _strip(self, entry: Entry, cutoff_ms: int, work: Work) -> None:
+        replica, key = self._replica, entry.key
         copy = replica.load(key)
         work.keys += 1
         work.bytes += len(copy.encoded)
@@ -90,5 +93,5 @@ class Stripper:
             for target in replica.hints.targets_of(key):
                 replica.hints.add(target, key, size)
             self._counters["expired.stripped"] += 1
-        elif copy.encoded:  # The entry is out of date.
-            replica.tombstones.renew(key, record)
+        else:  # The entry may be out of date.
+            replica.tombstones.renew(entry, record)

@@ -97,8 +97,9 @@ METRICS: dict[str, Metric] = {
     ),
     "trees.built": Metric("trees_built", "Partitions with a complete Merkle tree."),
     "trees.owned": Metric("trees_owned", "Partitions that require a Merkle tree."),
-    "tombstones.waiting": Metric(
-        "tombstones_waiting", "Tombstones and values with a TTL, as of the last index scan."
+    "tombstones.waiting": Metric("tombstones_waiting", "Tombstones and values with a TTL in the tombstone index."),
+    "tombstones.migrating": Metric(
+        "tombstones_migrating_partitions", "Partitions whose tombstone index is still being reordered after an upgrade."
     ),
     "tombstones.reaped": Metric("tombstones_reaped_total", "Tombstones and expired values removed."),
     "expired.stripped": Metric("expired_stripped_total", "Expired records whose values were dropped before reaping."),

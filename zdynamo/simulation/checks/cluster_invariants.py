@@ -16,10 +16,11 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Sibling, decode_record, strip
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
-from zdynamo.core.replica.tombstones import KEY as INDEX
+from zdynamo.core.replica.tombstones import Entry, Tombstones
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.store import OWN_KEYS
+from zdynamo.core.store import OWN_KEYS, Store
+from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import KEYS_IN_PROGRESS_MAX, PASSES_MAX
 from zdynamo.keyspace import partition_of_storage_key, split_storage_key, storage_key
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -139,11 +140,27 @@ def reaped(simulation: Simulation) -> Iterator[Violation]:
         for key, encoded in records(simulation, name):
             if has_ended(key, encoded):
                 yield Violation("reaping", f"{name} still stores a dead record", place_of(key))
-        for entry, due in disk.store.scan(INDEX, INDEX + b"\xff\xff"):
-            if int.from_bytes(due, "big") <= wall_ms:
-                yield Violation(
-                    "reaping", f"{name} has an overdue tombstone index entry", place_of(entry[len(INDEX) :])
-                )
+        for entry in index_entries(disk.store):
+            if entry.due_ms <= wall_ms:
+                yield Violation("reaping", f"{name} has an overdue tombstone index entry", place_of(entry.key))
+
+
+def indexed(simulation: Simulation) -> Iterator[Violation]:
+    """Check that each record that will die is in the tombstone index, and that the index counts its entries."""
+    for name, node in sorted(simulation.nodes.items()):
+        index, entries = node.node.replica.tombstones, index_entries(node.disk.store)
+        keys = {entry.key for entry in entries}
+        for key, encoded in records(simulation, name):
+            if key not in keys and node.node.buckets.type_of_key(key).dead_at_ms(decode_record(encoded)) is not None:
+                yield Violation("reaping", f"{name} lacks a tombstone index entry", place_of(key))
+        if index.is_by_time and index.queued != len(entries):
+            yield Violation("reaping", f"{name} counts {index.queued} of {len(entries)} tombstone index entries")
+
+
+def index_entries(store: Store) -> list[Entry]:
+    """Return the entries of a store's tombstone index, without affecting the node that owns the store."""
+    index = Tombstones(store, Buckets((), NodeLimits()), timer=Timers().add())
+    return [entry for partition in sorted(index.dirty) for entry in index.entries(partition)]
 
 
 def hints_drained(simulation: Simulation) -> Iterator[Violation]:

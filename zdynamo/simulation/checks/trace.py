@@ -7,7 +7,6 @@ from msgspec import msgpack
 from zdynamo.core.records.convergent import ENTRY, FLOOR, SLOT
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, Sibling, decode_record
-from zdynamo.core.replica.tombstones import KEY as INDEX
 from zdynamo.keyspace import storage_key
 from zdynamo.simulation.checks.client_invariants import text
 from zdynamo.simulation.checks.history import Key, Operation
@@ -30,8 +29,6 @@ class Versions:
             stored = staged[self._key]
             version = "no record" if stored is None else _format_record(decode_record(stored[BIRTH_BYTES:]))
             self.lines.append((time_ms, f"  {name} stores {version}"))
-        if INDEX + self._key in staged and staged[INDEX + self._key] is None and self._key not in staged:
-            self.lines.append((time_ms, f"  {name} removes the key from its tombstone index"))
 
 
 def format_trace(operations: list[Operation], faults: list[FaultRecord], versions: list[Line]) -> Iterator[str]:

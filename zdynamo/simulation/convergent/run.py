@@ -339,5 +339,6 @@ CONVERGED: list[Audit] = [  # Without `all_own`: with so few partitions, a membe
     cluster_invariants.settled,
     all_vote,
     cluster_invariants.hints_drained,
+    cluster_invariants.indexed,
     _replicas_agree,
 ]

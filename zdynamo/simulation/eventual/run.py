@@ -101,7 +101,7 @@ class RandomRun(Run):
         if not has_recovered or not self._until([*CONVERGED, self.upgrade.finished], CONVERGENCE_MS):
             return False
         self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)  # Let all short TTLs expire.
-        return self._until([cluster_invariants.reaped], REAPED_MS)
+        return self._until([cluster_invariants.reaped, cluster_invariants.indexed], REAPED_MS)
 
     def stay_quiet(self) -> bool:
         """Run the idle cluster. Return True if it sends only the expected periodic messages."""
