@@ -143,7 +143,7 @@ def test_owners_rounds_hints_and_tombstones_are_preserved(version):
             assert saved.generation == 1
             for key in (storage_key(b"default", key.encode(), 16) for key in DELETED):
                 if saved.node in saved.layout.owners[partition_of_storage_key(key)]:
-                    assert store.get(tombstones.KEY + key) is not None
+                    assert store.get(tombstones.BY_KEY + key) is not None
             hint_counts[directory.name] = len(list(store.scan(hints.KEY, hints.KEY + b"\xff")))
             for number, partition in Partitions(store).items():
                 rounds[str(number)] = max(rounds.get(str(number), 0), partition.round)

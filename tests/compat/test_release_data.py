@@ -12,11 +12,21 @@ from generate.golden_data import write_sample_data
 from harness.releases import ROOT, build_release
 from harness.sample_data import NAMES, address, start, wait_until
 from support.cli import zdynamo
-from support.old_data import assert_data_is_intact, expectations, files_in, membership_in, open_node, running
+from support.old_data import (
+    assert_data_is_intact,
+    expectations,
+    files_in,
+    membership_in,
+    open_node,
+    open_store,
+    running,
+)
 
 from zdynamo import __version__
 from zdynamo.compat.directory_v1 import ROLLBACK
 from zdynamo.compat.ring_v1 import assign_owners
+from zdynamo.core.replica.time_queue import first_entries
+from zdynamo.core.replica.tombstones import BY_KEY
 from zdynamo.errors import ConfigError
 from zdynamo.protocol.cluster import LayoutMember
 from zdynamo.protocol.levels import NEWEST
@@ -64,6 +74,11 @@ def assert_release_serves(version, values, stack):
 
 def run_current(*arguments):
     return zdynamo(*arguments, ZDYNAMO_NODES=address("a"), ZDYNAMO_TOKEN=expectations()["token"])
+
+
+def has_index_in_key_order(name):
+    with open_store(Path(name)) as store:
+        return bool(first_entries(store, BY_KEY))
 
 
 def finalize():
@@ -120,9 +135,12 @@ def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_th
     with ExitStack() as stack:
         assert_release_serves(version, expectations()["values"] | {"default/conflict": ["'resolved'"]}, stack)
 
-    with running():
+    assert has_index_in_key_order("a")
+    with running() as client:
         finalize()
+        wait_until(lambda: not client.node_status(address("a")).counters.get("tombstones.migrating"))
         backup = json.loads(run_current("backup", "finalized", "--full-speed", "--json").stdout)["backup"]
+    assert not has_index_in_key_order("a")
     assert "has format 3" in run_release(version, "restore", backup, "--check").stderr
     assert run_current("restore", backup, "--data=restored").returncode == 0
     assert membership_in(Path("restored/a")).level == NEWEST

@@ -20,6 +20,7 @@ from zdynamo.core.records import convergent, dots
 from zdynamo.core.records.record import Record, Sibling, VersionVector
 from zdynamo.core.records.register import Register
 from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones, votes
+from zdynamo.core.replica.time_queue import TimeQueue
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.errors import ConfigError, StoreFailed
 from zdynamo.protocol.cluster import (
@@ -38,6 +39,7 @@ from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.security.tokens import Grant
 from zdynamo.server.data_directory import DataDirectory
 from zdynamo.storage.compactor import GARBAGE_KEY
+from zdynamo.storage.memory import MemoryStore
 
 # Released fields never change. Before appending one, check that a rollback may safely erase it.
 STORED_FIELDS = {
@@ -101,11 +103,14 @@ def test_stored_fields_keep_their_names_and_order(struct):
 
 def test_internal_keys_and_stored_enums_keep_their_values():
     keys = [dots.COUNTER_KEY, partitions.LAYOUT_KEY, hints.KEY, partitions.KEY, quarantine.KEY, startup_check.KEY]
-    keys += [tombstones.KEY, votes.VOTER_KEY, votes.PARTITION_KEY, LOST_WRITES_KEY, GARBAGE_KEY]
+    keys += [tombstones.BY_KEY, votes.VOTER_KEY, votes.PARTITION_KEY, LOST_WRITES_KEY, GARBAGE_KEY]
     names = b"counter,layout,hint,partition,quarantine,session,dead,incarnation,promise,lost writes,garbage"
+    keys += [tombstones.DELETED, tombstones.EXPIRING, tombstones.COUNT_KEY]
+    names += b",deleted,expiring,queued"
     statuses = ["APPLIED", "CONDITION_FAILED", "NOT_AN_INTEGER", "OVERFLOW", "NOT_APPENDABLE", "TOO_LARGE"]
 
     assert keys == [b"\xff\xff" + name for name in names.split(b",")]
+    assert TimeQueue(MemoryStore(), b"q").entry(b"\0\7\1bk", 258) == b"q\0\7\0\0\0\0\0\0\1\2\1bk"
     assert [Status[name] for name in statuses] == list(range(6))
     assert f"{convergent.ENTRY} {convergent.SLOT} {convergent.FLOOR} {convergent.MARKER}" == "entry slot floor marker"
     assert " ".join(get_args(partitions.State)) == "settled comparing quarantining quarantined dropping restoring"
