@@ -12,7 +12,7 @@ import xxhash
 
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.records.record import decode_record
+from zdynamo.core.records.record import decode_stored
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import is_in_partition
@@ -59,6 +59,7 @@ class Participant(Service):
             passes[number] = Confirmation(message.request, self._replica.hints.additions[number])
             if len(passes) > PASSES_MAX:
                 del passes[next(iter(passes))]
+            self._store.prefetch(key for key, _ in items)
             is_owner = placement.me in placement.writers[number]
             can_confirm = self.has_dead_record if is_owner else self._has_no_record
             uncommitted = self.uncommitted(number, items, placement) if is_owner else ()
@@ -117,7 +118,7 @@ class Participant(Service):
         encoded = self._replica.fetch(key)
         if not encoded or xxhash.xxh3_64_intdigest(encoded) != digest:
             return False
-        return self._replica.is_dead(key, decode_record(encoded), at_ms=self._replica.safe_wall_ms)
+        return self._replica.is_dead(key, decode_stored(encoded), at_ms=self._replica.safe_wall_ms)
 
     def _blocked_reason(self, sender: NodeId, message: BeginRound | Reap, placement: Placement) -> str:
         number = message.partition

@@ -1,5 +1,6 @@
 """Schedules sweeps, which scan a partition's tombstone index for deleted or expired records in bounded steps."""
 
+from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from itertools import islice
 
@@ -8,6 +9,7 @@ from msgspec import Struct
 
 from zdynamo.core.events import Randomness
 from zdynamo.core.replica.replica import Replica
+from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.core.tombstone_gc.participant import KEYS_MAX, Item
@@ -163,6 +165,7 @@ ENTRIES_MAX = 1_024  # Index entries scanned per step.
 BYTES_MAX = 2**20  # Record bytes read per step. The last record may exceed it.
 KEYS_PER_STEP_MAX = 256  # Dead records collected per step, across all passes.
 KEYS_AFTER_FAILURE = 8  # Keys per pass after a failure, which keeps retries cheap.
+PREFETCH_KEYS = 32
 
 
 class Work(Struct):
@@ -177,6 +180,13 @@ class Work(Struct):
         return self.entries >= ENTRIES_MAX or self.bytes >= BYTES_MAX or self.keys >= KEYS_PER_STEP_MAX
 
 
+def prefetched(replica: Replica, entries: Iterator[Entry], until_ms: int) -> Iterator[Entry]:
+    """Yield index entries, and let the store read ahead the records of those that are due by `until_ms`."""
+    while batch := list(islice(entries, PREFETCH_KEYS)):
+        replica.store.prefetch([entry.key for entry in batch if entry.due_ms <= until_ms])
+        yield from batch
+
+
 def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, safe_wall_ms: int) -> tuple[Item, ...]:
     """Return the partition's next batch of deleted or expired records, and correct any outdated index entries found.
 
@@ -188,7 +198,8 @@ def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, saf
     keys_max = min(KEYS_AFTER_FAILURE if sweep.failed else KEYS_MAX, KEYS_PER_STEP_MAX - work.keys)
     entries_max = ENTRIES_MAX - work.entries
     scanned = 0
-    for entry in islice(replica.tombstones.entries(partition, sweep.after, until_ms=safe_wall_ms), entries_max):
+    entries = islice(replica.tombstones.entries(partition, sweep.after, until_ms=safe_wall_ms), entries_max)
+    for entry in prefetched(replica, entries, safe_wall_ms):
         scanned += 1
         sweep.after = entry.position
         sweep.seen += 1

@@ -12,7 +12,7 @@ from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.core.tombstone_gc.schedule import Work
+from zdynamo.core.tombstone_gc.schedule import Work, prefetched
 from zdynamo.protocol.levels import STRIPPING_LEVEL
 
 SWEEP_MS = 2_000
@@ -68,7 +68,7 @@ class Stripper:
             self._since_ms = max(1, self._expiring.pop(partition, 0))
         work.entries += 1
         entries = self._replica.tombstones.entries(partition, self._after, since_ms=self._since_ms, until_ms=cutoff_ms)
-        for entry in entries:
+        for entry in prefetched(self._replica, entries, cutoff_ms):
             self._after = entry.position
             work.entries += 1
             if entry.due_ms > cutoff_ms:
