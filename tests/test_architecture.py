@@ -73,10 +73,10 @@ ALLOWED_IN_CORE = name_sets({
     "tombstone_gc": "component context events records replica ring throttle timers",
     "admin": "buckets component congestion context coordinator events membership peers pending records replica ring "
         "store timers",
-    "transfer": "component context events pending records replica ring throttle timers",
+    "transfer": "component context events pending records replica ring store throttle timers",
     "handoff": "component context events pending replica ring throttle timers transfer",
     "linearizable": "component congestion context coordinator events peers pending records replica ring settings store "
-        "throttle timers",
+        "throttle timers transfer",
     "listing": "buckets component context coordinator events linearizable pending records replica ring store",
     "subscriptions": "component context events records ring timers",
     "node": "admin anti_entropy buckets component congestion context coordinator events handoff linearizable listing "

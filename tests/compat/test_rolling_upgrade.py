@@ -2,19 +2,25 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 from harness.cluster import wait_until
 from harness.releases import ROOT, build_release
 from harness.sample_data import DATA_TYPES, text_of
+from msgspec import msgpack
 from support.cli import ENVIRONMENT, as_text, zdynamo
 
 from zdynamo import Client, __version__
+from zdynamo.core.replica import startup_check
 from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
+from zdynamo.errors import ZdynamoError
+from zdynamo.keyspace import storage_key
+from zdynamo.storage.rocksdb_directory import MEMORY_BYTES_MIN, open_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -178,6 +184,66 @@ def test_an_upgrade_from_0_2_with_a_rollback_a_kill_and_a_join_loses_and_fails_n
     finalize(cluster)
     check_that_the_old_release_is_refused(cluster, "needs zdynamo 0.4 or later")
     check_load(cluster)
+
+
+@pytest.mark.parametrize("recovering", ["0.3", "current"])
+def test_a_node_recovers_from_peers_of_the_other_release_after_a_power_cut_and_a_move(tmp_path, recovering):
+    old = build_release("0.3").python
+    own, other = (old, CURRENT) if recovering == "0.3" else (CURRENT, old)
+    with ExitStack() as stack:
+        cluster = MixedCluster(tmp_path, stack, old, with_key=False)
+        cluster.environment |= {"ZDYNAMO_CLUSTER_PARTITIONS": "2", "ZDYNAMO_REPAIR_INTERVAL_MS": "0"}
+        for name in NAMES[:3]:  # A cluster that the current release forms would refuse the old one.
+            cluster.start(name, old)
+        cluster.wait_until_healthy()
+        cluster.old_command("bucket", "create", "exact", "--consistency=linearizable", f"--node={cluster.seeds[0]}")
+        for name, python in {"db1": other, "db2": other, "db3": own}.items():
+            cluster.restart(name, python)
+        values = {f"key-{number}": number for number in range(2_000)}
+        cluster.db.put_many(values, w=3, deadline_ms=60_000)
+        cluster.db.put_many(values, bucket="exact", deadline_ms=60_000)
+
+        for bucket, damage in (("default", forget_boot), ("exact", move_directory)):
+            cluster.nodes["db3"].kill()
+            cluster.nodes.pop("db3").wait()
+            lost = remove_some_records(tmp_path / "db3", bucket)
+            damage(tmp_path / "db3")
+            cluster.start("db3", own)
+            wait_until(lambda: has_recovered(cluster, "db3"), WAIT_S)
+            received = cluster.db.node_status(cluster.seeds[2]).counters["transfers.records"]
+            cluster.stop("db3")
+
+            with closing(open_database(tmp_path / "db3" / "store", MEMORY_BYTES_MIN)) as database:
+                assert all(database.get(key) for key in lost)
+            assert received >= 2 * len(values)  # Without digests on both sides, all records are sent.
+            cluster.start("db3", own)
+            cluster.wait_until_healthy()
+
+
+def remove_some_records(directory, bucket):
+    with closing(open_database(directory / "store", MEMORY_BYTES_MIN)) as database:
+        keys = [storage_key(bucket.encode(), b"key-%d" % number, 2) for number in range(0, 2_000, 100)]
+        for key in keys:
+            database.delete(key)
+    return keys
+
+
+def forget_boot(directory):
+    """Make the node conclude that its machine has restarted."""
+    with closing(open_database(directory / "store", MEMORY_BYTES_MIN)) as database:
+        generation, _, *others = msgpack.decode(database[startup_check.KEY])
+        database[startup_check.KEY] = msgpack.encode([generation, "an earlier boot", *others])
+
+
+def move_directory(directory):
+    shutil.copytree(directory.rename(directory.with_suffix(".before")), directory)
+
+
+def has_recovered(cluster, name):
+    with suppress(ZdynamoError):
+        status = cluster.db.node_status(f"127.0.0.1:{cluster.ports[name]}")
+        return status.counters.get("partitions.recovering") == 0 and not status.not_voting
+    return False
 
 
 def finalize(cluster):

@@ -350,11 +350,11 @@ PEER: dict[PeerMessage, str] = {
     ): "95305acd0fa0cd012c919303c40d00010764656661756c746b657905",
     ReplicasAgreed(90, (1,)): "93315a9101",
     FetchPartition(
-        80, 7, b"\x00\x01\x07defaultkey", 262144, 3, 300
-    ): "970d5007c40d00010764656661756c746b6579ce0004000003cd012c",
+        80, 7, b"\x00\x01\x07defaultkey", 262144, 3, 300, ((b"last", 2**64 - 1),)
+    ): "980d5007c40d00010764656661756c746b6579ce0004000003cd012c9192c4046c617374cfffffffffffffffff",
     PartitionPage(
-        80, 7, True, 3, ((b"\x00\x01\x07defaultkey", b"record"),), True, 300, True, 25
-    ): "9a0e5007c3039192c40d00010764656661756c746b6579c4067265636f7264c3cd012cc319",
+        80, 7, True, 3, ((b"\x00\x01\x07defaultkey", b"record"),), True, 300, True, 25, b"last"
+    ): "9b0e5007c3039192c40d00010764656661756c746b6579c4067265636f7264c3cd012cc319c4046c617374",
     ReapAsk(
         81, 7, 300, 3, ((b"\x00\x01\x07defaultkey", 2**64 - 1),)
     ): "960f5107cd012c039192c40d00010764656661756c746b6579cfffffffffffffffff",
@@ -422,11 +422,13 @@ PEER: dict[PeerMessage, str] = {
     RegisterVote(
         9, "granted", 300, 2**30, 1000, b"record", 1
     ): "983409a76772616e746564cd012cce40000000cd03e8c4067265636f726401",
-    FetchRegisters(9, 5, 1, b"after"): "9635090501c4056166746572c2",
+    FetchRegisters(
+        9, 5, 1, b"after", False, ((b"last", 7),), 4096
+    ): "9835090501c4056166746572c29192c4046c61737407cd1000",
     NotVoting((3, 17)): "9237920311",
     RegisterPage(
-        9, True, 2, 300, 1000, ((b"key", b"record"),), True
-    ): "983609c302cd012ccd03e89192c4036b6579c4067265636f7264c3",
+        9, True, 2, 300, 1000, ((b"key", b"record"),), True, b"last"
+    ): "993609c302cd012ccd03e89192c4036b6579c4067265636f7264c3c4046c617374",
     LayoutStatusRequest(5): "922a05",
     LayoutStatusResponse(5, 17, 4, 300): "982b051104cd012cc2c2c2",
     CompareRecords(

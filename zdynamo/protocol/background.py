@@ -2,6 +2,9 @@
 
 from msgspec import Struct
 
+# Consecutive ranges of the records that a node has: the last storage key of each, and the digest of its records.
+RangeDigests = tuple[tuple[bytes, int], ...]
+
 
 class FetchPartition(Struct, array_like=True, tag=13, frozen=True):
     """Request the next page of a partition's records, starting after the storage key `after`."""
@@ -12,6 +15,7 @@ class FetchPartition(Struct, array_like=True, tag=13, frozen=True):
     bytes_max: int  # Maximum page size. A single record may exceed it.
     round: int  # the partition's reaping round at the sender
     layout: int  # The sender's layout number. A receiver with a different layout returns no records.
+    ranges: RangeDigests = ()  # The page may omit those that match. Releases before 0.4 ignore them.
 
 
 class PartitionPage(Struct, array_like=True, tag=14, frozen=True):
@@ -26,6 +30,7 @@ class PartitionPage(Struct, array_like=True, tag=14, frozen=True):
     layout: int  # The sender's layout number.
     durable: bool = False  # The sender has all data from before its round began, but may have lost later writes.
     rest_ms: int = 0  # Requested delay before the next fetch, to give the sender's clients priority.
+    reached: bytes = b""  # Each record up to this storage key is in this page, or in a range that matched.
 
 
 class ReapAsk(Struct, array_like=True, tag=15, frozen=True):

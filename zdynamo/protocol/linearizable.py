@@ -8,6 +8,8 @@ from typing import Annotated, Literal, final
 import xxhash
 from msgspec import Meta, Struct
 
+from zdynamo.protocol.background import RangeDigests
+
 VALUE_BYTES_MAX = 8 * 2**20  # Each round sends the whole value. A lower `limits.value_bytes_max` also applies.
 INTEGER_MAX = 2**63 - 1  # Counters are signed 64-bit integers.
 TERM_MAX = 2**33 - 1  # Keeps versions below 2**53, so that JSON clients can represent them exactly.
@@ -64,6 +66,8 @@ class FetchRegisters(Struct, array_like=True, tag=53, frozen=True):
     partition: int
     after: bytes
     is_forced: bool = False  # For `zdynamo bucket recover`. The receiver responds as a voter even if it is not one.
+    ranges: RangeDigests = ()  # This and the next field are as in `FetchPartition`. Releases before 0.4 ignore them.
+    bytes_max: int = 128 * 2**10
 
 
 class RegisterPage(Struct, array_like=True, tag=54, frozen=True):
@@ -76,6 +80,7 @@ class RegisterPage(Struct, array_like=True, tag=54, frozen=True):
     horizon_ms: UnixMs = 0
     records: tuple[tuple[bytes, bytes], ...] = ()  # storage key, record
     is_last: bool = False
+    reached: bytes = b""  # As in `PartitionPage`.
 
 
 class NotVoting(Struct, array_like=True, tag=55, frozen=True):

@@ -14,6 +14,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from zdynamo.core.settings import NodeLimits
+from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.cluster import FIRST
 from zdynamo.protocol.levels import BUCKETS_LEVEL
@@ -90,6 +91,7 @@ class Run(ABC):
         self.backup = SimulatedBackup(simulation, self._fork(), self.pace)
         self.upgrade = SimulatedUpgrade(simulation, self._fork(), self.oldest_level, self.pace)
         simulation.make_disk = self._make_disk
+        simulation.limits = _with_small_pages(simulation.limits, Random(f"pages {plan.seed}"))
 
     def result(self) -> RunResult:
         """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
@@ -278,6 +280,12 @@ class Run(ABC):
         disk = self.simulation.disks[name]
         if disk.kept.cluster and disk.kept.layout and disk.kept.layout.number == FIRST:
             self.faults.early[name] = (self.simulation.time_ms, disk.copy(snapshot=True))
+
+
+def _with_small_pages(limits: NodeLimits, random: Random) -> NodeLimits:
+    """Shrink the pages and ranges of transfers, so that the few keys of a partition span several of each."""
+    page_records, range_records = random.choice((1, 2, 4, 16)), random.choice((1, 2, 3))
+    return replace(limits, page_bytes=2 * page_records * RECORD_BYTES, range_records=range_records)
 
 
 def _describe_error(error: Exception) -> str:

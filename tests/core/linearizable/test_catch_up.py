@@ -3,7 +3,6 @@
 import pytest
 from support.owners import BUCKET, CATCH_UP, KEY, Owners
 
-from zdynamo.core.linearizable.catch_up import PAGE_RECORDS_MAX
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
 from zdynamo.protocol.client import Mutated
@@ -43,8 +42,8 @@ def test_a_read_during_a_move_does_not_confirm_a_value_on_the_old_owners_alone()
 
 
 def test_an_incoming_owner_serves_all_registers_after_the_move():
-    owners = Owners("abc", "abcde")
-    keys = [b"%d" % number for number in range(PAGE_RECORDS_MAX + 1)]
+    owners = Owners("abc", "abcde", page_bytes=4_000, range_records=2)
+    keys = [b"%d" % number for number in range(12)]
     for key in keys:
         owners.run(owners.put("a", key, key), "ab")
     owners.decide("abc", "cde", step="taking")
@@ -157,6 +156,23 @@ def test_a_node_that_may_have_lost_votes_requests_readmission_and_then_catches_u
 
     owners.catch_up("b", "ac")
     assert owners.read("cb") == b"new"
+
+
+def test_a_stale_owner_receives_only_the_registers_that_differ():
+    owners = Owners(page_bytes=4_000, range_records=1)
+    keys = [b"%02d" % number for number in range(20)]
+    for key in keys:
+        owners.run(owners.put("a", b"old", key), "abc")
+    copy = owners.stores["b"].copy()
+    owners.run(owners.put("a", b"new", keys[12]), "abc")
+    owners.roll_back("b", copy)
+    owners.decide("abc")
+
+    owners.catch_up("b", "ac")
+
+    assert owners.can_vote("b")
+    assert owners.register("b", storage_key(BUCKET.encode(), keys[12], 1)).value == b"new"
+    assert owners.nodes["b"].counters["transfers.records"] == 1
 
 
 def test_readmission_ends_the_rounds_that_counted_a_lost_vote():

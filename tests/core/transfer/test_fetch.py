@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 import pytest
+from msgspec.structs import replace
 from support.fallbacks import NodeOfFive
 from support.nodes import (
     CLUSTER,
@@ -23,8 +24,9 @@ from zdynamo.core.replica.partitions import Transfer
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.quarantine import SLICE_RECORDS
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, PAGE_BYTES, RETRY_MS, TIMEOUT_MS
-from zdynamo.core.transfer.pages import PAGE_RECORDS_MAX
+from zdynamo.core.throttle import RECORD_BYTES
+from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, RETRY_MS, TIMEOUT_MS
+from zdynamo.core.transfer.progress import STALL_MS
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
 from zdynamo.protocol.client import Absent, Found, OutcomeUnknown, QuorumNotMet
@@ -46,6 +48,7 @@ from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.storage.memory import MemoryStore
 
 Records = tuple[tuple[bytes, bytes], ...]
+PAGE_BYTES = NodeLimits().page_bytes
 
 
 def keys_in(partition: int, count: int, bucket: bytes = b"default") -> list[bytes]:
@@ -90,15 +93,16 @@ class RecoveringNode(LoneNode):
             return []
         return self.follow(self.step(Tick()))
 
-    def gets(self, records: Records = (), *, settled: bool = True, round: int = 0, last: bool = True) -> list[Effect]:
+    def gets(
+        self, records: Records = (), *, settled: bool = True, round: int = 0, last: bool = True, reached: bytes = b""
+    ) -> list[Effect]:
         """Deliver the requested page."""
         assert self.asked_for is not None
         (peer, asked), self.asked_for = self.asked_for, None
-        return self.follow(
-            self.receive(
-                peer, PartitionPage(asked.request, asked.partition, settled, round, records, last, asked.layout)
-            )
+        page = PartitionPage(
+            asked.request, asked.partition, settled, round, records, last, asked.layout, reached=reached
         )
+        return self.follow(self.receive(peer, page))
 
     def gets_all(self, peer_gives: Callable[[str, FetchPartition], PartitionPage] | None = None) -> list[Effect]:
         """Deliver every requested page until all partitions are settled."""
@@ -165,6 +169,56 @@ def test_the_next_page_starts_after_the_last_key() -> None:
     assert [(to, asked.partition, asked.after) for to, asked in fetches(effects)] == [("b", 0, second)]
     assert node.store.get(first) is not None
     assert node.store.get(third) is None
+
+
+def test_the_next_page_starts_after_the_ranges_that_matched() -> None:
+    node = RecoveringNode()
+    first, second = keys_in(0, 2)
+
+    effects = node.gets(((first, record(b"1")),), last=False, reached=second)
+
+    assert [(to, asked.after) for to, asked in fetches(effects)] == [("b", second)]
+
+
+def test_matching_ranges_do_not_skip_records_that_did_not_fit_on_the_disk() -> None:
+    node = RecoveringNode()
+    first, second = keys_in(0, 2)
+    node.store.disk_space = "little"
+
+    node.gets(((first, record(b"1")),), last=False, reached=second)
+
+    assert node.transfer().after == b""
+
+
+@pytest.mark.parametrize("reached", [b"\0", b"\0\0", keys_in(1, 1)[0]])
+def test_a_page_cannot_reach_an_invalid_key(reached: bytes) -> None:
+    node = RecoveringNode()
+
+    node.gets(last=False, reached=reached)
+
+    assert (node.transfer().after, node.counter("transfers.pages")) == (b"", 0)
+
+
+def test_a_transfer_whose_ranges_all_match_is_not_stalled() -> None:
+    node = newcomer()
+
+    for key in keys_in(node.recovering[0], 2 * STALL_MS // 4_000):
+        node.tick(4_000)
+        node.gets(last=False, reached=key)
+
+        assert not any("no progress" in notice for notice in node.notices)
+
+
+def test_a_page_requested_before_the_directory_proved_stale_is_ignored() -> None:
+    """The transfer starts over, so the page would leave a gap."""
+    node = RecoveringNode()
+    first, second = keys_in(0, 2)
+    node.gets(((first, record(b"1")),), last=False)
+
+    node.step(ViewChanged(replace(view(number=2, took_over=True), old_copy=1)))
+    node.gets(((second, record(b"2")),))
+
+    assert node.node.replica.partitions[0].transfers == {}
 
 
 def test_transferred_records_are_merged_with_concurrent_writes() -> None:
@@ -425,8 +479,8 @@ def test_a_page_from_a_stale_replica_is_ignored() -> None:
 # The source node
 
 
-def giver(*keys: bytes, value: bytes = b"v") -> LoneNode:
-    node = LoneNode()
+def giver(*keys: bytes, value: bytes = b"v", limits: NodeLimits | None = None) -> LoneNode:
+    node = LoneNode(limits=limits)
     for key in keys:
         node.receive("b", StoreReplica(1, 1000, 1, 0, key, record(value)))
     return node
@@ -460,12 +514,12 @@ def test_a_page_ends_at_the_bytes_asked_for_and_one_record_may_be_larger() -> No
 
 
 def test_a_page_has_a_bounded_number_of_records() -> None:
-    node = giver(*keys_in(3, PAGE_RECORDS_MAX + 1))
+    node = giver(*keys_in(3, 5), limits=NodeLimits(page_bytes=5 * RECORD_BYTES))
 
     page = page_of(node, FetchPartition(9, 3, b"", PAGE_BYTES, 0, 1))
 
     assert page is not None
-    assert len(page.records) == PAGE_RECORDS_MAX
+    assert len(page.records) == 4
     assert not page.last
 
 

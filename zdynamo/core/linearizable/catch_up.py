@@ -9,18 +9,19 @@ incomplete.
 """
 
 from collections import deque
+from collections.abc import Iterator
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
 from zdynamo.core.pending import Operation
-from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
 from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.core.timers import NEVER
+from zdynamo.core.transfer.ranges import Entry, digest_ranges, read_page
 from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, is_storage_key, partition_range
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import Readmit
@@ -28,8 +29,6 @@ from zdynamo.protocol.linearizable import TERM_MAX, FetchRegisters, RegisterPage
 from zdynamo.protocol.peer import ReplicaRefused
 
 COPIES_MIN = 8  # Partitions that are copied concurrently, so that they share fsyncs. Distant sources raise this.
-PAGE_BYTES = 128 * 2**10  # The last record of a page may exceed this.
-PAGE_RECORDS_MAX = 200
 TIMEOUT_MS = 2_000  # Minimum timeout of a page request.
 READMIT_MS = 1_000  # Interval between requests for readmission.
 RETRY_MS_MIN, RETRY_MS_MAX = 50, 2_000  # The delay before blocked partitions are retried doubles up to the maximum.
@@ -46,7 +45,7 @@ class Copy(Operation):
         self.number = 0
         self.partition = partition
         self.round_jumps = 0  # `Votes.round_jumps` when the progress below began.
-        self.after: dict[NodeId, bytes] = {}  # The last storage key received from each source.
+        self.after: dict[NodeId, bytes] = {}  # The storage key up to which each source has been copied.
         self.finished: set[NodeId] = set()
         self.failed: set[NodeId] = set()  # Sources to skip until the partition is retried.
 
@@ -102,9 +101,10 @@ class CatchUp(Service):
             is_source = self._partitions[number].state != "quarantining"
         if message.layout != placement.layout or not is_source:
             return [Send(sender, RegisterPage(message.request))]
-        records, is_last = page_of(self._store, number, self._buckets.register_buckets, message.after)
+        stored = scan_buckets(self._store, number, self._buckets.register_buckets, message.after)
+        page = read_page(stored, message.ranges, min(message.bytes_max, self._limits.page_bytes), self._throttle)
         state = self._partitions[number].round, self._votes.promised(number), self._votes.horizon_ms(number)
-        return [Send(sender, RegisterPage(message.request, True, *state, records, is_last))]
+        return [Send(sender, RegisterPage(message.request, True, *state, *page))]
 
     def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         if not self._votes.is_admitted(placement):
@@ -156,8 +156,13 @@ class CatchUp(Service):
         self._pending.add(copy, self)
         self._response_times.on_request([source], RegisterPage, copy.number, now.monotonic_ms)
         self._active[number] = copy
-        after = copy.after.get(source, b"")
-        return [Send(source, FetchRegisters(copy.number, placement.layout, number, after, number in self._forced))]
+        after, page_bytes = copy.after.get(source, b""), self._limits.page_bytes // 2
+        stored = scan_buckets(self._store, number, self._buckets.register_buckets, after)
+        ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle)
+        is_forced = number in self._forced
+        return [
+            Send(source, FetchRegisters(copy.number, placement.layout, number, after, is_forced, ranges, page_bytes))
+        ]
 
     def _sources(self, number: int, placement: Placement) -> tuple[tuple[NodeId, ...], int]:
         """Return the live owners to copy a partition from, and the number of complete copies needed."""
@@ -215,6 +220,9 @@ class CatchUp(Service):
                 return False
             copy.after[source] = key
             self._counters["transfers.records"] += 1
+        if is_in_partition(number, page.reached):
+            copy.after[source] = max(page.reached, copy.after.get(source, b""))
+        self._counters["transfers.pages"] += 1
         return True
 
     def on_failure(
@@ -238,18 +246,11 @@ class CatchUp(Service):
         return self._advance(placement, now)
 
 
-def page_of(
-    store: Store, partition: int, buckets: frozenset[bytes], after: bytes
-) -> tuple[tuple[tuple[bytes, bytes], ...], bool]:
-    """Return the next (storage key, record) pairs of these buckets in a partition, and whether they are the last."""
-    records: list[tuple[bytes, bytes]] = []
-    size, (first, _) = 0, partition_range(partition, after)
+def scan_buckets(store: Store, partition: int, buckets: frozenset[bytes], after: bytes) -> Iterator[Entry]:
+    """Yield the stored copies of these buckets in a partition, in key order, starting after the key `after`."""
+    first, _ = partition_range(partition, after)
     for name in sorted(bytes((len(bucket),)) + bucket for bucket in buckets):
         prefix = partition.to_bytes(PREFIX_BYTES, "big") + name
         start, end = max(prefix, first), prefix[:-1] + bytes((prefix[-1] + 1,))  # UTF-8 never contains 0xff.
-        for key, stored in store.scan(start, end) if start < end else ():
-            if size >= PAGE_BYTES or len(records) >= PAGE_RECORDS_MAX:
-                return tuple(records), False
-            records.append((key, stored[BIRTH_BYTES:]))
-            size += len(key) + len(stored)
-    return tuple(records), True
+        if start < end:
+            yield from store.scan(start, end)

@@ -4,6 +4,8 @@ A recovering partition is fetched from one owner at a time, page by page, and me
 *settled* (recovered) after complete transfers from N-W+1 settled owners, which together have every write that W
 replicas acknowledged. If too few owners are settled, it settles after transfers from all of them, with a warning.
 
+Pages omit the key ranges that this node already has (`ranges.py`), so only the differences are sent.
+
 A new owner starts empty and fetches the partition in the same way, but a transfer from its predecessor is sufficient.
 Only pages sent under the layout that assigns the partition, or a later one, count: from then on, all writes also go to
 the new owners.
@@ -25,14 +27,14 @@ from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.replica.startup_check import OLD_FOLDER, POWER_CUT, StartupCheck
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import PAUSE_MS_MAX, RECORD_BYTES, SEND_DISCOUNT
+from zdynamo.core.throttle import PAUSE_MS_MAX, RECORD_BYTES
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.pages import PageMerger, empty_page, page_for
+from zdynamo.core.transfer.ranges import digest_ranges
 from zdynamo.keyspace import partition_range
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 
-PAGE_BYTES = 256 * 2**10
 TIMEOUT_MS = 5_000  # Minimum timeout of a page request.
 HANDSHAKE_POLL_MS = 100  # Polling interval while a peer's handshake is incomplete.
 LAYOUT_RETRY_MS = 50  # Retry delay if a peer has a different layout.
@@ -88,7 +90,7 @@ class PartitionTransfers(Service):
             reason = self._replica.adopt(placement, before)
         self._replica.votes.adopt(placement, before)
         if self._startup_check.record_stale_report(view.old_copy):
-            reason = OLD_FOLDER
+            reason, self._in_flight = OLD_FOLDER, {}  # The requested pages continue transfers that now start over.
             self._replica.votes.reincarnate()
             self._partitions.recover_owned(reason)
             self._partitions.mark_rounds(lost=True)
@@ -132,11 +134,9 @@ class PartitionTransfers(Service):
         effects = self.on_peer_round(sender, message.partition, message.round, placement)
         if message.layout != placement.layout:
             return [Send(sender, empty_page(message, placement))]
-        page = page_for(message, placement, self._replica)
+        page = page_for(message, placement, self._replica, self._limits.page_bytes, self._throttle)
         if page is None:
             return effects
-        size = sum(RECORD_BYTES + len(key) + len(record) for key, record in page.records)
-        self._throttle.spend(size // SEND_DISCOUNT)
         return [*effects, Send(sender, replace(page, rest_ms=self._throttle.pause_ms(now.monotonic_ms)))]
 
     def on_page(self, sender: NodeId, message: PartitionPage, placement: Placement, now: Now) -> list[Effect]:
@@ -264,13 +264,15 @@ class PartitionTransfers(Service):
 
     def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> Effect:
         self._requests += 1
-        after = partition.transfer_from(peer).after
+        number, after, page_bytes = partition.number, partition.transfer_from(peer).after, self._limits.page_bytes
+        stored = self._store.scan(*partition_range(number, after))
+        ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle)
         timeout_ms = self._response_times.timeout_ms([peer], PartitionPage, TIMEOUT_MS)
         self._response_times.on_request([peer], PartitionPage, self._requests, now.monotonic_ms)
-        self._in_flight[partition.number] = Request(self._requests, peer, now.monotonic_ms + timeout_ms)
+        self._in_flight[number] = Request(self._requests, peer, now.monotonic_ms + timeout_ms)
         self._timer.by(now.monotonic_ms + timeout_ms)
         return Send(
-            peer, FetchPartition(self._requests, partition.number, after, PAGE_BYTES, partition.round, self._layout)
+            peer, FetchPartition(self._requests, number, after, page_bytes, partition.round, self._layout, ranges)
         )
 
     def _proven(self, partition: Partition, placement: Placement) -> bool | None:

@@ -4,22 +4,21 @@ from msgspec.structs import replace
 
 from zdynamo.core.context import Service
 from zdynamo.core.events import Effect, LogEvent, fields_of_key
-from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES
-from zdynamo.keyspace import PREFIX_BYTES, is_storage_key, partition_of_storage_key, partition_range
+from zdynamo.core.throttle import RECORD_BYTES, Throttle
+from zdynamo.core.transfer.ranges import read_page
+from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, is_storage_key, partition_range
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaRefused
 
-PAGE_BYTES_MAX = 2**20  # Caps the requested page size. A single record may exceed it.
-PAGE_RECORDS_MAX = 400  # The receiver merges a whole page in one step.
 
-
-def page_for(message: FetchPartition, placement: Placement, replica: Replica) -> PartitionPage | None:
+def page_for(
+    message: FetchPartition, placement: Placement, replica: Replica, page_bytes: int, throttle: Throttle
+) -> PartitionPage | None:
     """Return the requested page, or None if this node does not serve the partition or the cursor is invalid.
 
     While a stale replica is being quarantined, the page is empty and not marked as the last.
@@ -33,19 +32,10 @@ def page_for(message: FetchPartition, placement: Placement, replica: Replica) ->
     settled, round = partition.is_settled, partition.round
     if partition.state == "quarantining":
         return PartitionPage(message.request, number, settled, round, (), last=False, layout=placement.layout)
-    size_max = min(message.bytes_max, PAGE_BYTES_MAX)
-    records: list[tuple[bytes, bytes]] = []
-    size = 0
-    last = True
-    for key, stored in replica.store.scan(*partition_range(number, after)):
-        size += len(key) + len(stored)
-        if records and (size > size_max or len(records) >= PAGE_RECORDS_MAX):
-            last = False
-            break
-        records.append((key, stored[BIRTH_BYTES:]))
-    return PartitionPage(
-        message.request, number, settled, round, tuple(records), last, placement.layout, partition.knows_round
-    )
+    stored = replica.store.scan(*partition_range(number, after))
+    records, last, reached = read_page(stored, message.ranges, min(message.bytes_max, page_bytes), throttle)
+    layout, durable = placement.layout, partition.knows_round
+    return PartitionPage(message.request, number, settled, round, records, last, layout, durable, reached=reached)
 
 
 def empty_page(message: FetchPartition, placement: Placement) -> PartitionPage:
@@ -64,12 +54,14 @@ class PageMerger(Service):
         transfer.sure = transfer.sure and page.settled
         transfer.durable = transfer.durable and page.durable and page.round >= partition.told_round
         peer = placement.name_of(sender)
-        self._counters["transfers.pages"] += 1
         if partition.is_stale_round(page.round):
             partition.save_transfer(sender, transfer)
             return True, [LogEvent("transfer.refused", {"peer": peer, "reason": "stale round"}, "warning")]
         skipped, is_full = self._merge_records(page, transfer, placement)
-        should_pause = is_full or not (page.last or page.records)
+        if not is_full and _is_next(page.reached, page.partition, transfer, placement):
+            transfer.after = page.reached
+        should_pause = is_full or not (page.last or transfer.after > partition.transfer_from(sender).after)
+        self._counters["transfers.pages"] += not should_pause
         effects: list[Effect] = []
         if skipped:
             transfer.taken = False
@@ -109,5 +101,5 @@ class PageMerger(Service):
 
 
 def _is_next(key: bytes, partition: int, transfer: Transfer, placement: Placement) -> bool:
-    is_in_order = partition_of_storage_key(key) == partition and key > transfer.after
+    is_in_order = is_in_partition(partition, key) and key > transfer.after
     return is_in_order and is_storage_key(key, placement.partitions)

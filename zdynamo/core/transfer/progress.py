@@ -114,7 +114,7 @@ class LayoutProgress(Service):
             now.monotonic_ms,
             layout=placement.owners_since,
             remaining=pending + leftovers,
-            done=self._counters.get("transfers.records", 0) + self._cleanup.pages_completed,
+            done=self._counters.get("transfers.pages", 0) + self._cleanup.pages_completed,
             skipped=self._counters.get("transfers.skipped", 0),
         )
         return LayoutStatusResponse(
