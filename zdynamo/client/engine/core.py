@@ -283,6 +283,8 @@ class ClientCore:
             return effects
         self._limits.learn(topology)
         self.may_send_pieces = topology.level.active >= PIECES_LEVEL
+        if self._routes.has_zones:
+            self._health.measure_new(self._routes.up(), self._failover.calls, now_ms)
         return effects + changes + self._route_parked(now_ms)  # The limits are now known.
 
     def _on_described(self, call: Call[Any], link: Link, topology: Topology, now_ms: int) -> list[Effect]:
@@ -333,6 +335,8 @@ class ClientCore:
             return []
         link.on_connected()
         link.failed, link.cluster = False, ""
+        if self._routes.has_zones:
+            self._health.measure_new([link], self._failover.calls, now_ms)
         effects = self._discovery.refresh(now_ms) if self.topology is None and self._calls else []
         return effects + self._route_parked(now_ms) + self._polls.on_connected(link, self._discovery.cluster, now_ms)
 

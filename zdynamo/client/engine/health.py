@@ -10,8 +10,8 @@ Health only orders the nodes. Every connected node is used if no better one is l
     healthy        None of the above.
 
 A node returns to health by answering probes, so that calls do not pay for finding out that it is still unhealthy.
-Probes also measure each node's distance. They are sent only while the client is in use, and not at all while every node
-is healthy and every call is fast.
+Probes also measure each node's distance: once at the start if the cluster has zones, and again after slow calls. They
+are sent only while the client is in use.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -197,6 +197,13 @@ class HealthMonitor:
         """Ask a node for a sign of life, unless it owes one already."""
         if not node.owes_probe and node.probed_at_ms != now_ms:
             self._send(node, DescribeNode(b"", ""), now_ms)
+
+    def measure_new(self, nodes: Iterable[NodeHealth], calls: int, now_ms: int) -> None:
+        """Measure the connected nodes whose distance is unknown, before a slow call shows that they are far."""
+        for node in nodes:
+            is_new = node.up and not node.round_trips_ms and node.probed_at_ms == NEVER_MS
+            if is_new and self._distance_budget.spend(calls, now_ms):
+                self._send(node, DescribeNode(b"", ""), now_ms)
 
     def request_view(self, node: NodeHealth, now_ms: int) -> None:
         """Ask a node for its topology, unless it was probed recently."""

@@ -44,6 +44,7 @@ class Routes:
         self.topology: Topology | None = None
         self.newest_topology: Topology | None = None  # The topology with the highest layout number so far.
         self.linearizable: set[str] = set()  # The known linearizable buckets. A bucket never changes its consistency.
+        self.has_zones = False  # The members are in several zones, which may be distant.
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
         self.suspended_gets = 0  # The number of gets before direct reads resume.
 
@@ -166,7 +167,7 @@ class Routes:
         for member in sorted(topology.members, key=lambda member: member.state != "down"):
             by_id[member.record.id].member = member.state
         self.partitions = tuple(tuple(by_id[id] for id in owners if id in by_id) for owners in topology.owners)
-        self.topology = topology
+        self.topology, self.has_zones = topology, len({member.record.zone for member in topology.members}) > 1
         self._learn_buckets(topology)
         links = self.links.values()
         gone = [link for link in links if not (link.member or link.bootstrap or link.outstanding)]
