@@ -154,6 +154,12 @@ def test_a_name_can_join_again_after_its_node_has_left() -> None:
         ({"partitions": 2, "n": 1}, ConfigError, "some nodes would own none"),
         ({"zones": ["east"]}, ConfigError, "zones is .*: use a dict"),
         ({"zones": {"b": 1}}, ConfigError, "node.zone"),
+        ({"priorities": {"b": 101}}, ConfigError, "node.priority"),
+        ({"round_trips_ms": 40}, ConfigError, "round_trips_ms is 40: use a dict"),
+        ({"round_trips_ms": {"xy": 40}}, ConfigError, "use two different zones"),
+        ({"zones": {"a": "x"}, "round_trips_ms": {("x", "y"): 40}}, ConfigError, "unknown zone 'y': the zones are x"),
+        ({"zones": {"a": "x", "b": "y"}, "round_trips_ms": {("x", "y"): -1}}, ConfigError, "use 0 to 1000 milli"),
+        ({"zones": {"a": "x", "b": "y"}, "round_trips_ms": {("x", "y"): 1, ("y", "x"): 2}}, ConfigError, "both orders"),
         ({"membership": {"heartbeat": 1}}, ConfigError, "heartbeat_ms"),
     ],
 )

@@ -5,6 +5,8 @@ the heartbeat timeout. A cut link loses them immediately. Each message has its o
 
 On a link with limited bandwidth, each connection transmits its messages one after the other. The chunks of large
 messages use a separate connection, which delivers in order unless the link is stalled.
+
+Machines in different zones may be distant. Half of the zones' round trip is then added to every delay between them.
 """
 
 from collections.abc import Callable, Iterable
@@ -29,9 +31,11 @@ def between(some: Iterable[str], others: Iterable[str]) -> set[OneWayLink]:
 class Network:
     """All links between machines. `loss` and `duplication` are probabilities per message."""
 
-    def __init__(self, events: EventQueue, random: Random) -> None:
+    def __init__(self, events: EventQueue, random: Random, zone_of: Callable[[str], str]) -> None:
         self._events = events
         self._random = random
+        self._zone_of = zone_of
+        self.round_trips_ms: dict[tuple[str, str], int] = {}  # By pair of zones, in either order. Not a fault.
         self.delay_ms = DEFAULT_DELAY_MS
         self.loss = 0.0
         self.duplication = 0.0
@@ -66,7 +70,9 @@ class Network:
         if duration_ms >= STALL_TIMEOUT_MS:
             return
         if is_bulk:
-            self._events.at(int(end_ms) + DEFAULT_DELAY_MS[0], self._deliver_piece, link, deliver)
+            self._events.at(
+                int(end_ms) + DEFAULT_DELAY_MS[0] + self.distance_ms(*link), self._deliver_piece, link, deliver
+            )
         else:
             self._events.at(int(end_ms), self._carry_transmitted, link, deliver)
 
@@ -113,10 +119,16 @@ class Network:
         """Return a random arrival time for a message sent now to or from a client."""
         return self._events.time_ms + self._random_delay(self.delay_ms)
 
+    def distance_ms(self, sender: str, target: str) -> int:
+        """Return the delay between the zones of two machines. Both directions add up to the zones' round trip."""
+        zones = self._zone_of(sender), self._zone_of(target)
+        if zones in self.round_trips_ms:
+            return (self.round_trips_ms[zones] + 1) // 2
+        return self.round_trips_ms.get((zones[1], zones[0]), 0) // 2
+
     def _arrival_ms(self, link: OneWayLink) -> int:
-        return self._events.time_ms + self._random_delay(
-            self.slow.get(link, self.delay_ms) if self.slow else self.delay_ms
-        )
+        delay_ms = self._random_delay(self.slow.get(link, self.delay_ms) if self.slow else self.delay_ms)
+        return self._events.time_ms + delay_ms + (self.distance_ms(*link) if self.round_trips_ms else 0)
 
     def _random_delay(self, span: Span) -> int:
         low, high = span

@@ -72,7 +72,7 @@ class Simulation:
         self.bulk_bytes = 0  # Sent in pieces.
         self.duplicate_responses = 0  # Duplicate responses to client requests.
         self._events = EventQueue()
-        self.network = Network(self._events, self.random)
+        self.network = Network(self._events, self.random, self.zone_of)
         self.at = self._events.at
         self.without_power: set[str] = set()  # The peers of these machines see no connection reset.
         self._waiting: dict[tuple[bytes, bytes], Callable[[ClientAnswer], None]] = {}  # by client and request
@@ -110,6 +110,13 @@ class Simulation:
 
     def buckets_of(self, name: str) -> tuple[Section, ...]:
         return self.other_buckets.get(name, self.buckets)
+
+    def zone_of(self, name: str) -> str:
+        return self.zones.get(name, "")
+
+    def inherit_site(self, name: str, predecessor: str) -> None:
+        """Give a replacement the zone and priority of its predecessor."""
+        self.zones[name], self.priorities[name] = self.zone_of(predecessor), self.priorities.get(predecessor, 0)
 
     def kill(self, name: str) -> None:
         """Kill a node, like SIGKILL. Committed data survives, and peers see their connections break."""
@@ -295,7 +302,7 @@ def _profile(name: str, seeds: tuple[str, ...], simulation: Simulation, found: b
     return Profile(
         name=name,
         addresses=addresses,
-        zone=simulation.zones.get(name, ""),
+        zone=simulation.zone_of(name),
         weight=simulation.weights.get(name, 1),
         priority=simulation.priorities.get(name, 0),
         seeds=seeds,

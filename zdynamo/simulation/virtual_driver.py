@@ -1,7 +1,8 @@
 """Run the production `ClientCore` in virtual time, over simulated connections.
 
-A client may be colocated with a node, and is then on that node's side of a network partition. A connection breaks when
-the remote process exits. A cut link only makes it unresponsive, as does a power cut until heartbeats time out.
+A client may be colocated with a node, and is then in that node's zone and on its side of a network partition. A
+connection breaks when the remote process exits. A cut link only makes it unresponsive, as does a power cut until
+heartbeats time out.
 """
 
 from collections import Counter
@@ -42,7 +43,7 @@ class VirtualDriver(Driver):
         cluster: str = "",
         clock_offset_ms: int = 0,
     ) -> None:
-        """Bootstrap from the nodes in `names`. In a network partition, stay on the side of node `beside`, if set."""
+        """Bootstrap from the nodes in `names`. If `beside` is set, share that node's zone and network links."""
         id = random.getrandbits(64).to_bytes(8, "big")
         super().__init__(
             ClientCore(
@@ -93,7 +94,15 @@ class VirtualDriver(Driver):
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         name = name_of(address)
         if (self._beside, name) not in self.simulation.network.cut and name not in self.unreachable:
-            self.simulation.request_all(name, messages, partial(self._answered, name, self._broken[name]))
+            then = partial(self._travel, name, self._beside, self._answered, name, self._broken[name])
+            self._travel(self._beside, name, self.simulation.request_all, name, messages, then)
+
+    def _travel(self, sender: str, target: str, arrive: Callable[..., None], *arguments: object) -> None:
+        """Call `arrive` after the delay between the zones of two machines."""
+        if self._beside and (distance_ms := self.simulation.network.distance_ms(sender, target)):
+            self.simulation.at(self.simulation.time_ms + distance_ms, arrive, *arguments)
+        else:
+            arrive(*arguments)
 
     def _step(self, *events: Event) -> None:
         if self._closed:

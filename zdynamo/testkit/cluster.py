@@ -56,6 +56,8 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         `spans` receives the nodes' spans for traced requests.
         """
         self.shape = shape or Shape()
+        if self.shape.round_trips_ms:
+            raise ConfigError("round_trips_ms needs virtual time: use zdynamo_simulation or simulate()")
         self._spans = spans
         self.context: zmq.Context[Any] = zmq.Context()
         self._servers: dict[str, Server] = {}

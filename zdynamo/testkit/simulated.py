@@ -26,6 +26,7 @@ from zdynamo.testkit.shape import Shape
 from zdynamo.testkit.virtual_client import VirtualClient
 
 FORMING_MS = 10_000  # Virtual time allowed for the cluster to form.
+FORMING_ROUND_TRIPS = 100  # Allowed in addition, between distant zones.
 TRACE_LINES_MAX = 200  # The number of most recent lines in the event trace.
 
 
@@ -63,7 +64,7 @@ class SimulatedCluster:
         self._add(first)
         for name in others:
             self._add(name, first)
-        self.wait_until_ready(FORMING_MS)
+        self.wait_until_ready(FORMING_MS + FORMING_ROUND_TRIPS * max(self.shape.round_trips_ms.values(), default=0))
         self._formed = len(self.simulation.notes)  # The event trace starts at this index.
 
     @property
@@ -78,8 +79,9 @@ class SimulatedCluster:
     def client(self, *, beside: str = "", deadline_ms: int = 5_000, via: str = "") -> VirtualClient:
         """Return a `zdynamo.Client` for use on the thread that runs the simulation.
 
-        If `beside` names a node, the client is on that node's side of any network partition. Otherwise it reaches every
-        running node. If `via` names a node, the client is beside that node and also sends every request to it.
+        If `beside` names a node, the client is in that node's zone and on its side of any network partition.
+        Otherwise it reaches every running node, and none is distant. If `via` names a node, the client is beside that
+        node and also sends every request to it.
         """
         if via and beside:
             raise ValueError(f"via is {via} and beside is {beside}: pass only one, because via implies beside")
@@ -169,7 +171,7 @@ class SimulatedCluster:
         self.simulation.network.slow.update(dict.fromkeys(links, (ms, ms)))
 
     def heal(self) -> None:
-        """Restore all links and delays, and stop loss and duplication. Clock skew and stopped nodes are unaffected."""
+        """Undo `cut`, `isolate`, `split`, `disturb` and `delay`. Clock skew and stopped nodes are unaffected."""
         self._record_fault("heal")
         self.simulation.network.heal()
 
@@ -423,6 +425,7 @@ def _simulation(seed: int, shape: Shape) -> Simulation:
         limits=limits_of(config),
     )
     simulation.timing, simulation.zones = timing_of(config), dict(shape.zones)
+    simulation.priorities, simulation.network.round_trips_ms = dict(shape.priorities), dict(shape.round_trips_ms)
     simulation.buckets = tuple(rules.to_section(name) for name, rules in config.buckets.items())
     return simulation
 

@@ -192,6 +192,7 @@ def _replace(faults: FaultSchedule) -> ActiveFault:
         simulation.lose_disk(name)
         faults.down.discard(name)
         faults.losing.discard(name)
+        simulation.inherit_site(f"{name}'", name)
         simulation.start(f"{name}'", *others, replaces=node)
 
     return ActiveFault(f"{name} by {name}'", faults.span(1_000, 4_000), end)

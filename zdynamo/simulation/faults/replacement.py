@@ -41,6 +41,7 @@ class _FrozenMachine:
     def replace(self) -> None:
         """Start a new node that takes over this machine's member ID."""
         seeds = sorted(self._simulation.disks.keys() - {self._name})
+        self._simulation.inherit_site(self._replacement, self._name)
         self._simulation.start(self._replacement, *seeds, replaces=self._member)
 
     def wake(self) -> None:
