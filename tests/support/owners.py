@@ -18,7 +18,7 @@ from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, LayoutMem
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.linearizable import Accept, FetchRegisters, Prepare, RegisterPage, RegisterVote
-from zdynamo.protocol.peer import Forward, Forwarded, Frame, Hello
+from zdynamo.protocol.peer import ClockReading, Forward, Forwarded, Frame, Hello, Pong
 from zdynamo.simulation.disk import SimulatedStore
 
 BUCKET = "exact"
@@ -35,6 +35,7 @@ class Owners:
         self.names = sorted(members or owners)
         self.time_ms = 1_000
         self.clock_offsets_ms = dict.fromkeys(self.names, 0)
+        self.unconfirmed = ""  # The nodes that receive no clock reading when they start.
         self.stores = {name: SimulatedStore() for name in self.names}
         self.nodes, self.views, self.responses = {}, {}, {}
         self.in_flight = []  # (sender, receiver, message)
@@ -150,6 +151,19 @@ class Owners:
         for name in names:
             self.step(name, Tick())
 
+    def step_clocks(self, offset_ms):
+        """Give all clocks the same offset, which the nodes then agree on."""
+        self.clock_offsets_ms = dict.fromkeys(self.names, offset_ms)
+        for name in self.names:
+            self.compare_clocks(name, self.names)
+
+    def compare_clocks(self, name, peers):
+        """Let a node measure the clocks of these peers."""
+        for peer in peers:
+            if peer != name:
+                pong = Pong(1, ClockReading(self.time_ms, self._now(peer).wall_ms, False))
+                self.step(name, FromPeer(Frame(CLUSTER, peer, 1, name, 1, (pong,))))
+
     def catch_up(self, name, sources):
         """Let a node copy from these sources for as long as it makes progress."""
         for _ in range(8):
@@ -210,3 +224,5 @@ class Owners:
             if other != name:
                 hello = Hello(NEWEST_LEVEL, NEWEST_LEVEL, member(other), view.constants, 1, "")
                 self.step(name, FromPeer(Frame(CLUSTER, other, 1, name, 1, (hello,))))
+        if is_first and name not in self.unconfirmed:
+            self.compare_clocks(name, self.names)

@@ -153,6 +153,7 @@ def _validate(manifest: Manifest) -> None:
         raise ValueError("its layout is invalid")
     if not 0 <= manifest.cluster.term < TERM_MAX:
         raise ValueError("its term is out of range")
+    datetime.fromisoformat(manifest.made_at)  # A restore computes its first term from this time.
     if manifest_format(manifest.cluster, partial=manifest.partial) != manifest.format:
         raise ValueError("its feature level does not match its format")
 

@@ -1,8 +1,10 @@
 """Restores data directories from a backup, for a new cluster or for a node that rejoins its original cluster."""
 
 import shutil
+import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
+from datetime import datetime
 from pathlib import Path
 
 from zdynamo.backup.manifest import Manifest, check_node
@@ -57,7 +59,10 @@ def _build_directory(
     if cluster == manifest.cluster.id:
         prepare_rejoin(store)
     else:
-        prepare_new_cluster(store, cluster, manifest.cluster, min_token)
+        made_at_ms, now_ms = int(datetime.fromisoformat(manifest.made_at).timestamp() * 1000), int(time.time() * 1000)
+        prepare_new_cluster(
+            store, cluster, manifest.cluster, made_at_ms=made_at_ms, wall_ms=now_ms, min_token=min_token
+        )
     store.commit()
     store.close()
     sync_tree(draft)

@@ -141,6 +141,11 @@ class Mutate(Struct, array_like=True, tag=15, frozen=True):
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
 
+    @property
+    def sets_expiry(self) -> bool:
+        """True if the request may give the key an expiry time. The bucket's setting must have replaced a TTL of -1."""
+        return self.operation != "delete" and (self.ttl_ms > 0 or self.expires_ms > 0)
+
 
 @final
 class Modify(Struct, array_like=True, tag=19, frozen=True):
@@ -410,8 +415,9 @@ class NodeDescription(Struct, array_like=True, tag=8, frozen=True):
     highest_level: int = OLDEST_LEVEL  # The highest feature level that the node supports.
     level: FeatureLevel = FeatureLevel()
     not_voting: tuple[int, ...] = ()  # the owned partitions in which the node cannot vote in linearizable buckets
-    wall_ms: int = 0  # the Unix time by which the node expires values, or 0 if unknown
+    wall_ms: int = 0  # the Unix time by which the node expires values, or 0 if too few members have confirmed it
     round_trips: tuple[RoundTrip, ...] = ()  # of the peers that are not down; empty before release 0.4
+    latest_wall_ms: int = 0  # as `wall_ms`, but the time from which a TTL starts; 0 before release 0.4
 
     @property
     def figures(self) -> Statistics:

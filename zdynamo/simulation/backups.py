@@ -27,7 +27,7 @@ from zdynamo.protocol.internal import View
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.node import SimulatedNode
-from zdynamo.simulation.simulator import Simulation
+from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
 GAPS_MS = (500, 4_000)  # Maximum gaps between two nodes' checkpoints. A longer gap lets more data move between them.
 
@@ -82,7 +82,7 @@ class SimulatedBackup:
     def restore(self) -> None:
         """Replace the running cluster with one restored from this backup."""
         assert self._cluster is not None and self.made, "there is no backup"
-        restore_cluster(self._simulation, self._cluster, self._stores)
+        restore_cluster(self._simulation, self._cluster, self._stores, self.ended_ms)
 
     def _request(self, step: Literal["hold", "make", "drop"]) -> Checkpoint:
         return Checkpoint(self._random.getrandbits(128).to_bytes(16, "big"), "", self._id, step)
@@ -167,20 +167,21 @@ def as_rejoining(disk: Disk, view: View) -> Disk:
 
 
 def restore_cluster(
-    simulation: Simulation, cluster: BackedUpCluster, stores: Mapping[str, SimulatedStore], min_token: int = 0
+    simulation: Simulation, cluster: BackedUpCluster, stores: Mapping[str, SimulatedStore], made_at_ms: int = 0
 ) -> None:
     """Replace the running cluster with a new one restored from `stores`, the checkpoints by node name.
 
-    A node without a checkpoint starts empty at its previous address.
+    `made_at_ms` is the virtual time of the backup. A node without a checkpoint starts empty at its previous address.
     """
     for name in list(simulation.nodes):
         simulation.kill(name)
     simulation.disks.clear()
     id = f"{simulation.random.getrandbits(64):016x}"
+    made_at_ms, wall_ms = START_WALL_MS + made_at_ms, START_WALL_MS + simulation.time_ms
     for member in cluster.members:
         if member.name in stores:
             store = stores[member.name]
-            checkpoints.prepare_new_cluster(store, id, cluster, min_token)
+            checkpoints.prepare_new_cluster(store, id, cluster, made_at_ms=made_at_ms, wall_ms=wall_ms)
             store.commit()
             simulation.disks[member.name] = Disk(store, cluster.membership_of(member, id))
     names = [member.name for member in cluster.members]

@@ -176,13 +176,13 @@ def test_a_delayed_attempt_does_not_succeed_after_another_attempt_failed_its_con
 @pytest.mark.parametrize(("writes", "wait_ms"), [(NodeLimits().receipts_max, 1), (1, 61_000)])
 def test_a_request_whose_receipt_was_evicted_is_not_executed_again(writes, wait_ms):
     owners = Owners()
-    owners.clock_offsets_ms["b"] = -59_000
     request = owners.mutate("a", "increment", by=1)
     owners.run(request, "abc")
     owners.advance(wait_ms)
     for _ in range(writes):
         owners.mutate("a", "touch", ttl_ms=0)
     owners.flow("abc")
+    owners.step_clocks(-wait_ms)
 
     assert type(owners.run(owners.send("b", request), "abc")) is Stale
     assert (owners.register("b").value, len(owners.register("b").receipts)) == (b"\x01", writes)
@@ -201,12 +201,12 @@ def test_a_client_with_a_wrong_clock_receives_a_time_that_is_accepted(offset_ms)
 
 def test_the_suggested_time_leaves_room_for_a_retry_after_all_clocks_step_back():
     owners = Owners()
-    owners.clock_offsets_ms = dict.fromkeys("abc", 3_600_000)
+    owners.step_clocks(3_600_000)
     ahead_ms = WALL_MS + owners.time_ms + 3_600_000
     run(owners, "increment", by=1, issued_ms=ahead_ms)
     owners.advance(61_000)
     run(owners, "increment", by=1, issued_ms=ahead_ms + 61_000)
-    owners.clock_offsets_ms = dict.fromkeys("abc", 0)
+    owners.step_clocks(0)
 
     stale = run(owners, "increment", by=1)
 

@@ -99,7 +99,7 @@ def test_a_delayed_retry_does_not_run_again_after_its_key_was_reaped():
     owners.run(owners.mutate("a", "delete"), "abc")
     reap(owners)
     assert stamps(owners) == [0, 0, 0]
-    owners.clock_offsets_ms["c"] = -100_000
+    owners.step_clocks(-100_000)
 
     assert type(owners.run(owners.send("c", request), "cb")) is Stale
     assert owners.register("c", KEY).version == 0

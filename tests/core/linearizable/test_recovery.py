@@ -1,12 +1,16 @@
 """Restoring a majority after data loss: `zdynamo bucket recover`, and a full restore from a backup."""
 
 import pytest
-from support.nodes import CLUSTER
+from support.nodes import CLUSTER, WALL_MS
 from support.owners import Owners
 
 from zdynamo.core.admin.checkpoints import prepare_new_cluster
 from zdynamo.core.membership.restored import BackedUpCluster, lacks_voters, with_checkpoints
+from zdynamo.core.records.terms import LEAP_TERMS, term_after_loss
 from zdynamo.protocol.client import MIN_TOKEN_MAX, Checkpoint, RecoverPartitions, Refused
+from zdynamo.protocol.linearizable import TERM_MAX
+
+DAY_MS = 86_400_000
 
 
 def request_recovery(owners, name, *, layout=None, partitions=(0,), min_token=0):
@@ -24,6 +28,13 @@ def lose_disks(owners, names, readers="abc"):
     for name in names:
         owners.lose_disk(name)
     owners.decide(readers)
+
+
+def compete(owners):
+    """Raise the term as far ahead of the clock as an hour of competing proposers does. Return the last write."""
+    votes = owners.nodes["b"].replica.votes
+    votes.promise(0, votes.promised(0) + 250_000)
+    return owners.run(owners.put("b", b"x"), "bc")
 
 
 def test_recovery_merges_the_records_of_all_owners_including_incomplete_ones():
@@ -53,8 +64,7 @@ def test_recovery_waits_for_every_remaining_owner():
 def test_versions_exceed_those_of_terms_that_only_lost_disks_knew(lost):
     owners = Owners()
     owners.run(owners.put("a", b"x"), "abc")
-    for pair in ("bc", "cb") * 30:  # Each claim raises the term, ahead of the clock.
-        last = owners.run(owners.put(pair[0], b"x"), pair)
+    last = compete(owners)
     lose_disks(owners, lost)
 
     recover(owners, "abc")
@@ -72,6 +82,14 @@ def test_versions_exceed_the_requested_minimum_and_later_recoveries_keep_them_ri
     recover(owners, "abc")
 
     assert MIN_TOKEN_MAX < first < owners.run(owners.put("c", b"x"), "cb").version < 2**53
+
+
+def test_recovery_waits_for_a_confirmed_clock():
+    owners = Owners()
+    owners.unconfirmed = "b"
+    lose_disks(owners, "bc")
+
+    assert "confirmed clock" in request_recovery(owners, "b").reason
 
 
 def test_recovery_leaves_complete_owners_unchanged():
@@ -104,22 +122,56 @@ def restore(owners, checkpoints, min_token=0):
     cluster = BackedUpCluster("nightly", CLUSTER, owners.views["a"].constants, (), owners.layout)
     cluster = with_checkpoints(cluster, [stepped for stepped, _ in checkpoints.values()])
     for name, (_, store) in checkpoints.items():
-        prepare_new_cluster(store, CLUSTER, cluster, min_token)
-        store.commit()
-        owners.roll_back(name, store)
+        copy, wall_ms = store.copy(), WALL_MS + owners.time_ms
+        prepare_new_cluster(copy, CLUSTER, cluster, made_at_ms=WALL_MS, wall_ms=wall_ms, min_token=min_token)
+        copy.commit()
+        owners.roll_back(name, copy)
 
 
 def test_a_register_in_the_latest_checkpoint_does_not_outrank_a_write_after_the_restore():
     owners = Owners()
     checkpoints = {name: checkpoint(owners, name) for name in "ab"}
-    for pair in ("bc", "cb") * 2:
-        owners.run(owners.put(pair[0], b"before"), pair)
+    owners.nodes["b"].replica.votes.promise(0, TERM_MAX // 2)
+    owners.run(owners.put("b", b"before"), "bc")
     checkpoints["c"] = checkpoint(owners, "c")
 
     restore(owners, checkpoints)
     owners.run(owners.put("a", b"after"), "ab")
 
     assert owners.read("ca") == b"after"
+
+
+def test_each_restore_issues_versions_above_all_that_were_issued_after_its_backup():
+    owners, versions = Owners(), []
+    owners.run(owners.put("a", b"x"), "abc")
+
+    for _ in range(2):  # The second backup is of a restored cluster.
+        checkpoints = {name: checkpoint(owners, name) for name in "abc"}
+        versions.append(compete(owners).version)
+        for _ in range(2):
+            owners.advance(5_000)
+            restore(owners, checkpoints)
+            versions.append(owners.run(owners.put("a", b"x"), "abc").version)
+
+    assert versions == sorted(set(versions))
+
+
+@pytest.mark.parametrize("lead", [0, 100_000, LEAP_TERMS])
+def test_the_term_of_a_restore_does_not_depend_on_the_choice_of_backup(lead):
+    term = WALL_MS // 1000 + lead
+
+    assert len({term_after_loss(term, WALL_MS + day * DAY_MS, WALL_MS + 8 * DAY_MS) for day in range(8)}) == 1
+
+
+@pytest.mark.parametrize("made_at_ms", [0, WALL_MS, 100 * WALL_MS])
+@pytest.mark.parametrize("wall_ms", [0, WALL_MS, 100 * WALL_MS])
+def test_wrong_clocks_and_many_restores_neither_lower_nor_exhaust_the_terms(made_at_ms, wall_ms):
+    terms = [WALL_MS // 1000]
+    for _ in range(2_000):
+        terms.append(term_after_loss(terms[-1], made_at_ms, wall_ms))
+
+    assert terms == sorted(set(terms))
+    assert terms[0] + LEAP_TERMS // 2 <= terms[1] and terms[-1] < TERM_MAX - 2**30
 
 
 def test_a_restored_cluster_issues_versions_above_the_requested_minimum():

@@ -17,6 +17,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.core.records.register import SEQUENCE_BITS
+from zdynamo.core.records.terms import term_after_loss
 from zdynamo.core.replica import partitions, startup_check
 from zdynamo.core.replica.votes import Votes
 from zdynamo.core.ring.placement import Placement
@@ -127,15 +128,18 @@ class Checkpoints(Service):
         self._timer.set(NEVER)
 
 
-def prepare_new_cluster(store: Store, cluster: str, backup: BackedUpCluster, min_token: int = 0) -> None:
+def prepare_new_cluster(
+    store: Store, cluster: str, backup: BackedUpCluster, *, made_at_ms: int, wall_ms: int, min_token: int = 0
+) -> None:
     """Mark a restored checkpoint as complete, for a node that starts the new cluster `cluster` with its peers.
 
-    Checkpoints are created at different times, so one may contain a register from a term that the others have not
-    seen. Every node promises the highest term, because that register would otherwise outrank new writes.
+    Every node promises a term above those in all checkpoints, whose registers would otherwise outrank new writes, and
+    above those granted after the backup, whose fencing tokens are in use. Both times are Unix times.
     """
+    term = max(term_after_loss(backup.term, made_at_ms, wall_ms), min_token >> SEQUENCE_BITS)
     votes = Votes(store, nonce=0, has_lost_votes=False)
     for partition in range(backup.constants.partitions):
-        votes.promise(partition, max(backup.term, min_token >> SEQUENCE_BITS))
+        votes.promise(partition, term)
     startup_check.trust(store)
     partitions.reassign_to_cluster(store, cluster)
 

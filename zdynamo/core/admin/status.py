@@ -64,10 +64,12 @@ class Status(Service):
             self._limits.r, self._limits.w, BOUNDS_US, self.requests.requests(), self.turns.histogram(), sizes, digests,
             view.buckets_differ, view.views_differ,
         )  # fmt: skip
+        clock = self._clock
+        wall_ms, latest_wall_ms = (clock.wall_ms, clock.latest_wall_ms) if clock.is_trusted else (0, 0)
         description = NodeDescription(
             request.request, view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
             now.monotonic_ms - self._started_at_ms, self._hints(now), statistics, __version__, NEWEST_LEVEL, view.level,
-            self._replica.votes.not_voting(placement), self._clock.wall_ms, self._round_trips.describe(placement),
+            self._replica.votes.not_voting(placement), wall_ms, self._round_trips.describe(placement), latest_wall_ms,
         )  # fmt: skip
         return [Reply(client, description)]
 

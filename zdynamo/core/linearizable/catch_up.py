@@ -15,6 +15,7 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
 from zdynamo.core.pending import Operation
+from zdynamo.core.records.terms import term_after_loss
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
@@ -173,7 +174,8 @@ class CatchUp(Service):
 
     def _complete(self, number: int, placement: Placement) -> list[Effect]:
         if number in self._forced:  # End the term that a survivor may hold.
-            term = max(self._forced[number], self._votes.promised(number) + 1)
+            wall_ms = self._clock.wall_ms
+            term = max(self._forced[number], term_after_loss(self._votes.promised(number), wall_ms, wall_ms))
             self._votes.promise(number, min(TERM_MAX, term))
         self._votes.complete(number, placement)
         is_last = self._active.keys() <= {number} and not (self._queue or self._blocked)

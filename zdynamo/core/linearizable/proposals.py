@@ -8,16 +8,11 @@ from zdynamo.core.records.register import SEQUENCE_BITS, Register
 from zdynamo.core.ring.majorities import voting_sets
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVote
+from zdynamo.protocol.linearizable import Accept, Prepare, RegisterVote
 
 SEQUENCE_MAX = 2 ** (
     SEQUENCE_BITS - 1
 )  # No proposal starts beyond this. The other half suffices for those in progress.
-
-
-def clock_term(wall_ms: int) -> int:
-    """Return the lowest term to claim. Terms follow the clock so that versions keep increasing after a restore."""
-    return min(wall_ms // 1000, TERM_MAX // 2)
 
 
 class Term:

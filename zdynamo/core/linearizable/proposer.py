@@ -8,6 +8,9 @@ election and no lease. The holder of a term needs one round trip for most operat
 - A read always queries a quorum. The value is returned directly only if a quorum has it from the held term. Agreement
   on an older stamp proves nothing, because anti-entropy also copies uncommitted registers. Such a register, like an
   expired one, is first rewritten under a new stamp.
+
+A majority of a key's owners can be a minority of the members, all with wrong clocks. A proposer whose clock is not
+trusted therefore refuses the keys that have, or would get, an expiry time.
 """
 
 from zdynamo.core.component import Handlers
@@ -15,9 +18,10 @@ from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Randomness, Send
 from zdynamo.core.linearizable.commands import Command, Executor, read
-from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Proposal, Term, clock_term
+from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Proposal, Term
 from zdynamo.core.pending import answer
 from zdynamo.core.records.register import decode_register, encode_register
+from zdynamo.core.records.terms import clock_term
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
@@ -37,6 +41,9 @@ LOSSES_KEPT_MS = 1_000
 REWRITES_MAX = 256  # Concurrent rewrites for tombstone GC. Further ones are left to a later pass.
 REWRITE_DEADLINE_MS = 5_000
 NOT_VOTING = "this node cannot vote on the key: retry, and run zdynamo status to see whether recovery is needed"
+UNTRUSTED_CLOCK = (
+    "expiry needs a confirmed clock, but this node has reached too few members: retry, or use another node"
+)
 NO_SPACE = f"the disk is full {DISK_FULL}: free disk space"
 
 
@@ -128,6 +135,8 @@ class Proposer(Service):
             return self._fail(proposal, placement, now)
         encoded = self._replica.fetch(proposal.key)
         proposal.register, proposal.size = decode_register(encoded), len(encoded)
+        if not self._clock.is_trusted and _needs_clock(proposal):
+            return self._fail(proposal, placement, now, UNTRUSTED_CLOCK)
         proposal.horizon_ms, proposal.reaping_round = (
             self._votes.horizon_ms(partition),
             self._partitions[partition].round,
@@ -143,7 +152,8 @@ class Proposer(Service):
 
     def _claim(self, term: Term) -> None:
         highest = max(term.highest_seen, self._votes.promised(term.partition))
-        term.number, term.sequence = min(TERM_MAX, max(highest + 1, clock_term(self._clock.wall_ms))), 0
+        lowest = clock_term(self._clock.wall_ms) if self._clock.is_trusted else 0
+        term.number, term.sequence = min(TERM_MAX, max(highest + 1, lowest)), 0
         self._votes.promise(term.partition, term.number)
         self._counters["linearizable.claims"] += 1
 
@@ -213,7 +223,9 @@ class Proposer(Service):
         is_new_term, term.is_held = not term.is_held, True
         register = proposal.register
         is_committed = not register.stamp or (register.term == term.number and term.is_quorum(proposal.holders))
-        if is_committed and not _has_writes(proposal) and not register.has_expired(self._clock.wall_ms):
+        if not self._clock.is_trusted and _needs_clock(proposal):  # A voter may have reported an expiry time.
+            effects = self._fail(proposal, placement, now, UNTRUSTED_CLOCK)
+        elif is_committed and not _has_writes(proposal) and not register.has_expired(self._clock.wall_ms):
             for command in proposal.batch:
                 command.response = read(register, proposal.key, command.request)
             effects = self._commit(proposal, placement, now)
@@ -365,6 +377,11 @@ class Proposer(Service):
 
 def _has_writes(proposal: Proposal) -> bool:
     return any([command.mutate or command.is_rewrite for command in proposal.batch])  # noqa: C419 - faster
+
+
+def _needs_clock(proposal: Proposal) -> bool:
+    writes = (command.mutate for command in proposal.batch if command.mutate)
+    return proposal.register.expires_ms > 0 or any(each.sets_expiry for each in writes)
 
 
 def _merge_report(proposal: Proposal, voter: NodeId, vote: RegisterVote) -> bool:

@@ -3,20 +3,19 @@
 Each incomplete owner copies the registers and promises of all remaining owners, whether or not they vote, and then
 votes again. Every new majority includes such an owner, so it has all writes that survive anywhere.
 
-The lost stores may have granted terms that no survivor has seen. Terms follow the clock, so the owner first promises a
-term ahead of the clock, which keeps versions and fencing tokens increasing.
+The lost stores may have granted terms that no survivor has seen. The owner therefore promises a much higher
+term (`term_after_loss`), which keeps versions and fencing tokens increasing.
 """
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Reply
 from zdynamo.core.linearizable.catch_up import CatchUp
-from zdynamo.core.linearizable.proposals import clock_term
 from zdynamo.core.records.register import SEQUENCE_BITS
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import MIN_TOKEN_MAX, RecoverPartitions, RecoveryProgress, Refused
 
-CLOCK_LEAD_TERMS = 60  # Allows for clock skew, and for contention that claimed more than one term per second.
+UNTRUSTED_CLOCK = "recovery needs a confirmed clock, but this node has reached too few members: start more members"
 OTHER_LAYOUT = "the layout has changed: repeat the request with the current layout"
 
 
@@ -37,9 +36,10 @@ class Recovery(Service):
             return [Reply(client, Refused(request.request, reason))]
         if request.layout != placement.layout:
             return [Reply(client, Refused(request.request, OTHER_LAYOUT, retry=True))]
+        if not self._clock.is_trusted:
+            return [Reply(client, Refused(request.request, UNTRUSTED_CLOCK, retry=True))]
         remaining = sorted(set(request.partitions).intersection(self._replica.votes.incomplete(placement)))
-        term = clock_term(self._clock.wall_ms) + CLOCK_LEAD_TERMS
         effects: list[Effect] = [Reply(client, RecoveryProgress(request.request, tuple(remaining)))]
-        if started := self._catch_up.force(remaining, max(term, request.min_token >> SEQUENCE_BITS), now):
+        if started := self._catch_up.force(remaining, request.min_token >> SEQUENCE_BITS, now):
             effects.append(LogEvent("linearizable.recovering", {"count": started}, "warning"))
         return effects

@@ -127,6 +127,7 @@ class ClockMonitor(Component):
         epochs_ms = [sample.epoch_ms for sample in plausible]
         self._clock.follow((min(epochs_ms), max(epochs_ms)) if epochs_ms else None, now)
         self._clock.is_confirmed = self.state == "confirmed" or len(placement.members) == 1
+        self._clock.is_trusted = self._is_trusted(1 + len(peers), placement)
         others = plausible if self.state in ("skewed", "holdover") else peers
         offsets_ms = sorted((own.epoch_ms - other.epoch_ms for other in others), key=abs) or [0]
         self._offset_ms = offsets_ms[(len(offsets_ms) - 1) // 2]
@@ -189,6 +190,15 @@ class ClockMonitor(Component):
         if not all(self._agree(own, peer) for peer in peers):
             return "disputed", clocks
         return "alone" if expects_pongs and self.state == "alone" else "unconfirmed", []
+
+    def _is_trusted(self, clocks: int, placement: Placement) -> bool:
+        """Return True if the node's time rests on a correct clock, provided that most members have one.
+
+        Any half of the members then includes such a clock. `clocks` is the number that the node has compared.
+        """
+        if self.state == "measuring":
+            return False
+        return self._agreed is not None or self.state == "alone" or 2 * clocks >= len(placement.members)
 
     def _agree(self, one: Sample, other: Sample) -> bool:
         return one.distance_ms(other) <= self._clock.skew_ms

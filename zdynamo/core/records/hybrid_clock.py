@@ -22,6 +22,7 @@ class HybridClock:
         """Create a clock that may differ from its peers by `skew_ms`. Call `update` before any other method."""
         self.skew_ms = skew_ms
         self.is_confirmed = False  # A majority of the members has vouched for this node's time.
+        self.is_trusted = False  # The times below are right if most members' clocks are, even if this node's is not.
         self.wall_ms = 0  # The earliest plausible time. Reads decide expiry by it.
         self.latest_wall_ms = 0  # The latest plausible time. A TTL starts from it.
         self.safe_wall_ms = 0  # A value that expired by this time has expired on every node.
