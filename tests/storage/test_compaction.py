@@ -46,8 +46,7 @@ def values_on_disk(folder):
     return sum(file.stat().st_size for file in folder.glob("*.sst")) // VALUE_BYTES
 
 
-@pytest.mark.parametrize("free", [1024 * MIB, 60 * MIB])
-@pytest.mark.parametrize("deleted", [16, 200])
+@pytest.mark.parametrize(("free", "deleted"), [(1024 * MIB, 60), (1024 * MIB, 200), (60 * MIB, 16), (60 * MIB, 200)])
 def test_obsolete_bytes_are_reclaimed_once_and_live_values_remain(folder, free, deleted):
     with open_store(folder, free) as store:
         overwrite(store, KEYS[:deleted])
@@ -59,9 +58,39 @@ def test_obsolete_bytes_are_reclaimed_once_and_live_values_remain(folder, free, 
     assert values_on_disk(folder) == len(KEYS) - deleted
 
 
+def test_a_fifth_of_garbage_is_not_worth_compacting_while_the_free_space_exceeds_the_store(folder):
+    with open_store(folder) as store:
+        overwrite(store, KEYS[:40])
+        store.make_checkpoint()  # A planned compaction would report that it must wait.
+
+        for _ in range(5):
+            store.commit()
+
+        assert (store.compaction.error, store.compaction.compactions) == ("", 0)
+        assert sum(store.garbage.values()) == 40 * VALUE_BYTES
+
+
+@pytest.mark.slow
+def test_little_garbage_is_compacted_if_the_store_exceeds_the_free_space(tmp_path):
+    keys = [number.to_bytes(2, "big") for number in range(6_000)]
+    with open_store(tmp_path / "store") as store:
+        for key in keys:
+            store.put(key, Random(key).randbytes(VALUE_BYTES))
+        store.commit()
+    space, clock = FreeSpace(lambda: 100 * MIB), count(step=10).__next__
+    with closing(
+        RocksStore(tmp_path / "store", durability="never", disk_free_min=0, space=space, clock=clock)
+    ) as store:
+        overwrite(store, keys[::20])
+
+        commit_until(store, lambda: store.compaction.compactions or store.compaction.error)
+
+        assert store.disk_space == "enough"
+
+
 def test_a_compaction_that_lacks_space_is_reported_and_runs_after_a_restart_with_space(folder):
     with open_store(folder, free=33 * MIB) as store:
-        overwrite(store, KEYS[:50])
+        overwrite(store, KEYS[:52])
         store.compact()
         commit_until(store, lambda: store.compaction.manual == "finished")
         assert store.compaction.manual_error.startswith("2 MiB more free space")
@@ -70,7 +99,7 @@ def test_a_compaction_that_lacks_space_is_reported_and_runs_after_a_restart_with
     with open_store(folder) as store:
         commit_until(store, lambda: store.compaction.compactions)
 
-    assert values_on_disk(folder) == 150
+    assert values_on_disk(folder) == 148
 
 
 def test_compaction_waits_for_a_backup(folder):

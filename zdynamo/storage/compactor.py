@@ -25,8 +25,11 @@ POLL_S = 0.1
 PLAN_S = 5.0
 IDLE_S = 15.0  # Garbage has stopped growing if it grew by less than `GARBAGE_BYTES_MIN` in this time.
 GARBAGE_BYTES_MIN = 256 * 2**10  # Less garbage is not worth compacting or saving.
-BUSY_SHARE = 0.1  # While garbage keeps growing, a range is compacted once this share of it is garbage.
-IDLE_SHARE = 0.03  # A lower share frees more space, but rewrites more live bytes for each byte freed.
+# A range is compacted once a share of it is garbage. A lower share frees more space, but rewrites more live bytes for
+# each byte freed, and the next incremental backup must copy the rewritten tables.
+SPACIOUS_SHARE = 0.25  # While the free space exceeds the size of the store.
+BUSY_SHARE = 0.1  # Otherwise, while garbage keeps growing.
+IDLE_SHARE = 0.03
 NEARLY_FULL_SHARE = 0.01
 PAUSE_FACTOR = 3  # While garbage keeps growing, the worker rests for this multiple of the time that it worked.
 RANGE_BYTES_MAX = 256 * 2**20  # RocksDB's own compactions wait while a range is compacted.
@@ -74,12 +77,12 @@ class Compactor:
         if status.manual == "requested":
             self._queue = deque(self._ranges())
             status.manual, status.ranges_total, status.error = "running", len(self._queue), ""
-        share = self._share(now_s)
-        if share == BUSY_SHARE and status.manual != "running" and now_s < self._pause_until_s:
+        is_busy = now_s < self._busy_until_s and self._store.disk_space == "enough"
+        if is_busy and status.manual != "running" and now_s < self._pause_until_s:
             return
         if not self._queue and status.manual != "running" and now_s >= self._plan_at_s:
             self._plan_at_s = now_s + PLAN_S
-            self._plan(share)
+            self._plan(self._share(is_busy=is_busy))
         if self._queue:
             self._start(self._queue.popleft(), now_s)
         elif status.manual == "running":
@@ -99,11 +102,14 @@ class Compactor:
             if change > 0:
                 self._busy_until_s = now_s + IDLE_S
 
-    def _share(self, now_s: float) -> float:
+    def _share(self, *, is_busy: bool) -> float:
         """Return the share of garbage from which a range is worth compacting."""
         if self._store.disk_space != "enough":
             return NEARLY_FULL_SHARE
-        return BUSY_SHARE if now_s < self._busy_until_s else IDLE_SHARE
+        used, free = self._store.sizes()
+        if free > used:
+            return SPACIOUS_SHARE
+        return BUSY_SHARE if is_busy else IDLE_SHARE
 
     def _plan(self, share: float) -> None:
         if self._saved_bytes >= GARBAGE_BYTES_MIN:
