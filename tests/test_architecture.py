@@ -82,7 +82,8 @@ ALLOWED_IN_CORE = name_sets({
     "node": "admin anti_entropy buckets component congestion context coordinator events handoff linearizable listing "
         "peers pending records replica ring settings store subscriptions throttle timers tombstone_gc transfer",
     "peer_links": "congestion node peers",
-    "turn": "coordinator events node peers pending store",
+    "prefetch": "ring",
+    "turn": "coordinator events node peers pending prefetch store",
 })  # fmt: skip
 ALLOWED_IN_REDIS = name_sets({
     "replies": "",

@@ -6,7 +6,8 @@ from contextlib import closing
 import pytest
 from rocksdict import Options, Rdict
 
-from zdynamo.storage.rocksdb_directory import MEMORY_BYTES_MIN, open_database, table_options
+from zdynamo.config.options import MEMORY_BYTES_MIN
+from zdynamo.storage.rocksdb_directory import open_database, table_options
 
 MIB = 2**20
 

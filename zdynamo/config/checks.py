@@ -4,7 +4,7 @@ import ipaddress
 import json
 from collections.abc import Iterator
 
-from zdynamo.config.options import BUCKETS, BucketSettings, Config, NodeSettings
+from zdynamo.config.options import BUCKETS, MEMORY_BYTES_MIN, BucketSettings, Config, NodeSettings
 from zdynamo.errors import MergeFunctionError
 from zdynamo.keyspace import BUCKET_BYTES_MAX, DEFAULT_BUCKET
 from zdynamo.merge.marking import FORM, parse_reference
@@ -25,6 +25,8 @@ def find_problems(config: Config) -> Iterator[str]:
     yield from _quorum_problems("quorum.w", quorum.w, cluster.n)
     if cluster.replace and not cluster.seeds:
         yield f"cluster.replace is {cluster.replace}, but no seed is set: pass --seed with a member's address"
+    if 0 < config.storage.memory_bytes < MEMORY_BYTES_MIN:
+        yield f"storage.memory_bytes is {config.storage.memory_bytes}: use at least 32MiB, or 0 for the default"
     if not node.host:
         yield "node.host is empty: set it to the host that clients and peers connect to, such as 127.0.0.1"
     for key, host in {"node.host": node.host, "node.bind": node.bind}.items():

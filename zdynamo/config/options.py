@@ -16,6 +16,7 @@ from zdynamo.protocol.cluster import PRIORITY_MAX, Bucket, ClusterBucket, Consis
 from zdynamo.system.addresses import CLIENT_PORT
 
 BUCKETS = "buckets"  # The only section with nested tables: [buckets.NAME].
+MEMORY_BYTES_MIN = 32 * 2**20  # The write buffers of RocksDB, and a small cache.
 
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Copies = Annotated[int, Meta(ge=1, le=16)]
@@ -146,10 +147,11 @@ class StorageSettings(Section):
     """Minimum free disk space in bytes. Below this, the node stores only deletes. A value below 128 MiB is raised to
     128 MiB."""
 
-    memory_bytes: Annotated[int, Meta(ge=32 * 2**20)] = 32 * 2**20
-    """RocksDB memory budget in bytes. Write buffers use 24 MiB, and the rest caches data and index blocks. A higher
-    value reduces file reads. The operating system also caches the files. The cache can exceed its share by the size of
-    the large values read last. Recently read records of up to 1 KiB use at most 4 MiB more."""
+    memory_bytes: Annotated[int, Meta(ge=0)] = 0
+    """RocksDB memory budget in bytes, at least 32 MiB. If zero, it is 1/16 of the machine's memory or of the process's
+    cgroup limit, from 32 to 256 MiB. Write buffers use 24 MiB, and the rest caches data, indexes and filters. Indexes
+    and filters need about 2.5 bytes per key. The cache can exceed its share by the size of the large values read last.
+    Recently read records of up to 1 KiB use at most 4 MiB more."""
 
     reap_interval_ms: Annotated[int, Meta(ge=100)] = 10_000
     """Milliseconds between scans of a partition for tombstones and expired values, which are removed once every owner

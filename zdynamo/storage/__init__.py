@@ -5,6 +5,7 @@ from pathlib import Path
 from zdynamo.config.options import StorageSettings
 from zdynamo.core.store import Store
 from zdynamo.storage.memory import MemoryStore
+from zdynamo.system.memory import memory_available
 
 
 def open_store(settings: StorageSettings, folder: Path) -> Store:
@@ -15,10 +16,11 @@ def open_store(settings: StorageSettings, folder: Path) -> Store:
     if settings.engine == "memory":
         return MemoryStore()
     from zdynamo.storage.rocksdb import RocksStore  # Imported lazily, because it uses 4 MB of memory.
+    from zdynamo.storage.rocksdb_directory import default_memory_bytes
 
     return RocksStore(
         folder,
         durability=settings.durability,
         disk_free_min=settings.disk_free_min,
-        memory_bytes=settings.memory_bytes,
+        memory_bytes=settings.memory_bytes or default_memory_bytes(memory_available()),
     )

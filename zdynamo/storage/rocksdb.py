@@ -7,17 +7,19 @@ survives a process crash. Fsync uses `flush_wal`, which releases the GIL; `write
 import contextlib
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
 from rocksdict import Checkpoint, ReadOptions, WriteBatch
 
+from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.errors import CheckpointFailed, StoreDamaged, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
-from zdynamo.storage.rocksdb_directory import MEMORY_BYTES_MIN, open_database, remedy
+from zdynamo.storage.reader import Reader
+from zdynamo.storage.rocksdb_directory import open_database, remedy
 from zdynamo.storage.row_cache import RowCache
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
@@ -58,6 +60,7 @@ class RocksStore(StagingStore):
         self._disk_free_min = disk_free_min
         self._database = open_database(folder, memory_bytes)
         self._cache = RowCache()
+        self._reader = Reader(self._database, is_cached=self._cache.contains, damaged=self._damaged, clock=clock)
         self._space = space or FreeSpace(partial(free_bytes, folder))
         self._check_free_space()
         self._dirty = False  # A commit has not been fsynced yet.
@@ -75,6 +78,7 @@ class RocksStore(StagingStore):
     def commit(self) -> None:
         """Write the staged changes as one batch, and advance compaction. Raises StoreFailed."""
         self.commits += 1
+        self._reader.reset()
         synced, self._synced = self._synced, False
         if self._staged:
             batch = WriteBatch(raw_mode=True)
@@ -93,6 +97,9 @@ class RocksStore(StagingStore):
         self._check_free_space()  # Check even if nothing was written, because other processes share the disk.
         if (now_s := self._clock()) >= self._compactor.poll_at_s:
             self._compactor.poll(now_s)
+
+    def prefetch(self, keys: Iterable[bytes]) -> None:
+        self._reader.announce(keys)
 
     def compact(self) -> None:
         self._compactor.request()
@@ -148,6 +155,7 @@ class RocksStore(StagingStore):
 
     def close(self) -> None:
         """Close the store and discard staged writes. A failure here loses nothing: every commit is in the log."""
+        self._reader.close()
         self._compactor.close()
         with contextlib.suppress(Exception):  # RocksDB repeats the error of an earlier write here.
             self._database.close()
@@ -159,10 +167,7 @@ class RocksStore(StagingStore):
         value = self._cache.get(key)
         if value is not None:
             return value
-        try:
-            value = self._database.get(key)
-        except Exception as error:
-            raise self._damaged(error) from None
+        value = self._reader.get(key)
         if value is not None:
             self._cache.add(key, value)
         return value

@@ -6,14 +6,15 @@ from pathlib import Path
 
 from rocksdict import AccessType, BlockBasedIndexType, BlockBasedOptions, Cache, DBRecoveryMode, Options, Rdict
 
+from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.errors import ConfigError, StoreDamaged
 from zdynamo.system.machine import machine_boot
-from zdynamo.system.processes import files_max
+from zdynamo.system.processes import store_files_max
 
 WRITE_BUFFER_BYTES = 8 * 2**20
 WRITE_BUFFERS_MAX = 3  # One is active while the others are flushed. Writes stall at the limit.
-MEMORY_BYTES_MIN = WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES + 8 * 2**20  # The rest caches blocks, indexes and filters.
-OPEN_FILES_MAX = 256  # Capped at an eighth of the process's descriptor limit.
+DEFAULT_MEMORY_SHARE = 1 / 16  # The rest is left to requests, sidecars, the page cache and other nodes on the machine.
+DEFAULT_MEMORY_BYTES_MAX = 256 * 2**20  # Caches the indexes and filters of about 100 million keys.
 # A compaction needs free space for its output. These two sizes keep it within the default `storage.disk_free_min`.
 BASE_LEVEL_BYTES = 64 * 2**20
 COMPACTION_BYTES_MAX = 128 * 2**20
@@ -40,6 +41,11 @@ def open_database(folder: Path, memory_bytes: int) -> Rdict:
     except OSError as error:
         raise _unusable(folder, error.strerror or str(error)) from None
     return database
+
+
+def default_memory_bytes(available_bytes: int) -> int:
+    """Return the memory budget of a store whose process may use `available_bytes`."""
+    return max(MEMORY_BYTES_MIN, min(DEFAULT_MEMORY_BYTES_MAX, int(available_bytes * DEFAULT_MEMORY_SHARE)))
 
 
 def is_environment_error(message: str) -> bool:
@@ -90,7 +96,7 @@ def _options(memory_bytes: int, *, rebooted: bool) -> Options:
     options.set_max_background_jobs(2)  # one flush, one compaction
     options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES)
     options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)
-    options.set_max_open_files(min(OPEN_FILES_MAX, files_max() // 8))
+    options.set_max_open_files(store_files_max())
     options.set_keep_log_file_num(LOG_FILES_MAX)
     options.set_max_log_file_size(LOG_FILE_BYTES_MAX)
     options.set_stats_dump_period_sec(0)

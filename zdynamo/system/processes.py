@@ -114,6 +114,11 @@ def files_max() -> int:
     return FILES if soft == resource.RLIM_INFINITY else soft
 
 
+def store_files_max() -> int:
+    """Return how many files a node's store keeps open. It must reopen any others to read them, which is slow."""
+    return files_max() // 8
+
+
 def raise_file_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = FILES if hard == resource.RLIM_INFINITY else min(FILES, hard)

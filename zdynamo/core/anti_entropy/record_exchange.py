@@ -5,6 +5,7 @@ Every response is bounded and reports the position that it reached.
 """
 
 from collections.abc import Collection
+from itertools import islice
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -92,6 +93,7 @@ class RecordExchange:
         """Return the local records for the longest prefix of `keys` that fits in one message."""
         records: list[tuple[bytes, bytes]] = []
         size = 0
+        self.replica.store.prefetch(list(islice(keys, SWAP_KEYS)))
         for key in keys:
             encoded = self.replica.fetch(key)
             size += len(key) + len(encoded)
@@ -105,6 +107,7 @@ class RecordExchange:
         """Merge a peer's records. Return the counts, and the merged records that the peer lacks."""
         counts, newer = MergeCounts(), []
         size = 0
+        self.replica.store.prefetch(key for key, _ in records[:SWAP_KEYS])
         for key, encoded in records[:SWAP_KEYS]:
             if partition_of_storage_key(key) != number or not is_storage_key(key, placement.partitions):
                 counts.done += 1

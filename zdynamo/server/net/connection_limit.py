@@ -12,9 +12,9 @@ import zmq
 
 from zdynamo.server.log import Log
 from zdynamo.server.threads.channels import Socket, waiting
-from zdynamo.system.processes import FILE_LIMIT_REMEDY, files_max
+from zdynamo.system.processes import FILE_LIMIT_REMEDY, files_max, store_files_max
 
-RESERVED_MAX = 512  # Descriptors withheld from clients, capped at a quarter of all. Peers may use half of them.
+PEER_FILES_MAX = 256  # Descriptors that only peers may use, capped at an eighth of all.
 EVENTS_MAX = 256  # Monitor events handled per call.
 ACCEPTED = struct.Struct("=Hi")  # A monitor message: the event and the descriptor.
 
@@ -60,6 +60,6 @@ class ConnectionLimit:
 
 def connection_limits(clients: Socket, nodes: list[Socket], log: Log) -> list[ConnectionLimit]:
     """Return the limits for the client socket and for the sockets that other nodes connect to."""
-    reserved = min(RESERVED_MAX, files_max() // 4)
-    for_nodes = [ConnectionLimit(each, files_max() - reserved // 2, log) for each in nodes]
-    return [ConnectionLimit(clients, files_max() - reserved, log), *for_nodes]
+    limit = files_max() - store_files_max()
+    for_nodes = [ConnectionLimit(each, limit, log) for each in nodes]
+    return [ConnectionLimit(clients, limit - min(PEER_FILES_MAX, files_max() // 8), log), *for_nodes]

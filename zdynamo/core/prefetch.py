@@ -1,0 +1,54 @@
+"""Predicts the records that a turn will read, so that the store can overlap their disk reads.
+
+A missing or superfluous key costs only time. The input has not been validated yet.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from zdynamo.core.ring.placement import Placement
+from zdynamo.keyspace import BUCKET_BYTES_MAX, looks_like_storage_key, partition_of_storage_key, storage_key
+from zdynamo.protocol.client import ClientRequest, GetDigest
+from zdynamo.protocol.linearizable import Accept, Prepare
+from zdynamo.protocol.peer import (
+    FetchReplica,
+    FetchReplicas,
+    Forward,
+    Frame,
+    ReplayHint,
+    StoreHint,
+    StoreReplica,
+    StoreReplicas,
+)
+from zdynamo.protocol.request_types import KEYED_REQUESTS
+
+REQUESTS_WITH_KEY = KEYED_REQUESTS | {GetDigest}
+
+
+def keys_to_read(
+    frames: Sequence[Frame], requests: Sequence[tuple[bytes, list[ClientRequest]]], placement: Placement
+) -> Iterator[bytes]:
+    """Yield the storage keys that the node will probably read for this input, in that order."""
+    for frame in frames:
+        for message in frame.messages:
+            if isinstance(message, StoreReplica | FetchReplica | StoreHint | ReplayHint | Prepare | Accept):
+                yield from _valid([message.key], placement)
+            elif isinstance(message, StoreReplicas | FetchReplicas):
+                yield from _valid([entry.key for entry in message.group], placement)
+            elif isinstance(message, Forward):
+                yield from _owned([message.message], placement)
+    for _, batch in requests:
+        yield from _owned(batch, placement)
+
+
+def _valid(keys: list[bytes], placement: Placement) -> Iterator[bytes]:
+    return (key for key in keys if looks_like_storage_key(key, placement.partitions))
+
+
+def _owned(requests: Sequence[Any], placement: Placement) -> Iterator[bytes]:
+    """Yield the storage keys of the requests for keys that this node owns. It forwards the others."""
+    for request in requests:
+        if type(request) in REQUESTS_WITH_KEY and len(bucket := request.bucket.encode()) <= BUCKET_BYTES_MAX:
+            key = storage_key(bucket, request.key, placement.partitions)
+            if placement.me in placement.writers[partition_of_storage_key(key)]:
+                yield key

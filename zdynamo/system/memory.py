@@ -1,0 +1,37 @@
+"""The memory that this process may use, which a container or a systemd unit can limit through a cgroup."""
+
+import os
+from collections.abc import Iterator
+from pathlib import Path, PurePosixPath
+
+# By the controller's name in /proc/self/cgroup, which is empty in cgroup v2: the mount point and the limits' files.
+CGROUPS = {
+    "": ("sys/fs/cgroup", ("memory.max", "memory.high")),
+    "memory": ("sys/fs/cgroup/memory", ("memory.limit_in_bytes",)),
+}
+
+
+def memory_available(root: Path = Path("/")) -> int:
+    """Return the machine's memory or the lowest cgroup limit on this process, in bytes. `root` contains /proc."""
+    limits = [int(text) for file in _limit_files(root) if (text := _read(file).strip()).isdecimal()]
+    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *limits])
+
+
+def _limit_files(root: Path) -> Iterator[Path]:
+    """Yield the limit files of the process's cgroup and its ancestors.
+
+    They need not exist: a container often sees the host's path, but has only its own cgroup at the mount point.
+    """
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        for controller in CGROUPS.keys() & controllers.split(","):
+            mount, names = CGROUPS[controller]
+            group = PurePosixPath(path.lstrip("/"))
+            yield from (root / mount / folder / name for folder in (group, *group.parents) for name in names)
+
+
+def _read(file: Path) -> str:
+    try:
+        return os.fsdecode(file.read_bytes())
+    except OSError:
+        return ""
