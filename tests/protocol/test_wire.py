@@ -80,6 +80,8 @@ from zdynamo.protocol.client import (
     Put,
     QuorumNotMet,
     ReadCheckpoint,
+    RebuildProgress,
+    RebuildTrees,
     RecoverPartitions,
     RecoveryProgress,
     Refused,
@@ -220,6 +222,7 @@ REQUESTS: dict[ClientRequest, str] = {
     RecoverPartitions(REQUEST, "cl", 7, (3, 17), 9): "9711c410000102030405060708090a0b0c0d0e0fa2636c0792031109c400",
     Compact(REQUEST, "cl", True): "950dc410000102030405060708090a0b0c0d0e0fa2636cc3c400",
     FinalizeUpgrade(REQUEST, "cl", 2): "950cc410000102030405060708090a0b0c0d0e0fa2636c02c400",
+    RebuildTrees(REQUEST, "cl", 7, True): "9614c410000102030405060708090a0b0c0d0e0fa2636c07c3c400",
     Repair(REQUEST, "cl", 7, 300): "9607c410000102030405060708090a0b0c0d0e0fa2636c07cd012cc400",
     Checkpoint(
         REQUEST, "c1", "nightly", "hold"
@@ -275,6 +278,7 @@ ANSWERS: dict[ClientAnswer, str] = {
         "9512c410000102030405060708090a0b0c0d0e0fa1619207019301c410000102030405060708090a0b0c0d0e0fc400"
     ),
     RecoveryProgress(REQUEST, (17,)): "9317c410000102030405060708090a0b0c0d0e0f9111",
+    RebuildProgress(REQUEST, 1, 2): "941ac410000102030405060708090a0b0c0d0e0f0102",
     CompactionProgress(REQUEST, False, 1, 2, 3, ""): "9711c410000102030405060708090a0b0c0d0e0fc2010203a0",
     Modified(REQUEST, -7): "9319c410000102030405060708090a0b0c0d0e0ff9",
     Mutated(REQUEST, 7, -1): "9413c410000102030405060708090a0b0c0d0e0f07ff",
@@ -384,7 +388,7 @@ PEER: dict[PeerMessage, str] = {
     ): "961a55cd138803c40d00010764656661756c746b6579c4067265636f7264",
     IndirectPing(84, "0123456789abcdef", 300): "941b54b030313233343536373839616263646566cd012c",
     IndirectPong(84, "0123456789abcdef", False, True): "951c54b030313233343536373839616263646566c2c3",
-    CompareHashes(84, 300, 7, 2**64 - 1, 3): "961e54cd012c07cfffffffffffffffff03",
+    CompareHashes(84, 300, 7, 2**64 - 1, 3): "971e54cd012c07cfffffffffffffffff03c2",
     Hashes(84, -1, False, 3, b"hash" * 4): "961f54ffc203c41068617368686173686861736868617368",
     CompareKeys(85, 7, 3, (0, 300), b"\x00\x01\x07defaultkey"): "96205507039200cd012cc40d00010764656661756c746b6579",
     LeafKeys(
@@ -541,14 +545,14 @@ def test_tags_never_change() -> None:
             "Get": 0, "Put": 1, "Delete": 2, "DescribeCluster": 3, "DescribeNode": 4, "ListKeys": 5, "Explain": 6,
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
             "Compact": 13, "GetDigest": 14, "Mutate": 15, "ChangeBucket": 16, "RecoverPartitions": 17,
-            "PollChanges": 18, "Modify": 19,
+            "PollChanges": 18, "Modify": 19, "RebuildTrees": 20,
         },
         "ClientAnswer": {
             "Found": 0, "Absent": 1, "Done": 2, "QuorumNotMet": 3, "OutcomeUnknown": 4, "Overloaded": 5,
             "Refused": 6, "Topology": 7, "NodeDescription": 8, "KeysListed": 9, "Explained": 10, "ConditionFailed": 11,
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
             "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18, "Mutated": 19, "WrongType": 20, "Stale": 21,
-            "BucketChanged": 22, "RecoveryProgress": 23, "Changes": 24, "Modified": 25,
+            "BucketChanged": 22, "RecoveryProgress": 23, "Changes": 24, "Modified": 25, "RebuildProgress": 26,
         },
         "PeerMessage": {
             "Hello": 0, "Refusal": 1, "Ping": 2, "Pong": 3, "Table": 4, "Forward": 6,

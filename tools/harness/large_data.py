@@ -17,12 +17,14 @@ from rocksdict import Options, SstFileWriter
 
 from harness.cluster import KillableCluster, description_of, running_cluster, wait_until
 from zdynamo.client import Client
+from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
 from zdynamo.core.replica.replica import NO_BIRTH
 from zdynamo.devtools.load import BUCKET, CONTENT_TYPE
 from zdynamo.devtools.local_cluster import Child, ClusterFailed
 from zdynamo.keyspace import partition_of, storage_key
-from zdynamo.storage.rocksdb_directory import MEMORY_BYTES_MIN, open_database, table_options
+from zdynamo.storage import summary
+from zdynamo.storage.rocksdb_directory import open_database, table_options
 
 TABLE_BYTES = 64 * 2**20  # The size of the tables that RocksDB writes itself.
 RECORD_OVERHEAD_BYTES = 50
@@ -117,3 +119,4 @@ def _write_tables(folder: Path, records: Iterator[tuple[bytes, bytes]], value_by
 def _ingest(child: Child, tables: list[str]) -> None:
     with closing(open_database(child.data / "store", MEMORY_BYTES_MIN)) as database:
         database.ingest_external_file(tables)
+    (child.data / "store" / summary.FILE).unlink(missing_ok=True)  # Ingesting tables does not invalidate it.

@@ -157,6 +157,7 @@ class Node:
         request_path = self._build_request_path(context, dots, transfers.on_peer_round, random)
         handoff, cleanup = Handoff(context, handoff_timer), PartitionCleanup(context)
         self._reaper = Reaper(context, reaping_timer, self._heal, transfers.on_peer_round, random)
+        self._reindexing = Reindexing(context)
         components = [
             *(self._handshakes, self.clock_monitor, self._peer_timeouts.round_trips),
             transfers,
@@ -164,7 +165,7 @@ class Node:
             Checkpoints(context),
             AntiEntropy(context, transfers.on_peer_round, random.getrandbits(48)),
             self._reaper,
-            Reindexing(context),
+            self._reindexing,
             IndexMigration(context),
             handoff,
             cleanup,
@@ -226,9 +227,11 @@ class Node:
                 return self.clock_monitor.evaluate(self.placement, now) + self._steps[type(event)](event, now)
         return self._steps[type(event)](event, now)
 
-    def mark_clean_stop(self) -> None:
-        """Stage the clean-stop mark, which must be part of the last commit."""
+    def commit_clean_stop(self) -> None:
+        """Make the last commit, with the clean-stop mark, and save the Merkle trees. Raises: StoreFailed."""
         self._startup.leave()
+        self.store.commit()
+        self.replica.trees.save(self.replica.partitions.trees, self._reindexing.indexed)
 
     @property
     def idle(self) -> bool:

@@ -78,6 +78,14 @@ class Store(Protocol):
         """Fsync the committed writes. Called at the flush interval. Raises: StoreFailed."""
         ...
 
+    def save_summary(self, summary: bytes) -> None:
+        """Try to keep data derived from the store's contents for the next process. Call it after the last commit."""
+        ...
+
+    def take_summary(self) -> bytes:
+        """Remove and return the saved summary, or b"" if there is none or the store has since been written to."""
+        ...
+
     def sizes(self) -> tuple[int, int]:
         """Return the store's size on disk and the free space in bytes, or (0, -1) if the engine uses no disk."""
         ...

@@ -50,6 +50,16 @@ class Repair(Struct, array_like=True, tag=7, frozen=True):
     token: bytes = b""
 
 
+class RebuildTrees(Struct, array_like=True, tag=20, frozen=True):
+    """Start to rebuild this node's Merkle trees from its records, or poll the progress. Requires feature level 3."""
+
+    request: RequestId
+    cluster: str
+    partition: int  # -1 selects all partitions that this node owns
+    start: bool  # if false, only report the progress
+    token: bytes = b""
+
+
 class Compact(Struct, array_like=True, tag=13, frozen=True):
     """Start a compaction of this node's whole store, or poll its progress. Requires feature level 2."""
 
@@ -133,6 +143,14 @@ class RepairProgress(Struct, array_like=True, tag=12, frozen=True):
     waits: str = ""  # a human-readable reason why the repair is waiting, or empty
 
 
+class RebuildProgress(Struct, array_like=True, tag=26, frozen=True):
+    """The response to `RebuildTrees`."""
+
+    request: RequestId
+    built: int  # the selected partitions whose trees are complete
+    total: int
+
+
 class CompactionProgress(Struct, array_like=True, tag=17, frozen=True):
     """The progress of the latest compaction that a client started."""
 
@@ -174,8 +192,11 @@ class FinalizeStarted(Struct, array_like=True, tag=16, frozen=True):
 
 
 CheckpointRequest = Checkpoint | ReadCheckpoint
-AdminRequest = Repair | ChangeMember | CheckpointRequest | FinalizeUpgrade | Compact | ChangeBucket | RecoverPartitions
+AdminRequest = (
+    Repair | ChangeMember | CheckpointRequest | FinalizeUpgrade | Compact | ChangeBucket | RecoverPartitions
+    | RebuildTrees
+)  # fmt: skip
 AdminResponse = (
     RepairProgress | MemberChanged | CheckpointStepped | CheckpointPart | FinalizeStarted | CompactionProgress
-    | BucketChanged | RecoveryProgress
+    | BucketChanged | RecoveryProgress | RebuildProgress
 )  # fmt: skip

@@ -100,6 +100,7 @@ class CompareHashes(Struct, array_like=True, tag=30, frozen=True):
     partition: int  # If -1, compare the roots of all shared partitions.
     digest: int  # The digest of the sender's roots, or its root of the given partition.
     round: int = 0  # the partition's reaping round at the sender
+    rebuild: bool = False  # Rebuild the partition's tree instead, because one of the two is wrong. Ignored before 0.4.
 
 
 class Hashes(Struct, array_like=True, tag=31, frozen=True):

@@ -22,6 +22,7 @@ PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
 PRIORITY_LEVEL = 3  # Members announce their priority. Release 0.3 would drop it from the records that it relays.
 EVEN_SPREAD_LEVEL = 3  # Layouts limit the replicas of a partition in each zone; see `core/ring/assignment.py`.
 TIME_INDEX_LEVEL = 3  # The tombstone index is ordered by time; see `core/replica/tombstones.py`.
+REBUILD_LEVEL = 3  # Nodes rebuild their Merkle trees on request.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
 # The levels of client requests are in `protocol/request_types.py`.

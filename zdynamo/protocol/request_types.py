@@ -5,7 +5,14 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 
 from zdynamo.protocol import client
-from zdynamo.protocol.levels import BUCKETS_LEVEL, DIRECT_READS_LEVEL, OLDEST_LEVEL, WATCH_LEVEL, level_required
+from zdynamo.protocol.levels import (
+    BUCKETS_LEVEL,
+    DIRECT_READS_LEVEL,
+    OLDEST_LEVEL,
+    REBUILD_LEVEL,
+    WATCH_LEVEL,
+    level_required,
+)
 
 
 class RequestType(NamedTuple):
@@ -38,6 +45,7 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
     client.Checkpoint: RequestType("checkpoint", "read all", (client.CheckpointStepped,)),
     client.ReadCheckpoint: RequestType("read_checkpoint", "read all", (client.CheckpointPart,)),
     client.Repair: RequestType("repair", "write all", (client.RepairProgress,)),
+    client.RebuildTrees: RequestType("rebuild_trees", "write all", (client.RebuildProgress,), level=REBUILD_LEVEL),
     client.ChangeMember: RequestType("change_member", "write all", (client.MemberChanged,)),
     client.FinalizeUpgrade: RequestType("finalize_upgrade", "write all", (client.FinalizeStarted,)),
     client.ChangeBucket: RequestType("change_bucket", "write all", (client.BucketChanged,), level=BUCKETS_LEVEL),

@@ -99,7 +99,7 @@ class Run(ABC):
         with self._reporting_errors():
             if self.form() and self.exercise() and self._finish_upgrade_and_backup():
                 self._check_availability()
-            self.violations += [*self.check(), *self._late_detections()]
+            self.violations += [*self.check(), *self._late_detections(), *cluster_invariants.trees_match(simulation)]
             self.violations += [*cluster_invariants.answered_once(simulation), *cluster_invariants.no_crash(simulation)]
         operations = Counter(self.outcomes())
         if self.backup.made and not self.violations:

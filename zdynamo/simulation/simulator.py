@@ -138,8 +138,7 @@ class Simulation:
     def stop(self, name: str) -> None:
         """Stop a node gracefully: record the clean shutdown and sync its store."""
         node = self.nodes[name]
-        node.node.mark_clean_stop()
-        node.disk.store.commit()
+        node.node.commit_clean_stop()
         node.disk.store.sync()
         self.kill(name)
 

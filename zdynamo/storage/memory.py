@@ -19,9 +19,12 @@ class MemoryStore(StagingStore):
     def __init__(self) -> None:
         super().__init__()
         self._committed = SortedDict()
+        self._summary = b""
 
     def commit(self) -> None:
         self.commits += 1
+        if self._staged:
+            self._summary = b""
         committed = self._committed
         for key, value in self._staged.items():
             if value is None:
@@ -32,6 +35,13 @@ class MemoryStore(StagingStore):
 
     def sync(self) -> None:
         """Do nothing: this engine is not durable."""
+
+    def save_summary(self, summary: bytes) -> None:
+        self._summary = summary
+
+    def take_summary(self) -> bytes:
+        summary, self._summary = self._summary, b""
+        return summary
 
     def sizes(self) -> tuple[int, int]:
         return 0, -1

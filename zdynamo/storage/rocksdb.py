@@ -23,6 +23,7 @@ from zdynamo.storage.rocksdb_directory import open_database, remedy
 from zdynamo.storage.row_cache import RowCache
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
+from zdynamo.storage.summary import save_summary, take_summary
 from zdynamo.storage.watermark import Watermark
 from zdynamo.system.machine import machine_boot
 
@@ -113,6 +114,13 @@ class RocksStore(StagingStore):
                 self._watermark.sync()
             except OSError as error:
                 raise self._write_failed(error) from None
+
+    def save_summary(self, summary: bytes) -> None:
+        if self.disk_space != "none":
+            save_summary(self._folder, summary, self._database.latest_sequence_number())
+
+    def take_summary(self) -> bytes:
+        return take_summary(self._folder, self._database.latest_sequence_number())
 
     def sizes(self) -> tuple[int, int]:
         """Return the used and free bytes. The size of the memtables approximates that of the write-ahead log."""

@@ -1,7 +1,10 @@
 """The `repair` command: target selection and progress."""
 
+import json
+
 import pytest
 import typer
+from support.ipc_cluster import ipc_cluster
 from support.nodes import PARTITIONS, LoneNode, request_id, responses, view
 
 from zdynamo.cli.commands.repair import ALL, NodeRepair, progress_of, targets
@@ -60,3 +63,17 @@ def test_compared_and_failed_partitions_count_as_finished() -> None:
     )
 
     assert sums == (20, 7, "b: the trees")
+
+
+@pytest.mark.slow
+def test_a_rebuild_precedes_the_comparison_and_reports_a_node_that_is_down():
+    with ipc_cluster(2) as cluster:
+        cluster.client().put("k", "v", w=2)
+        rebuilt = cluster.run("repair", "--rebuild", "--json")
+        cluster.kill("b")
+        cluster.wait_until_down("b")
+        partly = cluster.run("repair", "--rebuild", "--json")
+
+    assert (rebuilt.returncode, partly.returncode) == (0, 1)
+    assert all(node["compared"] == node["total"] > 0 for node in json.loads(rebuilt.stdout))
+    assert [node["error"] for node in json.loads(partly.stdout)] == [None, "down"]

@@ -156,7 +156,7 @@ def test_a_difference_is_found_at_its_leaf() -> None:
 
     here, there = one.tree_of(KEYS[0]), other.tree_of(KEYS[0])
     assert here.root != there.root
-    assert here.differing(there.encoded) == {here.leaf_of(KEYS[0])}
+    assert here.differing(there.encoded).keys() == {here.leaf_of(KEYS[0])}
 
 
 def test_the_same_record_under_two_keys_counts_twice() -> None:

@@ -2,7 +2,10 @@
 
 import sys
 import time
-from typing import Annotated, Any
+from collections.abc import Callable
+from functools import partial
+from itertools import chain, repeat
+from typing import Annotated, Any, TypeVar
 
 import typer
 from msgspec import Struct
@@ -12,8 +15,9 @@ from zdynamo.admin.snapshot import by_name, matches_name
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
 from zdynamo.console import FAILED, counted, note, one_line, progress_bar, show_json, show_table
 from zdynamo.errors import Refused, ZdynamoError
-from zdynamo.protocol.client import Repair, RepairProgress, Topology
+from zdynamo.protocol.client import ClientRequest, RebuildProgress, RebuildTrees, Repair, RepairProgress, Topology
 from zdynamo.protocol.cluster import MemberView
+from zdynamo.protocol.levels import REBUILD_LEVEL, level_required
 
 ALL = -1  # Partition number that selects every partition.
 DIGITS_MAX = 9  # Maximum digits of a partition number.
@@ -21,12 +25,16 @@ POLL_SECONDS = 0.2  # Polling interval.
 NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
 PROGRESS = ("done", "total", "compared", "differing", "stored_here", "stored_there")  # JSON fields.
 
+T = TypeVar("T", RepairProgress, RebuildProgress)
 TargetArgument = Annotated[
     str,
     typer.Argument(
         metavar="NODE|PARTITION",
         help="A node's name, ID or address, or a partition number. Default: every node.",
     ),
+]
+RebuildOption = Annotated[
+    bool, typer.Option("--rebuild", help="First rebuild the Merkle trees, which reads and verifies every record.")
 ]
 
 
@@ -52,6 +60,7 @@ def repair(
     nodes: NodesOption = DEFAULT_NODES,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
+    rebuild: RebuildOption = False,
 ) -> None:
     """Compare replicas and repair differences now.
 
@@ -67,6 +76,10 @@ def repair(
         topology = client.topology(deadline_ms=timeout_ms)
     members, partition = targets(target, topology)
     repairs = [NodeRepair(member) for member in members]
+    if rebuild:
+        if topology.level.active < REBUILD_LEVEL:
+            raise Refused(level_required("zdynamo repair --rebuild", REBUILD_LEVEL))
+        _rebuild(repairs, partition, topology.cluster, timeout_ms)
     _watch(repairs, partition, topology.cluster, timeout_ms)
     if as_json:
         show_json([_document(each) for each in repairs])
@@ -100,6 +113,19 @@ def targets(target: str, topology: Topology) -> tuple[list[MemberView], int]:
     return [member for member in members if member.record.id in owning], ALL
 
 
+def _rebuild(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms: int) -> None:
+    """Rebuild the trees on each node, and show progress until all are complete."""
+    with progress_bar("rebuilding Merkle trees", unit="partitions") as update:
+        for start in chain([True], repeat(False)):
+            request = partial(RebuildTrees, cluster=cluster, partition=partition, start=start)
+            responses = [_ask(each, request, RebuildProgress, timeout_ms) for each in repairs if not each.error]
+            built, total = sum(each.built for each in responses if each), sum(each.total for each in responses if each)
+            update(total=total, completed=built)
+            if built == total:
+                return
+            time.sleep(POLL_SECONDS)
+
+
 def _watch(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms: int) -> None:
     """Start a repair on each node, and show progress until all have finished."""
     note_due_s = time.monotonic() + NOTE_SECONDS
@@ -119,19 +145,22 @@ def _watch(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms: 
 
 
 def _poll(repair: NodeRepair, partition: int, cluster: str, timeout_ms: int) -> None:
+    request = partial(Repair, cluster=cluster, partition=partition, run=repair.progress.run if repair.progress else 0)
+    repair.progress = _ask(repair, request, RepairProgress, timeout_ms) or repair.progress
+
+
+def _ask(repair: NodeRepair, request: Callable[[bytes], ClientRequest], kind: type[T], timeout_ms: int) -> T | None:
+    """Return the node's response, or record why there is none."""
     from zdynamo.admin.rpc import ask
 
     if repair.member.state == "down":
         repair.error = "down"
-        return
-    run = repair.progress.run if repair.progress else 0
-    address = repair.member.record.addresses.client
+        return None
     try:
-        repair.progress = ask(
-            address, lambda request: Repair(request, cluster, partition, run), RepairProgress, timeout_ms
-        )
+        return ask(repair.member.record.addresses.client, request, kind, timeout_ms)
     except ZdynamoError as error:
         repair.error = one_line(error)
+        return None
 
 
 def progress_of(repairs: list[NodeRepair]) -> tuple[int, int, str]:

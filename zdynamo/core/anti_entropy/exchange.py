@@ -2,6 +2,9 @@
 
 A write in flight can make a leaf differ briefly. The leaves are therefore compared twice, and only those that differ
 both times are examined. One request is in flight at a time, and local keys are scanned in bounded slices.
+
+A leaf in which no key differs is compared a third time. Writes change the difference between two leaves only while they
+are in flight, so an unchanged difference shows that one of the trees does not match its records.
 """
 
 from collections import deque
@@ -63,10 +66,12 @@ class Exchange:
         self.failure = ""  # The reason for a failure, phrased to follow a node's name.
         self.failed_here = False  # True if that reason concerns this node.
         self.differs = False  # True if a leaf differed in both comparisons.
+        self.found_wrong_tree = False  # True if the tree of either side does not match its records.
         self.stored_here = self.stored_there = 0  # Keys repaired on each side.
         self.refused = 0  # Keys that either side rejected.
         self._suspects: frozenset[int] | None = None  # Leaves that differed in the first comparison.
         self._leaves: frozenset[int] = frozenset()  # Leaves to examine. If empty, all leaves.
+        self._unexplained: dict[int, int] = {}  # The differences of the leaves in which no key has differed so far.
         self._page: LeafKeys | None = None  # The peer's current page of keys.
         self._after = b""  # The last storage key compared.
         self._is_scanned = False  # True once both sides' keys are exhausted.
@@ -101,17 +106,21 @@ class Exchange:
         differing = self._local.tree.differing(message.hashes) if self._local.tree else None
         if differing is None:
             return self._fail(INVALID_RESPONSE)
+        if self._is_scanned:
+            self.found_wrong_tree = not self._unexplained.items().isdisjoint(differing.items())
+            return self._end()
         is_first_comparison = self._suspects is None
         if self._suspects is not None:
-            differing &= self._suspects
+            differing = {leaf: difference for leaf, difference in differing.items() if leaf in self._suspects}
         if not differing:
             return self._end()
         if is_first_comparison:
-            self._suspects = differing
+            self._suspects = frozenset(differing)
             self.step, self.due_ms = "recheck", now.monotonic_ms + RECHECK_MS
             return None
-        self.differs = True
-        self._leaves = differing if len(differing) <= len(message.hashes) // 16 else frozenset()  # at most half of them
+        self.differs, self._unexplained = True, differing
+        if len(differing) <= len(message.hashes) // 16:  # at most half of them
+            self._leaves = frozenset(differing)
         return self._advance(now)
 
     def on_keys(self, message: LeafKeys, now: Now) -> PeerMessage | None:
@@ -163,6 +172,9 @@ class Exchange:
         if self._to_swap:
             self._wait("swap", now)
             return SwapRecords(self.request_number, partition, round, self._records.records_of(self._to_swap))
+        if self._is_scanned and self._unexplained:
+            self.step, self.due_ms = "recheck", now.monotonic_ms
+            return None
         if self._is_scanned:
             return self._end()
         if self._page is None:
@@ -175,12 +187,15 @@ class Exchange:
         """Compare a slice of local keys with the peer's page, and queue the keys that differ."""
         page_end = b"" if page.last else page.reached
         scanned = self._records.scan(self.partition, self._leaves, self._after, page_end)
-        local = dict(scanned.entries)
+        local, tree = dict(scanned.entries), self._local.tree
+        assert tree is not None
         until = page.reached if scanned.last else scanned.reached
         remote = {key: digest for key, digest in page.entries if self._after < key <= until}
         for key in sorted(local.keys() | remote.keys()):
-            if local.get(key) != remote.get(key) and (key in remote or not self._is_dead(key)):
-                self._to_swap.append(key)
+            if local.get(key) != remote.get(key):
+                self._unexplained.pop(tree.leaf_of(key), None)
+                if key in remote or not self._is_dead(key):
+                    self._to_swap.append(key)
         self._after = until
         if scanned.last:
             self._page, self._is_scanned = None, page.last

@@ -79,7 +79,7 @@ class RepairSessions:
             if known is None:
                 return Refused(request.request, UNKNOWN_SESSION)
             return known.progress(request.request, delay)
-        reason = _refusal(request, placement)
+        reason = partition_error(request.partition, placement)
         if reason:
             return Refused(request.request, reason)
         in_progress = self.in_progress
@@ -119,8 +119,8 @@ class RepairSessions:
         return session
 
 
-def _refusal(request: Repair, placement: Placement) -> str:
-    partition = request.partition
+def partition_error(partition: int, placement: Placement) -> str:
+    """Return the reason why a request cannot select this partition on this node, or an empty string."""
     if partition == ALL:
         return ""
     if not 0 <= partition < placement.partitions:

@@ -7,10 +7,11 @@ from zdynamo.core.anti_entropy.hashes import is_shared
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Comparison, RepairSessions
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, LogEvent, Now, Send
+from zdynamo.core.replica.merkle import BUILDING
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.protocol.background import Hashes, LeafKeys, RecordsSwapped
+from zdynamo.protocol.background import CompareHashes, Hashes, LeafKeys, RecordsSwapped
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import PeerMessage
 
@@ -105,6 +106,14 @@ class Exchanges(Service):
             self._found_at_ms = {key: at_ms for key, at_ms in self._found_at_ms.items() if is_shared(*key, placement)}
             self._backoff_until_ms.clear()
 
+    def rebuild_suspect_tree(self, peer: NodeId, number: int, placement: Placement) -> list[Effect]:
+        """Rebuild a partition's tree, which differs from the peer's although their records are the same."""
+        tree = self._partitions[number].tree if is_shared(peer, number, placement) else None
+        if tree is None:
+            return []
+        self._replica.trees.rebuild(number, tree)
+        return [LogEvent("tree.rebuilding", {"partition": number, "peer": placement.name_of(peer)}, "warning")]
+
     def on_in_sync(self, comparison: Comparison) -> None:
         """Clear the known difference and the backoff, because the roots match."""
         self._found_at_ms.pop(comparison, None)
@@ -132,6 +141,10 @@ class Exchanges(Service):
             self._found_at_ms.setdefault((exchange.peer, exchange.partition), now.monotonic_ms)
         if exchange.has_ended:
             self._finish(exchange, placement, now)
+        if exchange.found_wrong_tree:  # It is unknown which one, so both sides rebuild.
+            number, round = exchange.partition, self._partitions[exchange.partition].round
+            request = CompareHashes(next(self._numbers), placement.layout, number, BUILDING, round, rebuild=True)
+            return [Send(exchange.peer, request), *self.rebuild_suspect_tree(exchange.peer, number, placement)]
         return [] if message is None else [Send(exchange.peer, message)]
 
     def _finish(self, exchange: Exchange, placement: Placement, now: Now) -> None:

@@ -16,7 +16,7 @@ from xxhash import xxh3_64_intdigest
 from zdynamo.core.anti_entropy.exchange import DOWN, INVALID_RESPONSE, NO_RESPONSE, NOT_BUILT, RECOVERING, TIMEOUT_MS
 from zdynamo.core.anti_entropy.hashes import ALL, decode_roots, hashes_for, is_shared, root_of, roots_of, shared
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
-from zdynamo.core.anti_entropy.repair_sessions import Comparison, RepairSessions
+from zdynamo.core.anti_entropy.repair_sessions import Comparison, RepairSessions, partition_error
 from zdynamo.core.anti_entropy.runner import Exchanges
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
@@ -27,7 +27,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import SCAN_DISCOUNT
 from zdynamo.core.timers import NEVER
 from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords
-from zdynamo.protocol.client import Repair
+from zdynamo.protocol.client import RebuildProgress, RebuildTrees, Refused, Repair
 from zdynamo.protocol.cluster import NodeId
 
 BUILD_PAUSE_MS = 1  # Minimum pause between slices of tree building.
@@ -73,6 +73,7 @@ class AntiEntropy(Service):
             LeafKeys: self.on_response,
             RecordsSwapped: self.on_response,
             Repair: self.on_repair,
+            RebuildTrees: self.on_rebuild_trees,
         }
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
@@ -103,6 +104,9 @@ class AntiEntropy(Service):
 
     def on_compare_hashes(self, sender: NodeId, message: CompareHashes, placement: Placement, now: Now) -> list[Effect]:
         effects = self._on_peer_round(sender, message.partition, message.round, placement)
+        if message.rebuild:
+            self._timer.by(now.monotonic_ms)
+            return effects + self._exchanges.rebuild_suspect_tree(sender, message.partition, placement)
         hashes = hashes_for(sender, message, placement, self._partitions)
         return effects if hashes is None else [*effects, Send(sender, hashes)]
 
@@ -148,6 +152,18 @@ class AntiEntropy(Service):
                 pair.due_ms = now.monotonic_ms
             self._set_timer(now)
         return [Reply(client, response)]
+
+    def on_rebuild_trees(self, client: bytes, request: RebuildTrees, placement: Placement, now: Now) -> list[Effect]:
+        """Start to rebuild Merkle trees, or report how many are complete."""
+        if reason := partition_error(request.partition, placement):
+            return [Reply(client, Refused(request.request, reason))]
+        trees = {number: tree for number, tree in self._partitions.trees.items() if request.partition in (ALL, number)}
+        if request.start:
+            for number, tree in trees.items():
+                self._trees.rebuild(number, tree)
+            self._timer.by(now.monotonic_ms)
+        built = sum(tree.scanned_to is None for tree in trees.values())
+        return [Reply(client, RebuildProgress(request.request, built, len(trees)))]
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
         """Return the gauges of tree building and comparisons."""

@@ -45,6 +45,7 @@ class Buckets:
         self.entries = {entry.name: entry for entry in entries}  # The buckets of the layout.
         definitions = self._definitions = dict(sorted((self._sections | self.entries).items()))
         self.table = tuple(each.settings for each in definitions.values())
+        self.lww_names = frozenset(bucket.name for bucket in self.table if bucket.conflict == "lww")
         self.linearizable = frozenset(name for name, each in definitions.items() if each.consistency == "linearizable")
         self._kinds: dict[str, BucketKind] = {
             each.name: "linearizable" if each.name in self.linearizable else type_of(each).data_type or "plain"

@@ -7,15 +7,16 @@ A record with only tombstones is excluded: it may be purged at any time, and tom
 An expired value is included until it is removed, as is a value hidden by a later tombstone in an `lww` bucket.
 Inclusion depends only on the record, so owners with different bucket tables have identical trees.
 
-After startup, an incremental scan builds the trees. A write to a key that was already scanned updates the tree, and any
-other write is included when the scan reaches it.
+A clean stop saves the trees for the next process. Otherwise an incremental scan builds them. A write to a key that was
+already scanned updates the tree, and any other write is included when the scan reaches it.
 """
 
 import sys
 from array import array
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from struct import unpack
 
+from msgspec import DecodeError, Struct, msgpack
 from xxhash import xxh3_64_intdigest
 
 from zdynamo.core.records.dots import BIRTH_BYTES
@@ -35,6 +36,21 @@ SLICE_BYTES = 2**20
 SLICE_PARTITIONS = 64
 
 
+class SavedTree(Struct, array_like=True):
+    """The fields of a `MerkleTree`."""
+
+    leaves: bytes
+    records: int
+    scanned_to: bytes | None
+
+
+class SavedTrees(Struct, array_like=True, tag=1):
+    """The trees at a clean stop. Change the tag if this format or the hashes change."""
+
+    trees: dict[int, SavedTree] = {}  # By partition.
+    indexed: frozenset[str] = frozenset()  # The `lww` buckets whose scanned records are in the tombstone index.
+
+
 class MerkleTree:
     """The tree of one partition."""
 
@@ -47,6 +63,19 @@ class MerkleTree:
         self._root = 0  # Cached root, or 0 if it must be recomputed.
         self.records = 0  # Number of records included in the tree.
         self.scanned_to = scanned_to
+
+    def save(self) -> SavedTree:
+        return SavedTree(self.encoded, self.records, self.scanned_to)
+
+    def restore(self, saved: SavedTree) -> None:
+        """Continue from a saved tree, unless it has another number of leaves."""
+        if len(saved.leaves) == 8 * len(self._leaves):
+            self._leaves = array("Q", unpack(f"<{len(self._leaves)}Q", saved.leaves))
+            self._root, self.records, self.scanned_to = 0, saved.records, saved.scanned_to
+
+    def clear(self) -> None:
+        """Remove all records, so that every key awaits the scan."""
+        self.restore(SavedTree(bytes(8 * len(self._leaves)), 0, b""))
 
     def replace(self, key: bytes, old: Record, old_encoded: bytes, record: Record, encoded: bytes) -> None:
         """Replace `old` with `record`. Call for every change, with b"" for a missing record."""
@@ -83,13 +112,13 @@ class MerkleTree:
             leaves.byteswap()
         return leaves.tobytes()
 
-    def differing(self, encoded: bytes) -> frozenset[int] | None:
-        """Return the indexes of the leaves that differ from a peer's, or None if `encoded` has the wrong length."""
+    def differing(self, encoded: bytes) -> dict[int, int] | None:
+        """Return the differences from a peer's leaves by index, or None if `encoded` has the wrong length."""
         local = self._leaves
         if len(encoded) != 8 * len(local):
             return None
         remote = unpack(f"<{len(local)}Q", encoded)
-        return frozenset(index for index, leaf in enumerate(local) if leaf != remote[index])
+        return {index: (leaf - remote[index]) & MASK for index, leaf in enumerate(local) if leaf != remote[index]}
 
     def leaf_of(self, key: bytes) -> int:
         """Return the index of a storage key's leaf."""
@@ -97,26 +126,45 @@ class MerkleTree:
 
 
 class TreeBuilder:
-    """Builds trees incrementally by scanning the records that are already stored."""
+    """Restores the trees of the previous process, or builds them incrementally by scanning the stored records."""
 
-    def __init__(self, store: Store, on_record: Callable[[bytes, Record], None]) -> None:
-        """Create a builder that calls `on_record` with each scanned storage key and record."""
+    def __init__(self, store: Store, on_record: Callable[[bytes, Record], None], *, has_lost_writes: bool) -> None:
+        """Create a builder that calls `on_record` with each scanned storage key and record, to index it."""
         self._store = store
         self._on_record = on_record
         self._waiting: dict[int, MerkleTree] = {}
+        summary = store.take_summary()
+        self._saved = SavedTrees() if has_lost_writes else _decode_trees(summary)
 
     @property
     def waiting(self) -> int:
         """The number of unfinished trees."""
         return len(self._waiting)
 
-    def new(self, partitions: Iterable[int], total: int) -> dict[int, MerkleTree]:
-        """Create trees for `partitions` and schedule their scans. `total` is the cluster's number of partitions."""
+    def new(self, partitions: Iterable[int], total: int, lww: frozenset[str]) -> dict[int, MerkleTree]:
+        """Create trees for `partitions` and schedule their scans. `total` is the cluster's number of partitions.
+
+        Only the first call uses the saved trees, because records may change afterwards. It does not use them if one of
+        the `lww` buckets needs the scan to index its records.
+        """
         scanned_to = b"" if self._store.has_records() else None
         trees = {partition: MerkleTree(leaves_of(total), scanned_to) for partition in partitions}
-        if scanned_to is not None:
-            self._waiting |= trees
+        saved, self._saved = self._saved, SavedTrees()
+        if lww <= saved.indexed:
+            for partition in trees.keys() & saved.trees.keys():
+                trees[partition].restore(saved.trees[partition])
+        self._waiting |= {partition: tree for partition, tree in trees.items() if tree.scanned_to is not None}
         return trees
+
+    def save(self, trees: Mapping[int, MerkleTree], indexed: frozenset[str]) -> None:
+        """Save trees, finished or not, for the next process. Call this after the last commit."""
+        saved = {partition: tree.save() for partition, tree in trees.items()}
+        self._store.save_summary(msgpack.encode(SavedTrees(saved, indexed)))
+
+    def rebuild(self, partition: int, tree: MerkleTree) -> None:
+        """Clear a tree and schedule its scan."""
+        tree.clear()
+        self._waiting[partition] = tree
 
     def drop(self, partition: int) -> None:
         self._waiting.pop(partition, None)
@@ -138,6 +186,13 @@ class TreeBuilder:
             tree.scanned_to = None
             del self._waiting[partition]
         return size
+
+
+def _decode_trees(summary: bytes) -> SavedTrees:
+    try:
+        return msgpack.decode(summary, type=SavedTrees)
+    except DecodeError:  # There is no summary, or a later release has saved it.
+        return SavedTrees()
 
 
 def leaves_of(partitions: int) -> int:

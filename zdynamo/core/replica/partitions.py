@@ -267,6 +267,11 @@ class Partitions(dict[int, Partition]):
         return sorted(number for number, partition in self.items() if not partition.is_settled)
 
     @property
+    def trees(self) -> dict[int, MerkleTree]:
+        """The Merkle trees of the owned partitions, by number."""
+        return {number: partition.tree for number, partition in self.items() if partition.tree is not None}
+
+    @property
     def stale_count(self) -> int:
         """The number of partitions that are recovering from a stale copy."""
         return sum(partition.state not in ("settled", "comparing") for partition in self.values())

@@ -86,7 +86,7 @@ class Replica:
         self.votes = Votes(store, nonce=dots.actor, has_lost_votes=loss not in ("", POWER_CUT))
         self.tombstones = Tombstones(store, buckets, timer=reaping_timer)
         self.quarantine = Quarantine(store, dots, self.tombstones)
-        self.trees = TreeBuilder(store, self.tombstones.on_scanned)
+        self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(loss))
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.observer: Observer | None = None  # Set only while a watch is subscribed.
@@ -103,7 +103,7 @@ class Replica:
             if not partition.owned:
                 self.trees.drop(number)
         new = [number for number, partition in self.partitions.items() if partition.owned and partition.tree is None]
-        for number, tree in self.trees.new(new, placement.partitions).items():
+        for number, tree in self.trees.new(new, placement.partitions, self.buckets.lww_names).items():
             self.partitions[number].begin_tree(tree)
             self.tombstones.on_owned(number)
         return reason

@@ -1,6 +1,6 @@
 """Updates the tombstone index when a bucket changes to last-write-wins, under which more of its records are dead.
 
-The scan is not persisted, because the scan that builds the Merkle trees after a restart does the same work.
+The scan is not persisted. If a restart interrupts it, the Merkle trees are rebuilt, and their scan does the same work.
 """
 
 from zdynamo.core.context import NodeContext, Service
@@ -21,11 +21,16 @@ class Reindexing(Service):
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
         self._timer = context.timers.add(self._scan_batch)
-        self._lww: set[str] = set()
+        self._lww: frozenset[str] = frozenset()
         self._cursors: dict[str, tuple[int, bytes]] = {}  # By bucket, the next partition and key to scan.
 
+    @property
+    def indexed(self) -> frozenset[str]:
+        """The `lww` buckets that await no scan."""
+        return self._lww.difference(self._cursors)
+
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
-        lww = {bucket.name for bucket in self._buckets.table if bucket.conflict == "lww"}
+        lww = self._buckets.lww_names
         if before is not None and (changed := sorted(lww - self._lww)):
             self._cursors |= dict.fromkeys(changed, (0, b""))
             self._timer.by(now.monotonic_ms)

@@ -105,8 +105,7 @@ class Processor:
                 self._run_turn()
                 if self._stop_at_ms is not None:
                     self._report_if_drained(self._stop_at_ms)
-            self._node.mark_clean_stop()
-            self._node.store.commit()
+            self._node.commit_clean_stop()
             self._node.store.sync()
         finally:
             self._close()

@@ -13,8 +13,9 @@ from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.get import HEALS_MAX, LINGERING_MAX
 from zdynamo.core.coordinator.read_repair import REPAIRS_MAX
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.record import Sibling, decode_record, strip
+from zdynamo.core.records.record import EMPTY, Sibling, decode_record, strip
 from zdynamo.core.records.register import stamp_of
+from zdynamo.core.replica.merkle import MerkleTree, leaves_of
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.tombstones import Entry, Tombstones
 from zdynamo.core.ring.ring import ring_of
@@ -22,7 +23,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import KEYS_IN_PROGRESS_MAX, PASSES_MAX
-from zdynamo.keyspace import partition_of_storage_key, split_storage_key, storage_key
+from zdynamo.keyspace import partition_of_storage_key, partition_range, split_storage_key, storage_key
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.disk import DISK_FAILED
@@ -131,6 +132,20 @@ def convergence(simulation: Simulation) -> Iterator[Violation]:
         if len(copies) > 1:
             has = ", ".join(name for name in names if key in held.get(name, ()))
             yield Violation("convergence", f"the owners' records differ; the key is stored on {has}", place_of(key))
+
+
+def trees_match(simulation: Simulation) -> Iterator[Violation]:
+    """Check that every Merkle tree, built or restored, matches the node's records, and that none had to be repaired."""
+    for at_ms, name, event in simulation.notes:
+        if event.name == "tree.rebuilding":
+            yield Violation("trees-match", f"{name} suspected a wrong tree at {at_ms} ms: {event.fields}")
+    for name, node in sorted(simulation.nodes.items()):
+        for number, tree in node.node.replica.partitions.trees.items():
+            expected = MerkleTree(leaves_of(simulation.partitions), tree.scanned_to)
+            for key, stored in node.disk.store.scan(*partition_range(number)):
+                expected.replace(key, EMPTY, b"", decode_record(stored[BIRTH_BYTES:]), stored[BIRTH_BYTES:])
+            if tree.save() != expected.save():
+                yield Violation("trees-match", f"the tree of partition {number} on {name} does not match its records")
 
 
 def reaped(simulation: Simulation) -> Iterator[Violation]:

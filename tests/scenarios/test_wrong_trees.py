@@ -1,0 +1,27 @@
+"""Anti-entropy rebuilds a Merkle tree that does not match its records."""
+
+import pytest
+from support.records import record
+from support.scenarios import BUCKET, cluster, put
+
+from zdynamo.core.records.record import EMPTY, decode_record
+from zdynamo.keyspace import storage_key
+from zdynamo.simulation.checks import cluster_invariants
+
+
+def violations(simulation):
+    return [violation.promise for violation in cluster_invariants.trees_match(simulation)]
+
+
+@pytest.mark.parametrize("victim", "ab")
+def test_a_wrong_tree_is_rebuilt_once_on_either_side_of_the_exchange(victim):
+    simulation = cluster(names=("a", "b"), partitions=1)
+    put(simulation, "a", b"k", b"v", w=2)
+    trees = {name: node.node.replica.partitions[0].tree for name, node in simulation.nodes.items()}
+    trees[victim].replace(storage_key(BUCKET.encode(), b"lost", 1), EMPTY, b"", decode_record(record()), record())
+    assert violations(simulation) == ["trees-match"]
+
+    simulation.run(4_000)
+
+    assert sorted(name for _, name, event in simulation.notes if event.name == "tree.rebuilding") == ["a", "b"]
+    assert (trees["a"].root, trees[victim].records) == (trees["b"].root, 1)
