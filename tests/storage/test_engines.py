@@ -1,5 +1,6 @@
 """Both engines implement the store protocol. RocksDB also handles crashes, full disks and corruption."""
 
+import itertools
 import os
 import shutil
 import signal
@@ -483,10 +484,13 @@ def test_opening_a_damaged_store_fails_with_rebuild_instructions(tmp_path: Path,
 
 
 @pytest.mark.slow
-def test_a_table_that_cannot_be_read_is_an_error_and_not_an_absent_key(tmp_path: Path) -> None:
+@pytest.mark.parametrize("read_s", [0, 1], ids=["cached", "prefetched"])
+def test_a_table_that_cannot_be_read_is_an_error_and_not_an_absent_key(tmp_path: Path, read_s: int) -> None:
     folder = filled(tmp_path / "store")
     overwrite(one(folder, "*.sst"), 500, 500)
-    store = on_disk(folder)
+    store = on_disk(folder, clock=itertools.count(step=read_s).__next__)
+    store.prefetch(numbered(2000))
+    assert store.get(b"001999") is not None
 
     with pytest.raises(StoreDamaged, match="cannot be read"):
         store.get(b"000050")

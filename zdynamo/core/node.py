@@ -152,12 +152,11 @@ class Node:
             replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._peer_timeouts,
             self._response_times, self._handshakes.is_complete,
         )  # fmt: skip
-        transfers = PartitionTransfers(context, self._startup)
+        transfers, self._reindexing = PartitionTransfers(context, self._startup), Reindexing(context)
         eligibility = HintEligibility(context, transfers.on_peer_round)
         request_path = self._build_request_path(context, dots, transfers.on_peer_round, random)
         handoff, cleanup = Handoff(context, handoff_timer), PartitionCleanup(context)
         self._reaper = Reaper(context, reaping_timer, self._heal, transfers.on_peer_round, random)
-        self._reindexing = Reindexing(context)
         components = [
             *(self._handshakes, self.clock_monitor, self._peer_timeouts.round_trips),
             transfers,
