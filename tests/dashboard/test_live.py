@@ -295,13 +295,21 @@ def test_names_from_the_cluster_are_escaped(browser: Browser, server: RunningSer
 def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, server: RunningServer) -> None:
     before = snapshot(description("a", uptime_ms=1_000), description("b", uptime_ms=1_000))
     after = snapshot(
-        description("a", uptime_ms=2_000, partitions__recovering=3, transfers__records=40),
+        description(
+            "a",
+            uptime_ms=2_000,
+            partitions__recovering=3,
+            transfers__records=40,
+            transfers__remaining_ms=75_000,
+            throttle__bytes_per_s=2**23,
+        ),
         description("b", uptime_ms=2_000, compare__known=1, compare__known_ms=90_000, repairs__sent=2),
     )
     with open_page(browser, server.url, events=stream_of_snapshots(before, after)) as opened:
         expect(opened.page.locator("#activity li")).to_have_text(
             [
-                "transfera is copying 3 partitions from the other owners: 40 records/s",
+                "transfera is copying 3 partitions from the other owners: 40 records/s, about 1 min 15 s left "
+                "(throttle: 8.0 MiB/s)",
                 "repairb has 1 partition out of sync with another owner, the oldest for 1 min 30 s",
                 "repair2 records/s repaired by read repair",
                 "repair40 records/s repaired by transfer",

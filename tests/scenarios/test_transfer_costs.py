@@ -3,12 +3,13 @@
 import pytest
 from support.scenarios import BUCKET, cluster, delete, put, request_id, send_request, stored_record
 
+from zdynamo.admin.transfers import transfers_of
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.protocol import codec
 from zdynamo.protocol.background import FetchPartition, PartitionPage
-from zdynamo.protocol.client import ChangeBucket, Mutate, Put
+from zdynamo.protocol.client import ChangeBucket, DescribeNode, Mutate, Put
 from zdynamo.protocol.linearizable import FetchRegisters, RegisterPage
 from zdynamo.simulation.network import between
 
@@ -86,6 +87,31 @@ def test_the_traffic_is_bounded_for_every_kind_of_bucket_and_link(bucket, partit
         simulation.network.slow = dict.fromkeys(between("c", "ab"), (one_way_ms, one_way_ms))
 
     assert bytes_per_stored_byte(simulation, bucket, 3_000, fault) <= ratio_max
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "bucket"), [("copy", BUCKET), ("catch_up", "exact"), ("cleanup", BUCKET)])
+def test_a_node_estimates_the_remaining_time_of_a_transfer(kind, bucket):
+    simulation = cluster(partitions=256, limits=NodeLimits(background_bytes_per_s=2**16))
+    fill(simulation, bucket, 2_000)
+    if kind == "cleanup":
+        simulation.start("d", "a")
+    else:
+        (lose_disk if kind == "copy" else move_directory)(simulation)
+        simulation.start("c", "a")
+        simulation.run_until(lambda: simulation.nodes["c"].node.placement is not None)
+
+    def reported():
+        simulation.run(20)
+        status = send_request(simulation, "c", DescribeNode(request_id(), ""))
+        assert status.counters["throttle.bytes_per_s"] == 2**16
+        return next((each for each in transfers_of(status) if each.kind == kind), None)
+
+    simulation.run_until(lambda: (transfer := reported()) and transfer.partitions <= 40)
+    remaining_ms, began_ms = reported().remaining_ms, simulation.time_ms
+    simulation.run_until(lambda: not reported())
+
+    assert remaining_ms == pytest.approx(simulation.time_ms - began_ms, rel=0.5)
 
 
 def test_a_delete_that_a_power_cut_lost_is_recovered():

@@ -9,6 +9,7 @@ from zdynamo.admin.ownership import partitions_owned
 from zdynamo.admin.rates import Load, loads_between, total_load
 from zdynamo.admin.rebalance import rebalance_document
 from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.admin.transfers import transfers_document
 from zdynamo.admin.zones import summarize_zones, zone_warning
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberView
@@ -16,7 +17,9 @@ from zdynamo.protocol.statistics import Digests
 
 # Counters that indicate a node's health.
 HEALTH_COUNTERS = ("partitions.recovering", "partitions.taking_over", "compare.known", "compare.known_ms")
-UNKNOWN = dict.fromkeys(("uptime_ms", "load", "hints", "store", "counters", "notices"))  # For an unresponsive node.
+UNKNOWN = dict.fromkeys(
+    ("uptime_ms", "load", "hints", "store", "counters", "notices", "transfers", "throttle_bytes_per_s")
+)  # For an unresponsive node.
 
 
 def member_document(member: MemberView) -> dict[str, Any]:
@@ -86,4 +89,5 @@ def _node_status(node: NodeDescription | None, load: Load | None) -> dict[str, A
         "store": asdict(node.statistics.store),
         "counters": {name: node.counters[name] for name in HEALTH_COUNTERS if name in node.counters},
         "notices": node.notices,
+        **transfers_document(node),
     }

@@ -56,10 +56,15 @@ class Throttle:
 
     def pause_ms(self, now_ms: int) -> int:
         """Return how long background work must pause, or 0 if it may continue. Call again after the pause."""
+        rate = self.rate(now_ms)
+        self._pay(now_ms)
+        return min(int(self._debt * 1000 / rate), PAUSE_MS_MAX)
+
+    def rate(self, now_ms: int) -> int:
+        """Return the bytes per second that background work may use now."""
         if now_ms >= self._evaluate_at_ms:
             self._evaluate(now_ms)
-        self._pay(now_ms)
-        return min(int(self._debt * 1000 / self.bytes_per_s), PAUSE_MS_MAX)
+        return int(self.bytes_per_s)
 
     def _pay(self, now_ms: int) -> None:
         debt = min(self._debt, self.bytes_per_s * DEBT_MS_MAX / 1000)

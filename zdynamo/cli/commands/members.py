@@ -32,6 +32,7 @@ from zdynamo.cli.options import (
     node_arguments,
     require_nodes,
 )
+from zdynamo.cli.transfers import transfer_lines
 from zdynamo.console import WrongUsage, note, one_line, progress_bar, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Topology
@@ -306,7 +307,8 @@ def _watch_rebalance(client: "Client", is_done: Callable[[Topology], bool], labe
     note_due_s = seen_s + NOTE_SECONDS
     with progress_bar(label) as update:
         while not is_done(topology := client.topology(deadline_ms=timeout_ms)):
-            change = current_rebalance(take_snapshot(client, timeout_ms, STATUS_TIMEOUT_MS))
+            snapshot = take_snapshot(client, timeout_ms, STATUS_TIMEOUT_MS)
+            change = current_rebalance(snapshot)
             if change is None and time.monotonic() > seen_s + IDLE_SECONDS:
                 raise Refused(f"{label}: the change was cancelled by another membership request; see zdynamo status")
             if change is not None:
@@ -318,6 +320,10 @@ def _watch_rebalance(client: "Client", is_done: Callable[[Topology], bool], labe
                 )
             if time.monotonic() >= note_due_s and not sys.stderr.isatty():
                 note_due_s = time.monotonic() + NOTE_SECONDS
-                note(summarize_rebalance(change) if change else label)
+                for line in (
+                    summarize_rebalance(change) if change else label,
+                    *transfer_lines(snapshot, snapshot.members),
+                ):
+                    note(line)
             time.sleep(PROGRESS_POLL_SECONDS)
     return topology

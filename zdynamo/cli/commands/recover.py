@@ -1,6 +1,5 @@
 """The command `bucket recover`, which restores the voting majority of partitions after data loss."""
 
-import sys
 import time
 from itertools import groupby
 from typing import TYPE_CHECKING, Annotated
@@ -19,7 +18,6 @@ if TYPE_CHECKING:
     from zdynamo.client import Client
 
 POLL_SECONDS = 0.2
-NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
 
 AcceptOption = Annotated[
     bool, typer.Option("--accept-data-loss", help="Recover the partitions. Without this option, only report them.")
@@ -72,8 +70,7 @@ def _recover(client: "Client", snapshot: ClusterSnapshot, min_token: int, timeou
         Refused: An owner is unavailable, or rejects the request.
     """
     affected: set[int] = set()
-    note_due_s = time.monotonic() + NOTE_SECONDS
-    with progress_bar("recovering") as update:
+    with progress_bar("recovering", unit="partitions") as update:
         while True:
             if names := _unavailable_owners(snapshot):
                 raise Refused(f"recovery needs every remaining owner: start, replace or remove {names}")
@@ -86,9 +83,6 @@ def _recover(client: "Client", snapshot: ClusterSnapshot, min_token: int, timeou
             )
             remaining = {each for owner in _owners(snapshot) for each in _send(owner, request, timeout_ms)}
             update(total=len(affected), completed=len(affected) - len(remaining))
-            if time.monotonic() >= note_due_s and not sys.stderr.isatty():
-                note_due_s = time.monotonic() + NOTE_SECONDS
-                note(f"{len(affected) - len(remaining)} of {len(affected)} partitions copied; see zdynamo status")
             time.sleep(POLL_SECONDS)
             snapshot = take_snapshot(client, timeout_ms)
 

@@ -11,8 +11,10 @@ from zdynamo.admin.explanations import names_of
 from zdynamo.admin.rates import FAILED, PUT_KINDS, load_between
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot, matches_name, take_snapshot
+from zdynamo.admin.transfers import throttle_of, transfers_document
 from zdynamo.admin.zones import Zone, summarize_zones, zone_warning
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
+from zdynamo.cli.transfers import transfer_lines
 from zdynamo.compat.documents import with_former_status_fields
 from zdynamo.compat.names import without_former_counters
 from zdynamo.console import (
@@ -49,6 +51,8 @@ UNKNOWN = dict.fromkeys(  # JSON fields that are null for an unresponsive node.
         "store",
         "digests",
         "round_trips",
+        "transfers",
+        "throttle_bytes_per_s",
     )
 )
 
@@ -69,8 +73,8 @@ def status(
     missing records.
 
     If the cluster has zones, nodes are grouped by zone, and a second table has a row for each zone. OWNS counts its
-    partition replicas, and FIRST OF the partitions whose linearizable writes it proposes. Rebalance progress and
-    warnings come last.
+    partition replicas, and FIRST OF the partitions whose linearizable writes it proposes. Recovery and rebalancing,
+    with their remaining time, and warnings come last.
 
     Example: zdynamo status; for one node: zdynamo status node-2
     """
@@ -88,8 +92,8 @@ def status(
             show_table(("", member.record.name), list(_details(member, snapshot)), right=(member.record.name,))
     else:
         show_cluster(snapshot)
-    for notice in snapshot.notices(members):
-        print(one_line(notice))
+    for line in (*transfer_lines(snapshot, members), *snapshot.notices(members)):
+        print(one_line(line))
 
 
 def show_cluster(snapshot: ClusterSnapshot) -> None:
@@ -132,6 +136,7 @@ def _document(node: NodeDescription) -> dict[str, Any]:
         "notices": node.notices,
         "hints": [asdict(hints) for hints in node.hints],
         "round_trips": [asdict(each) for each in node.round_trips],
+        **transfers_document(node),
         "counters": node.counters,
         "requests": {counts.kind: counts.outcomes for counts in statistics.requests},
         "latency_ms": load_between(None, node).document()["latency_ms"],
@@ -184,6 +189,8 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
     yield "durability", node.durability
     yield "uptime", short_duration(node.uptime_ms)
     yield from zip(("keys (estimate)", "on disk", "free"), _sizes(node.statistics.store), strict=True)
+    if rate := throttle_of(node):
+        yield "throttle", f"{short_bytes(rate)}/s"
     load = load_between(None, node)
     for counts in node.statistics.requests:
         for outcome, count in sorted(counts.outcomes.items()):

@@ -20,6 +20,7 @@ from zdynamo.cli.options import (
     connect,
     duration_parser,
 )
+from zdynamo.cli.transfers import transfer_lines
 from zdynamo.compat.documents import with_former_top_fields
 from zdynamo.console import counted, format_table, one_line, short_count, short_latency, show_json
 from zdynamo.errors import RequestError
@@ -133,12 +134,11 @@ def lines(before: ClusterSnapshot | None, after: ClusterSnapshot, width: int | N
 
 
 def _notices(snapshot: ClusterSnapshot) -> list[str]:
-    """Return the lines below the table: rebalance progress and the nodes' warnings."""
+    """Return the lines below the table: the progress of transfers, and the nodes' warnings."""
     change = current_rebalance(snapshot)
-    return [
-        one_line(line)
-        for line in (*([summarize_rebalance(change)] if change else []), *snapshot.notices(snapshot.members))
-    ]
+    lines = [summarize_rebalance(change)] if change else []
+    lines += [*transfer_lines(snapshot, snapshot.members), *snapshot.notices(snapshot.members)]
+    return list(map(one_line, lines))
 
 
 def headline(snapshot: ClusterSnapshot) -> str:

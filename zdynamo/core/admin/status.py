@@ -74,7 +74,11 @@ class Status(Service):
         return [Reply(client, description)]
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        return self._pending.statistics() | {"reads.with_siblings": self.requests.siblings}
+        rate = self._throttle.rate(now.monotonic_ms)
+        return self._pending.statistics() | {
+            "reads.with_siblings": self.requests.siblings,
+            "throttle.bytes_per_s": rate,
+        }
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield operator notices about replication, unavailable members and diverging views."""

@@ -22,6 +22,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
 from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.core.timers import NEVER
+from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.core.transfer.ranges import Entry, digest_ranges, read_page
 from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, is_storage_key, partition_range
 from zdynamo.protocol.cluster import NodeId
@@ -66,6 +67,7 @@ class CatchUp(Service):
         self._forced: dict[int, int] = {}  # The partitions that an operator recovers, with the lowest term to promise.
         self._retry_ms = RETRY_MS_MIN
         self._retry_at_ms = NEVER
+        self._countdown = Countdown("linearizable.remaining_ms")
 
     def handlers(self) -> Handlers:
         return {FetchRegisters: self.on_fetch, RegisterPage: self._pending.on_response}
@@ -78,6 +80,7 @@ class CatchUp(Service):
                 self._pending.drop(copy)
             self._queue, self._blocked, self._active = deque(map(Copy, self._votes.incomplete(placement))), [], {}
             self._forced.clear()
+            self._countdown.update(len(self._queue), now.monotonic_ms)
             if self._queue and self._votes.is_admitted(placement):
                 effects.append(LogEvent("linearizable.catching_up", {"count": len(self._queue)}))
         if self._queue or self._blocked:
@@ -93,6 +96,14 @@ class CatchUp(Service):
             self._retry_ms, self._retry_at_ms = RETRY_MS_MIN, now.monotonic_ms
             self._timer.by(now.monotonic_ms)
         return started
+
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        """Return the partitions that remain to be copied, and the remaining time."""
+        remaining = self._remaining()
+        return {"linearizable.copying": remaining} | self._countdown.statistics(now.monotonic_ms) if remaining else {}
+
+    def _remaining(self) -> int:
+        return len(self._queue) + len(self._active) + len(self._blocked)
 
     def on_fetch(self, sender: NodeId, message: FetchRegisters, placement: Placement, now: Now) -> list[Effect]:
         """Respond with a page, which is empty and marked as such if this node is not a voting owner."""
@@ -133,6 +144,7 @@ class CatchUp(Service):
         if self._blocked and self._retry_at_ms == NEVER:
             self._retry_at_ms, self._retry_ms = now_ms + self._retry_ms, min(RETRY_MS_MAX, 2 * self._retry_ms)
         self._timer.by(self._retry_at_ms)
+        self._countdown.update(self._remaining(), now_ms)
         return effects
 
     def _request_page(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:

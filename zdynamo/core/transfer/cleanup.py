@@ -22,6 +22,7 @@ from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.core.timers import NEVER
+from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.keyspace import is_in_partition, partition_range
 from zdynamo.protocol.background import CompareRecords, RecordsCompared
 from zdynamo.protocol.cluster import NodeId
@@ -68,6 +69,7 @@ class PartitionCleanup(Service):
         super().__init__(context)
         self._timer = context.timers.add(self.on_timer)
         self.pages_completed = 0
+        self._countdown = Countdown("leftovers.remaining_ms")
         self._numbers = 0
         self._page: Page | None = None
         self._in_flight = 0  # Records of the current page that are in flight.
@@ -86,7 +88,7 @@ class PartitionCleanup(Service):
             self._after.clear()
             self._retry_at_ms.clear()
             self._handed_off.clear()
-        self._timer.set(now.monotonic_ms if self.leftovers() or self.pending_handoffs(placement) else NEVER)
+        self._timer.set(now.monotonic_ms if self._count_remaining(placement, now) else NEVER)
 
     def leftovers(self) -> list[int]:
         """Return the partitions that this node does not own but may still have records of."""
@@ -109,6 +111,7 @@ class PartitionCleanup(Service):
             self._timer.set(now_ms + pause_ms)
             return []
         self._skipped = 0
+        self._count_remaining(placement, now)
         for number in (*self.pending_handoffs(placement), *self.leftovers()):
             partition = self._partitions[number]
             is_in_backoff = now_ms < self._retry_at_ms.get(number, 0)
@@ -117,9 +120,14 @@ class PartitionCleanup(Service):
             if self._skipped >= PAGE_RECORDS:
                 self._timer.set(now_ms + SCAN_PAUSE_MS)
                 return []
-        remaining = self.pending_handoffs(placement) or self.leftovers()
-        self._timer.set(now_ms + RETRY_MS if remaining else NEVER)
+        self._timer.set(now_ms + RETRY_MS if self._count_remaining(placement, now) else NEVER)
         return []
+
+    def _count_remaining(self, placement: Placement, now: Now) -> int:
+        """Return the number of partitions to hand off, and record it for the estimate of the remaining time."""
+        remaining = len(self.pending_handoffs(placement)) + len(self.leftovers())
+        self._countdown.update(remaining, now.monotonic_ms)
+        return remaining
 
     def on_compare(self, sender: NodeId, message: CompareRecords, placement: Placement, now: Now) -> list[Effect]:
         """As an owner, report which records differ here. Matching records are fsynced before the response."""
@@ -281,12 +289,13 @@ class PartitionCleanup(Service):
         return digest_of(self._replica.fetch(key)) == digest and not self._replica.hints.targets_of(key)
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        """Return the nonzero gauges of partitions that await handoff."""
+        """Return the nonzero gauges of partitions that await handoff, and the remaining time."""
         gauges = {
             "partitions.left_over": len(self.leftovers()),
             "partitions.given_up": len(self.pending_handoffs(placement)),
         }
-        return {name: count for name, count in gauges.items() if count}
+        nonzero = {name: count for name, count in gauges.items() if count}
+        return nonzero | self._countdown.statistics(now.monotonic_ms) if nonzero else {}
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield an operator notice while records remain in partitions that this node no longer owns."""

@@ -29,6 +29,7 @@ from zdynamo.core.replica.startup_check import OLD_FOLDER, POWER_CUT, StartupChe
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import PAUSE_MS_MAX, RECORD_BYTES
 from zdynamo.core.timers import NEVER
+from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.core.transfer.pages import PageMerger, empty_page, page_for
 from zdynamo.core.transfer.ranges import digest_ranges
 from zdynamo.keyspace import partition_range
@@ -71,6 +72,7 @@ class PartitionTransfers(Service):
         self._backoff_until_ms: dict[NodeId, int] = {}  # When each peer's backoff ends.
         self._paused_until_ms = 0  # The end of the pause that a peer requested.
         self._merger = PageMerger(context)
+        self._countdown = Countdown("transfers.remaining_ms")
         self._settled = 0  # Partitions settled since the queue was last empty.
         self._unproven = 0  # Partitions that this process settled without enough settled sources.
         self._unproven_logged = 0  # The value of `_unproven` at the last warning.
@@ -164,7 +166,7 @@ class PartitionTransfers(Service):
         return effects + self._advance(placement, now)
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        """Count the partitions that recover only from a power cut, and whose reads can merge every owner's copy."""
+        """Return the remaining time, and count the partitions that serve reads while they recover from a power cut."""
         if not self._queue:
             return {}
         reached = {node for node in placement.members.keys() - placement.down if self._has_handshake(node)}
@@ -176,7 +178,7 @@ class PartitionTransfers(Service):
             for each in self._queue
             if not each.taken_under
         )
-        return {"partitions.recovering_readable": sum(readable)}
+        return {"partitions.recovering_readable": sum(readable)} | self._countdown.statistics(now.monotonic_ms)
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield operator notices about recovering partitions and possibly incomplete recoveries."""
@@ -358,6 +360,7 @@ class PartitionTransfers(Service):
         self._backoff_until_ms[peer] = now.monotonic_ms + for_ms
 
     def _update_gauges(self) -> None:
+        self._countdown.update(len(self._queue), self._pending.now_ms)
         recovering = len(self._queue) - self.taking_over
         for name, number in {"partitions.recovering": recovering, "partitions.taking_over": self.taking_over}.items():
             if number or name in self._counters:

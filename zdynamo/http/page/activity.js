@@ -4,6 +4,11 @@ import { html } from "./dom.js";
 import { bytes, count, plural, duration } from "./format.js";
 
 const MECHANISMS = { read_repair: "read repair", anti_entropy: "anti-entropy", transfer: "transfer", handoff: "hinted handoff" };
+const TRANSFERS = {
+  copy: partitions => `is copying ${partitions} from the other owners`,
+  catch_up: partitions => `is catching up on linearizable buckets in ${partitions}`,
+  cleanup: partitions => `is handing off ${partitions}`,
+};
 
 export class Activity {
   #container;
@@ -34,13 +39,13 @@ function hints({ nodes }) {
 }
 
 function transfers({ nodes }) {
-  return nodes.flatMap(node => {
-    const { "partitions.recovering": recovering = 0, "partitions.taking_over": incoming = 0 } = node.counters || {};
-    const rate = node.load?.repaired_per_s.transfer || 0;
-    if (!recovering && !incoming) return [];
-    const partitions = plural(recovering + incoming, "partition");
-    return [["transfer", `${node.name} is copying ${partitions} from the other owners: ${count(rate)} records/s`]];
-  });
+  return nodes.flatMap(node => (node.transfers || []).map(({ kind, partitions, remaining_ms }) => {
+    const activity = TRANSFERS[kind](plural(partitions, "partition"));
+    const rate = kind === "copy" ? `: ${count(node.load?.repaired_per_s.transfer || 0)} records/s` : "";
+    const left = remaining_ms === null ? "" : `, about ${duration(Math.max(1000, remaining_ms))} left`;
+    const throttle = node.throttle_bytes_per_s ? ` (throttle: ${bytes(node.throttle_bytes_per_s)}/s)` : "";
+    return ["transfer", `${node.name} ${activity}${rate}${left}${throttle}`];
+  }));
 }
 
 function repairs({ nodes, total }) {

@@ -51,6 +51,7 @@ CLOCK = "clock_state", "1 if the clock of this node is in this state. A measurin
 PROPOSED = "linearizable_requests_total", "Requests to linearizable buckets that this node served as the proposer."
 MAJORITY = "partitions_without_majority", "Partitions in which linearizable buckets have no voting majority, by cause."
 UNAVAILABLE = "buckets_unavailable", "Buckets that refuse requests. A `blocked` bucket cannot be created as configured."
+REMAINING = "transfer_remaining_seconds", "Estimated time until this node has copied or handed off its partitions."
 LOST = "peer_failures_total", "Failures to send to a peer."
 
 METRICS: dict[str, Metric] = {
@@ -135,6 +136,9 @@ METRICS: dict[str, Metric] = {
     "linearizable.catching_up": Metric(
         "partitions_catching_up", "Partitions that this node is copying from a voting majority before it votes again."
     ),
+    "linearizable.copying": Metric(
+        "partitions_copying_registers", "Partitions whose linearizable keys this node must copy, including new ones."
+    ),
     "watch.subscriptions": Metric("watch_subscriptions", "Watches that are subscribed to this node."),
     "watch.dirty_bytes": Metric("watch_pending_bytes", "Memory for changed keys that watches have yet to receive."),
     "watch.notifications": Metric("watch_notifications_total", "Changed keys reported to watches."),
@@ -146,6 +150,10 @@ METRICS: dict[str, Metric] = {
     "partitions.quarantined": Metric("partitions_quarantined_total", "Stale partition copies that were quarantined."),
     "transfers.pages": Metric("transfer_pages_total", "Pages of records received in partition transfers."),
     "transfers.records": Metric("transfer_records_total", "Transferred records that were missing or stale here."),
+    "transfers.remaining_ms": Metric(*REMAINING, {"kind": "copy"}, per=1000),
+    "linearizable.remaining_ms": Metric(*REMAINING, {"kind": "catch_up"}, per=1000),
+    "leftovers.remaining_ms": Metric(*REMAINING, {"kind": "cleanup"}, per=1000),
+    "throttle.bytes_per_s": Metric("throttle_bytes_per_second", "The current limit on background copying."),
     "transfers.skipped": Metric("transfer_skipped_total", "Transferred records that could not be stored."),
     "leftovers.returned": Metric(*LEFT, {"outcome": "sent_to_owner"}),
     "leftovers.dropped": Metric(*LEFT, {"outcome": "dropped"}),

@@ -1,0 +1,29 @@
+"""The progress of transfers in `zdynamo status` and `zdynamo top`."""
+
+from support.snapshots import description, snapshot
+
+from zdynamo.cli.commands.status import document
+from zdynamo.cli.transfers import transfer_lines
+
+SEEN = snapshot(
+    description("a", partitions__recovering=170, partitions__taking_over=1, transfers__remaining_ms=185_000,
+                linearizable__copying=1, throttle__bytes_per_s=2**23),
+    description("b", partitions__left_over=4),  # Release 0.3 reports neither the time nor the throttle.
+    "no response",
+)  # fmt: skip
+
+
+def test_each_transfer_has_a_line_with_the_figures_that_are_known():
+    assert list(transfer_lines(SEEN, SEEN.members)) == [
+        "a is copying 171 partitions from the other owners, about 3 min 5 s left (throttle: 8.0 MiB/s)",
+        "a is catching up on linearizable buckets in 1 partition (throttle: 8.0 MiB/s)",
+        "b is handing off 4 partitions",
+    ]
+
+
+def test_json_has_the_transfers_and_the_throttle():
+    a, b, c = (document(member, SEEN) for member in SEEN.members)
+
+    assert a["transfers"][0] == {"kind": "copy", "partitions": 171, "remaining_ms": 185_000}
+    assert [each["throttle_bytes_per_s"] for each in (a, b, c)] == [2**23, None, None]
+    assert c["transfers"] is None
