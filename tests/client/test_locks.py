@@ -90,6 +90,48 @@ def test_a_lock_can_be_acquired_again_after_a_loss(zdynamo_simulation: Simulated
     assert lock.token > first_token
 
 
+@pytest.mark.parametrize("retry", ["release", "acquire"])
+def test_a_failed_release_is_completed_by_the_next_call(zdynamo_simulation: SimulatedCluster, retry: str) -> None:
+    db = zdynamo_simulation.client(beside="a", deadline_ms=100)
+    lock = db.lock("job", ttl_ms=600_000, wait_ms=0, bucket=EXACT)
+    lock.acquire()
+    first_token = lock.token
+    zdynamo_simulation.isolate("a")
+    with pytest.raises(errors.RequestError):
+        lock.release()
+    assert not lock.held
+    zdynamo_simulation.heal()
+    zdynamo_simulation.run(1_000)
+
+    getattr(lock, retry)()
+
+    assert db.get("job", bucket=EXACT).version != first_token
+
+
+def test_a_holder_learns_of_an_impending_loss_and_its_cause(zdynamo_simulation: SimulatedCluster) -> None:
+    lock = zdynamo_simulation.client(beside="a", deadline_ms=100).lock("job", ttl_ms=900, bucket=EXACT)
+    lock.acquire()
+    assert not lock.wait_lost(1_000, margin_ms=300)
+
+    zdynamo_simulation.isolate("a")
+
+    assert lock.wait_lost(margin_ms=300)
+    assert lock.remaining_ms == 300 and isinstance(lock.renewal_error, errors.RequestError)
+
+
+def test_only_a_lock_that_is_collected_while_it_is_renewed_causes_a_warning(zdynamo_simulation, caplog) -> None:
+    db = zdynamo_simulation.client()
+
+    db.lock("dropped", ttl_ms=100, bucket=EXACT).acquire()
+    db.lock("manual", auto_renew=False, bucket=EXACT).acquire()
+    with db.lock("released", bucket=EXACT):
+        zdynamo_simulation.run(1_000)
+
+    [warning] = [message for message in caplog.messages if "garbage-collected" in message]
+    assert warning.startswith("the lock 'dropped'")
+    assert db.get("dropped", bucket=EXACT)
+
+
 def test_threads_hold_a_lock_in_turn_with_increasing_tokens(zdynamo_cluster) -> None:
     db, tokens = zdynamo_cluster.client(), []
 

@@ -137,7 +137,7 @@ class AsyncClient(BaseClient):
     ) -> AsyncLock:
         """Return a lock to acquire with `async with`. See `Client.lock` for the arguments and errors."""
         requests = LockRequests(
-            key, bucket, ttl_ms, wait_ms, owner, self._within_ms(deadline_ms), self._now_ms, self._jitter
+            key, bucket, ttl_ms, wait_ms, owner, self._within_ms(deadline_ms), self._now_ms, self._jitter, self._turns
         )
         return AsyncLock(self, requests, auto_renew=auto_renew, token=token)
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import zmq
 
+from zdynamo.client.api.lock_turns import Turns
 from zdynamo.client.api.validation import check_deadline, check_hedge
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
@@ -69,6 +70,7 @@ class BaseClient:
         """
         self._drivers: dict[int, Driver] = {}  # By process ID, so a forked child never uses its parent's driver.
         self._background: set[Callable[[], None]] = set()  # Functions that stop a lease renewal or wake a watch.
+        self._turns = Turns()
         self._closed = False
         self._addresses = parse_addresses(_flatten(addresses) if addresses else (os.environ.get(NODES_VARIABLE, ""),))
         if not self._addresses:
@@ -108,7 +110,8 @@ class BaseClient:
         return {**self._unopened(), "_context": None, "_tracing": bool(self._tracing)}
 
     def _unopened(self) -> dict[str, Any]:
-        return {**vars(self), "_drivers": {}, "_background": set(), "_spans": None, "_closed": False}
+        fresh = {"_drivers": {}, "_background": set(), "_turns": Turns(), "_spans": None, "_closed": False}
+        return vars(self) | fresh
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """Close a garbage-collected client, unless the interpreter is shutting down."""

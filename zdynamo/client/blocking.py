@@ -195,7 +195,7 @@ class Client(BaseClient):
                 storage.write(data, fence=lock.token)
         """
         requests = LockRequests(
-            key, bucket, ttl_ms, wait_ms, owner, self._within_ms(deadline_ms), self._now_ms, self._jitter
+            key, bucket, ttl_ms, wait_ms, owner, self._within_ms(deadline_ms), self._now_ms, self._jitter, self._turns
         )
         return Lock(self, requests, auto_renew=auto_renew, token=token)
 

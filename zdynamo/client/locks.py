@@ -1,6 +1,8 @@
 """The lock objects of both clients. They run the steps of `api/leases.py`."""
 
+import logging
 import os
+import sys
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from typing import Any, Protocol, Self
@@ -9,12 +11,14 @@ from zdynamo.client.api.leases import Lease, LockRequests
 from zdynamo.client.api.linearizable import check_range
 from zdynamo.client.api.update import Steps
 from zdynamo.client.api.validation import Duration
-from zdynamo.errors import LockLost, ZdynamoError
+from zdynamo.errors import LockLost, RequestError, ZdynamoError
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
 
 class StepRunner(Protocol):
     """The methods of a client that a lock needs."""
+
+    _closed: bool
 
     def _run(self, steps: Steps) -> Any: ...
 
@@ -24,13 +28,23 @@ class StepRunner(Protocol):
 class BaseLock:
     """The state of a lock in one process. A forked child does not hold, renew or release its parent's lease."""
 
+    _stop_renewal: Callable[[], None] | None = None  # Set once the lease is renewed in the background.
+
     def __init__(self, client: StepRunner, requests: LockRequests, *, auto_renew: bool, token: int | None) -> None:
         self._client = client
         self._requests = requests
         self._auto_renew = auto_renew
         self._lease = None if token is None else Lease(check_range("token", token, 1, INTEGER_MAX), requests.now_ms)
         self._holder_pid = os.getpid()
-        self._stop_renewal: Callable[[], None] | None = None
+
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        """Warn that the lock can no longer be released. Renewal continues, because the program may rely on it."""
+        if self._stop_renewal and not is_finalizing() and self.held and not self._client._closed:
+            logging.getLogger("zdynamo").warning(
+                "%s was garbage-collected while held, and is renewed until its client closes: "
+                "release it, or keep a reference to it",
+                self._requests.name,
+            )
 
     @property
     def token(self) -> int:
@@ -49,8 +63,17 @@ class BaseLock:
         return self.remaining_ms > 0
 
     @property
+    def renewal_error(self) -> RequestError | None:
+        """The error of the latest renewal, or None if it succeeded or none has completed."""
+        return self._lease.renewal_error if self._lease else None
+
+    @property
     def _own_lease(self) -> Lease | None:
         return self._lease if self._holder_pid == os.getpid() else None
+
+    def _lease_end_ms(self) -> int | None:
+        """Return the end of the lease on the monotonic clock, or None if the lock is not held."""
+        return self._lease.valid_until_ms if self._lease and self.held else None
 
     def _acquire(self) -> Steps:
         if self.held:
@@ -59,6 +82,9 @@ class BaseLock:
         if lease and lease.valid_until_ms is None and not (lease.is_released or lease.loss):  # From `token=`.
             yield from self._requests.renew(lease)
         else:
+            if lease and lease.is_released:  # After a failed release, this object would wait for its own lease.
+                with suppress(RequestError):
+                    yield from self._requests.release(lease)
             lease = yield from self._requests.acquire()
             self._lease, self._holder_pid = lease, os.getpid()
         if self._auto_renew:
@@ -71,19 +97,18 @@ class BaseLock:
         yield from self._requests.renew(lease)
 
     def _release(self) -> Steps:
-        lease = self._own_lease
-        if lease and not lease.is_released:
-            if self._stop_renewal:
+        if lease := self._own_lease:
+            if self._stop_renewal and not lease.is_released:
                 self._stop_renewal()
             yield from self._requests.release(lease)
 
-    def _wait_lost(self, timeout_ms: Duration | None) -> Steps:
+    def _wait_lost(self, timeout_ms: Duration | None, margin_ms: Duration) -> Steps:
         lease = self._own_lease
-        return lease is not None and (yield from self._requests.wait_lost(lease, timeout_ms))
+        return lease is not None and (yield from self._requests.wait_lost(lease, timeout_ms, margin_ms))
 
 
 class Lock(BaseLock):
-    """A lock with a lease and a fencing token, from `Client.lock`. It is neither fair nor reentrant.
+    """A lock with a lease and a fencing token, from `Client.lock`. It is not reentrant.
 
     Use a separate `Lock` in each thread that competes for the key. Leaving a `with` block releases the lock and raises
     the errors of `release`, unless another exception is propagating.
@@ -91,6 +116,8 @@ class Lock(BaseLock):
 
     def acquire(self) -> None:
         """Wait for the lock, for at most `wait_ms` plus the requests in progress. With `token=`, renew that lease.
+
+        A free lock may first be left to a client that has waited longer, which adds at most a second.
 
         Raises:
             LockTimeout: Another client still holds the lock.
@@ -115,20 +142,26 @@ class Lock(BaseLock):
 
         Raises:
             LockLost: The lease had ended, so the lock may not have protected all of the preceding work.
-            RequestError: The request failed. The lock becomes free when the lease expires.
+            RequestError: The request failed. Call `release` again, or the lock stays taken until the lease expires.
         """
         self._client._run(self._release())
 
-    def wait_lost(self, timeout_ms: Duration | None = None) -> bool:
+    def wait_lost(self, timeout_ms: Duration | None = None, *, margin_ms: Duration = 0) -> bool:
         """Wait while the lock is held. Any thread may call this method.
 
         Args:
             timeout_ms: The longest time to wait. If None, there is no limit.
+            margin_ms: Return as soon as only this much of the lease remains, so that work can stop under the lock.
+                Renewals start when two thirds of `ttl_ms` remain, so use at most one third.
 
         Returns:
-            True if the lease was lost. False if the lock was released or the timeout has passed.
+            True if the lease was lost or is within the margin. False if the lock was released or the timeout has
+            passed.
+
+        Raises:
+            Refused: `margin_ms` is negative, or not less than `ttl_ms`.
         """
-        return bool(self._client._run(self._wait_lost(timeout_ms)))
+        return bool(self._client._run(self._wait_lost(timeout_ms, margin_ms)))
 
     def __enter__(self) -> Self:
         self.acquire()
@@ -154,9 +187,9 @@ class AsyncLock(BaseLock):
         """Release the lock, like `Lock.release`."""
         await self._client._run(self._release())
 
-    async def wait_lost(self, timeout_ms: Duration | None = None) -> bool:
+    async def wait_lost(self, timeout_ms: Duration | None = None, *, margin_ms: Duration = 0) -> bool:
         """Wait while the lock is held, like `Lock.wait_lost`."""
-        return bool(await self._client._run(self._wait_lost(timeout_ms)))
+        return bool(await self._client._run(self._wait_lost(timeout_ms, margin_ms)))
 
     async def __aenter__(self) -> Self:
         await self.acquire()

@@ -15,6 +15,7 @@ from zdynamo.protocol.client import (
     OutcomeUnknown,
     QuorumNotMet,
     Refused,
+    SiblingValue,
 )
 from zdynamo.protocol.linearizable import version_context
 
@@ -23,6 +24,7 @@ GRANTED = Mutated(ID, 7, 1)
 TAKEN = ConditionFailed(ID, version_context(9, b"key"))
 HELD = Found(ID, version_context(9, b"key"), ())
 FREE = Absent(ID, version_context(0, b"key"))
+UNRESERVED = (FREE, FREE)  # The lock and its reservation.
 UNKNOWN = OutcomeUnknown(ID, 2, 1)
 NO_QUORUM = QuorumNotMet(ID, 2, 1)
 
@@ -117,10 +119,10 @@ def test_an_acquisition_gives_up_if_every_response_takes_longer_than_the_ttl():
 def test_a_waiter_polls_with_reads_and_writes_only_when_the_key_is_absent():
     holder = Holder()
 
-    holder.acquire(TAKEN, *[HELD] * 6, FREE, TAKEN, FREE, GRANTED)
+    holder.acquire(TAKEN, *[HELD] * 6, *UNRESERVED, TAKEN, *UNRESERVED, GRANTED)
 
-    assert holder.operations == ["put", *["get"] * 7, "put", "get", "put"]
-    assert [at_ms for at_ms, operation in holder.sent if operation == "get"] == [10, 30, 70, 150, 310, 560, 810, 1_060]
+    assert holder.operations == ["put", *["get"] * 8, "put", "get", "get", "put"]
+    assert sorted({at_ms for at_ms, _ in holder.sent}) == [0, 10, 30, 70, 150, 310, 560, 810, 1_060]
 
 
 def test_a_waiter_reads_once_more_when_its_wait_ends():
@@ -135,7 +137,7 @@ def test_a_waiter_reads_once_more_when_its_wait_ends():
 def test_a_waiter_outlasts_an_outage_and_its_own_unknown_write():
     outage = [NO_QUORUM, NoNodeReached(("a",)), DeadlinePassed(5_000, 1, "", is_read=True), Refused(ID, "later", True)]
 
-    assert Holder().acquire(UNKNOWN, *outage, HELD, FREE, GRANTED).token == 7
+    assert Holder().acquire(UNKNOWN, *outage, HELD, *UNRESERVED, GRANTED).token == 7
 
 
 @pytest.mark.parametrize(
@@ -219,3 +221,69 @@ def test_waiting_for_a_loss_ends_at_the_timeout_or_exactly_when_the_lease_expire
     late = holder.run(holder.requests.wait_lost(lease, None)), holder.now_ms
 
     assert (early, late) == ((False, 333), (True, 900))
+
+
+def test_waiting_with_a_margin_ends_while_the_lease_is_still_valid():
+    holder = Holder()
+    lease = holder.acquire(GRANTED)
+
+    assert not holder.run(holder.requests.wait_lost(lease, 500, margin_ms=295))
+    assert holder.run(holder.requests.wait_lost(lease, None, margin_ms=295))
+    assert lease.remaining_ms == 295
+    for margin_ms in (-1, 900):
+        with pytest.raises(errors.Refused, match="use 0 to 899"):
+            holder.run(holder.requests.wait_lost(lease, None, margin_ms))
+
+
+@pytest.mark.parametrize("last", [GRANTED, TAKEN])
+def test_a_release_is_repeated_until_a_node_responds_and_its_own_deletion_is_not_a_loss(last):
+    holder = Holder()
+    lease = holder.acquire(GRANTED)
+    next(holder.requests.release(lease))  # Cancelled.
+    with pytest.raises(errors.OutcomeUnknown):
+        holder.run(holder.requests.release(lease), (900, UNKNOWN))
+
+    holder.run(holder.requests.release(lease), last)
+    holder.run(holder.requests.release(lease))
+
+    assert (holder.operations, lease.remaining_ms, lease.loss) == (["put", "delete", "delete"], 0, "")
+
+
+def test_a_loss_is_reported_once_and_the_deletion_is_still_repeated():
+    holder = Holder()
+    lease = holder.acquire(GRANTED)
+    holder.now_ms += 900
+    next(holder.requests.release(lease))  # Cancelled.
+
+    with pytest.raises(errors.LockLost):
+        holder.run(holder.requests.release(lease), NO_QUORUM)
+    holder.run(holder.requests.release(lease), GRANTED)
+
+
+def test_a_lost_lease_names_the_renewal_error_and_not_the_timeout_at_its_end():
+    holder = Holder()
+    lease = holder.acquire(GRANTED)
+    timeout = DeadlinePassed(500, 1, "")
+    holder.run(holder.requests.keep_renewed(lease), Refused(ID, "the token has expired"), (500, timeout))
+
+    with pytest.raises(errors.LockLost, match="the last renewal failed: the token has expired") as raised:
+        holder.run(holder.requests.release(lease), NO_QUORUM)
+
+    assert raised.value.__cause__ is lease.renewal_error
+
+
+def test_a_successful_renewal_clears_the_renewal_error():
+    holder = Holder()
+    lease = holder.acquire(GRANTED)
+    with pytest.raises(errors.QuorumNotMet):
+        holder.run(holder.requests.renew(lease), NO_QUORUM)
+    assert isinstance(lease.renewal_error, errors.QuorumNotMet)
+
+    holder.run(holder.requests.renew(lease), GRANTED)
+
+    assert lease.renewal_error is None
+
+
+@pytest.mark.parametrize("reservation", [NO_QUORUM, Found(ID, HELD.context, (SiblingValue("", b"junk", 0, 0),))])
+def test_an_unreadable_reservation_does_not_keep_a_waiter_from_a_free_lock(reservation):
+    assert Holder(wait_ms=10).acquire(TAKEN, FREE, reservation, GRANTED).token == 7

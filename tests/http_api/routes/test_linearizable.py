@@ -181,6 +181,23 @@ def test_a_lock_is_renewed_and_released_only_with_its_token(send):
     assert send("POST", "/locks/job").json["token"] > token
 
 
+@pytest.mark.slow
+def test_a_waiter_gets_a_turn_although_another_client_takes_the_lock_in_a_loop(http):
+    path = f"{BUCKET}/locks/busy"
+
+    async def compete():
+        held = await ask(http.app, "POST", path, b"", {})
+        waiter = asyncio.create_task(ask(http.app, "POST", f"{path}?wait_ms=60000", b"", {}))
+        for _ in range(20):
+            await asyncio.wait([waiter], timeout=0.3)  # The worker's turn.
+            await ask(http.app, "DELETE", f"{path}?fence={held.json['token']}", b"", {})
+            if (held := await ask(http.app, "POST", path, b"", {})).status != 200:
+                break
+        return held.status, (await waiter).status
+
+    assert http.run(compete()) == (409, 200)
+
+
 def test_a_waiter_gets_the_released_lock_and_its_lease_counts_from_its_request(http, send):
     token, path = send("POST", "/locks/turn").json["token"], f"{BUCKET}/locks/turn"
 

@@ -13,18 +13,19 @@ from typing import Any
 from msgspec.structs import replace
 
 from zdynamo import errors
+from zdynamo.client.api.fairness import Waiter
 from zdynamo.client.api.linearizable import make_compare_and_delete, make_compare_and_set
+from zdynamo.client.api.lock_turns import Turns
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import Duration, check_duration, make_get
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of, fail, raw_outcome
 from zdynamo.client.values import encode_value
 from zdynamo.protocol.client import TTL_MS_MAX, Absent, ClientRequest, ConditionFailed, Found, Mutate, Mutated
+from zdynamo.protocol.linearizable import version_in
 
 TTL_MS = 10_000
 RENEWALS_PER_TTL = 3
-POLL_MS = 10  # The first delay of a waiter. It doubles with each read.
-POLL_MAX_MS = 250
 RENEWAL_RETRY_MS = 100  # The longest delay after a failed renewal.
 RENEWAL_PAUSE_MAX_MS = 1_000  # A sleep may not count the time in which the machine is suspended.
 LOSS_POLL_MS = 20  # The longest delay before `wait_lost` notices a rejected renewal.
@@ -40,9 +41,16 @@ class Lease:
     def __init__(self, token: int, now_ms: Callable[[], int]) -> None:
         self.token = token
         self.valid_until_ms: int | None = None  # On the monotonic clock. None until a node has confirmed the lease.
-        self.is_released = False
+        self.releases = 0  # The number of attempts to release the lock.
+        self.is_key_gone = False  # A node has confirmed to a release that the key no longer has this token.
+        self.is_loss_reported = False
+        self.renewal_error: errors.RequestError | None = None  # None after a successful renewal.
         self._loss = ""
         self._now_ms = now_ms
+
+    @property
+    def is_released(self) -> bool:
+        return self.releases > 0
 
     @property
     def loss(self) -> str:
@@ -75,8 +83,12 @@ class LockRequests:
         deadline_ms: int,
         now_ms: Callable[[], int],
         jitter: Callable[[], float],
+        turns: Turns | None = None,
     ) -> None:
-        """Validate the arguments of `Client.lock`. `jitter` returns a random number in [0, 1)."""
+        """Validate the arguments of `Client.lock`.
+
+        `jitter` returns a random number in [0, 1). `turns` is shared by all locks of a client.
+        """
         if not isinstance(owner, str):
             raise TypeError(f"the owner must be a str, not {type(owner).__name__}")
         self._ttl_ms = check_duration("ttl_ms", ttl_ms)
@@ -92,6 +104,8 @@ class LockRequests:
         self.now_ms = now_ms
         self._deadline_ms = deadline_ms
         self._jitter = jitter
+        self._turns = turns or Turns()
+        self._id = self._put.bucket, self._put.key
 
     def acquire(self) -> Steps:
         """Wait for the lock and return a `Lease` that has not expired. Raises: LockTimeout, LockLost, RequestError.
@@ -99,13 +113,14 @@ class LockRequests:
         A write with an unknown outcome may have taken the lock, but its token cannot be told from another client's. The
         caller then waits for that lease to expire like any other waiter.
         """
-        due_ms, delay_ms = self.now_ms() + self._wait_ms, POLL_MS
+        due_ms = self.now_ms() + self._wait_ms
+        waiter = Waiter(*self._id, self._deadline_ms, self.now_ms, self._jitter)
         unknown: errors.RequestError | None = None
         is_first = True
         while True:
             failure = None
             try:
-                if (is_first or (yield from self._is_free())) and (lease := (yield from self._take())):
+                if lease := (yield from self._attempt(waiter, is_first=is_first)):
                     return lease
             except errors.RequestError as error:
                 if not _is_transient(error) or (is_first and isinstance(error, errors.Unreachable)):
@@ -113,22 +128,28 @@ class LockRequests:
                     raise
                 failure, unknown = error, error if error.may_be_applied else unknown
             left_ms, is_first = due_ms - self.now_ms(), False
-            if left_ms <= 0:
+            if left_ms <= 0 and (failure or not waiter.is_deferring):  # A lock that stays free never times out.
+                yield from waiter.leave()
                 message = f"{self.name} is held and did not become free within {self._wait_ms} ms"
                 raise unknown or failure or errors.LockTimeout(message)
-            yield Pause(min(left_ms, max(POLL_MS, delay_ms * (1 + self._jitter()) / 2)))
-            delay_ms = min(2 * delay_ms, POLL_MAX_MS)
+            yield Pause(min(left_ms if left_ms > 0 else math.inf, waiter.next_delay_ms()))
 
     def renew(self, lease: Lease) -> Steps:
         """Extend a lease by the TTL. Raises: LockLost; RequestError, after which the lease keeps its remaining time."""
         self._check(lease)
         deadline_ms = min(self._deadline_ms, lease.remaining_ms or self._deadline_ms)
         sent_at_ms = self.now_ms()
-        outcome = yield self._call(self._renewal(lease.token), deadline_ms)
-        if isinstance(outcome, ConditionFailed):
+        try:
+            answer_of((yield self._call(self._renewal(lease.token), deadline_ms)), Mutated)
+        except errors.ConditionFailed:
             lease.lose(SUPERSEDED)
+        except errors.RequestError as error:
+            if not (lease.loss and lease.renewal_error):  # A timeout at the end of the lease would hide the cause.
+                lease.renewal_error = error
+            self._check(lease)
+            raise
         self._check(lease)
-        answer_of(outcome, Mutated)
+        lease.renewal_error = None
         lease.valid_until_ms = max(lease.valid_until_ms or 0, sent_at_ms + self._ttl_ms)
         self._check(lease)
 
@@ -146,30 +167,58 @@ class LockRequests:
                 yield Pause(min(interval_ms / 2, RENEWAL_RETRY_MS))
 
     def release(self, lease: Lease) -> Steps:
-        """End a lease and delete the lock's key. Raises: LockLost; RequestError, after which the key expires."""
-        loss, lease.is_released = lease.loss, True
+        """End a lease and delete the lock's key. If that ends early, a further call repeats the deletion.
+
+        Raises: LockLost, once; RequestError.
+        """
+        if lease.is_key_gone:
+            return
+        loss = lease.loss
+        outcome: Any = None
+        lease.releases += 1
+        self._turns.end(self._id, self.now_ms())
         if loss != SUPERSEDED:  # The key outlives the holder's lease, so deleting it still shortens the next wait.
             outcome = yield self._call(self._deletion(lease.token))
-            loss = loss or (SUPERSEDED if isinstance(outcome, ConditionFailed) else "")
-        if loss:
-            raise self._lost(loss)
-        answer_of(outcome, Mutated)
+        lease.is_key_gone |= loss == SUPERSEDED or isinstance(outcome, Mutated | ConditionFailed)
+        if isinstance(outcome, ConditionFailed) and lease.releases == 1:  # Else another attempt may have deleted it.
+            loss = loss or SUPERSEDED
+        if loss and not lease.is_loss_reported:
+            lease.is_loss_reported = True
+            raise self._lost(loss, lease.renewal_error)
+        if not lease.is_key_gone:
+            fail(outcome)
 
-    def wait_lost(self, lease: Lease, timeout_ms: Duration | None) -> Steps:
-        """Return True when the lease is lost, or False when it is released or the timeout has passed."""
+    def wait_lost(self, lease: Lease, timeout_ms: Duration | None, margin_ms: Duration = 0) -> Steps:
+        """Return True when at most `margin_ms` of the lease remain, or False after its release or the timeout."""
         due_ms = self.now_ms() + (math.inf if timeout_ms is None else check_duration("timeout_ms", timeout_ms))
-        while (left_ms := min(lease.remaining_ms, due_ms - self.now_ms())) > 0:
-            yield Pause(min(left_ms, LOSS_POLL_MS))
+        margin_ms = check_duration("margin_ms", margin_ms)
+        if not 0 <= margin_ms < self._ttl_ms:
+            raise errors.Refused(f"margin_ms is {margin_ms}: use 0 to {self._ttl_ms - 1}, which is less than the lease")
+        while remaining_ms := lease.remaining_ms:
+            if remaining_ms <= margin_ms:
+                return True
+            if (left_ms := due_ms - self.now_ms()) <= 0:
+                break
+            yield Pause(min(remaining_ms - margin_ms, left_ms, LOSS_POLL_MS))
         return bool(lease.loss)
 
-    def _is_free(self) -> Steps:
-        """Read the key. Unlike a failed conditional put, a read does not write to disk."""
+    def _attempt(self, waiter: Waiter, *, is_first: bool) -> Steps:
+        """Take the lock if it is free and not left to another waiter. Return its `Lease`, or None."""
+        if not is_first and (token := (yield from self._read_token())):
+            yield from waiter.on_held(token)
+            return None
+        if (not is_first or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):
+            return None
+        return (yield from self._take(waiter))
+
+    def _read_token(self) -> Steps:
+        """Return the holder's token, or 0. Unlike a failed conditional put, a read does not write to disk."""
         outcome = yield self._call(self._get)
         if not isinstance(outcome, Found | Absent):
             fail(outcome)
-        return isinstance(outcome, Absent)
+        return (version_in(outcome.context) or 1) if isinstance(outcome, Found) else 0
 
-    def _take(self) -> Steps:
+    def _take(self, waiter: Waiter) -> Steps:
         """Try once to create the key. Return its `Lease`, or None if the lock is held."""
         request = self._put
         for _ in range(1 + LATE_RENEWALS_MAX):
@@ -183,6 +232,8 @@ class LockRequests:
                 error.may_be_applied |= request is not self._put
                 raise
             lease.valid_until_ms = first_sent_at_ms + self._ttl_ms
+            self._turns.begin(self._id, first_sent_at_ms, self.now_ms())
+            yield from waiter.leave()
             if lease.remaining_ms:
                 return lease
             request = self._renewal(lease.token)  # The response came too late, but the key may still have this token.
@@ -201,10 +252,13 @@ class LockRequests:
 
     def _check(self, lease: Lease) -> None:
         if lease.loss or lease.is_released:
-            raise self._lost(lease.loss or "it has been released")
+            raise self._lost(lease.loss or "it has been released", lease.renewal_error)
 
-    def _lost(self, reason: str) -> errors.LockLost:
-        return errors.LockLost(f"{self.name} was lost: {reason}")
+    def _lost(self, reason: str, renewal_error: errors.RequestError | None = None) -> errors.LockLost:
+        cause = f"; the last renewal failed: {renewal_error}" if renewal_error else ""
+        error = errors.LockLost(f"{self.name} was lost: {reason}{cause}")
+        error.__cause__ = renewal_error
+        return error
 
 
 def _is_transient(error: errors.RequestError) -> bool:

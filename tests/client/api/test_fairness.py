@@ -1,0 +1,152 @@
+"""Clients take turns at a lock. They run in virtual time against a table of keys, with a fixed round trip."""
+
+import heapq
+from itertools import count
+from random import Random
+
+import pytest
+
+from zdynamo import errors
+from zdynamo.client.api.fairness import Waiter
+from zdynamo.client.api.leases import LockRequests
+from zdynamo.client.api.lock_turns import LOCKS_MAX, Turns
+from zdynamo.client.api.update import Pause
+from zdynamo.protocol.client import Absent, ConditionFailed, Found, Get, Mutated, SiblingValue
+from zdynamo.protocol.linearizable import version_context
+
+
+class Clients:
+    def __init__(self, round_trip_ms=2):
+        self.now_ms = 0
+        self.keys = {}  # The version, the value and the expiry time.
+        self._round_trip_ms = round_trip_ms
+        self._random, self._numbers, self._events = Random(0), count(1), []
+
+    def turn(self, hold_ms, turns=None, wait_ms=None):
+        """Acquire the lock, hold it and release it. Return the time spent waiting."""
+        clock, started_ms = lambda: self.now_ms, self.now_ms
+        lock = LockRequests("job", "locks", 60_000, wait_ms, "", 5_000, clock, self._random.random, turns)
+        lease = yield from lock.acquire()
+        waited_ms = self.now_ms - started_ms
+        yield Pause(hold_ms)
+        yield from lock.release(lease)
+        return waited_ms
+
+    def loop(self, hold_ms, wait_ms=None):
+        turns = Turns()
+        while True:
+            try:
+                yield from self.turn(hold_ms, turns, wait_ms)
+            except errors.LockTimeout:
+                yield Pause(20)
+
+    def start(self, steps, after_ms=0, outcome=None):
+        heapq.heappush(self._events, (self.now_ms + after_ms, next(self._numbers), steps, outcome))
+
+    def run(self, main, after_ms=0):
+        """Run all clients until `main` ends, and return its result."""
+        self.start(main, after_ms)
+        while True:
+            self.now_ms, _, steps, outcome = heapq.heappop(self._events)
+            try:
+                step = steps.send(outcome)
+            except StopIteration as ended:
+                if steps is main:
+                    return ended.value
+            else:
+                if isinstance(step, Pause):
+                    self.start(steps, step.ms)
+                else:
+                    self.start(steps, self._round_trip_ms, self._execute(step.request))
+
+    def advance(self, for_ms):
+        self.run(Pause(each) for each in [for_ms])
+
+    def _execute(self, request):
+        self.keys = {key: entry for key, entry in self.keys.items() if entry[2] > self.now_ms}
+        version, value, _ = self.keys.get(request.key, (0, b"", 0))
+        context = version_context(version, request.key)
+        if isinstance(request, Get):
+            return Found(b"", context, (SiblingValue("", value, 0, 0),)) if version else Absent(b"", context)
+        if request.version != version:
+            return ConditionFailed(b"", context)
+        if request.operation == "delete":
+            del self.keys[request.key]
+            return Mutated(b"", 0, 1)
+        self.keys[request.key] = (version := next(self._numbers)), request.value, self.now_ms + request.ttl_ms
+        return Mutated(b"", version, 1)
+
+
+@pytest.mark.parametrize(("hold_ms", "within_ms"), [(50, 1_500), (2_000, 4_500)])
+@pytest.mark.parametrize("wait_ms", [None, 0])
+def test_a_waiter_gets_a_turn_although_a_worker_takes_the_lock_in_a_loop(hold_ms, within_ms, wait_ms):
+    clients = Clients(round_trip_ms=0.1)
+    clients.start(clients.loop(hold_ms, wait_ms))
+
+    for _ in range(3):
+        clients.run(clients.turn(0, wait_ms=within_ms), after_ms=300)
+
+    assert not [key for key in clients.keys if key != b"job"]
+
+
+def test_a_waiter_among_many_workers_waits_for_about_one_turn_of_each():
+    clients = Clients()
+    for _ in range(6):
+        clients.start(clients.loop(300))
+
+    waits_ms = [clients.run(clients.turn(0, wait_ms=10_000), after_ms=100) for _ in range(4)]
+
+    assert max(waits_ms) < 8 * 400  # One turn for each worker, and two more until the reservation is made.
+
+
+def test_a_longer_wait_replaces_the_reservation_of_a_shorter_one():
+    clients = Clients()
+    earlier, later = (Waiter("locks", b"job", 5_000, lambda: clients.now_ms, lambda: 0) for _ in range(2))
+    clients.run(earlier.on_held(token=1))
+    clients.run(later.on_held(token=2))
+
+    for waiter in (later, earlier, later):
+        clients.run(waiter.on_held(token=3), after_ms=1_000)
+
+    assert [clients.run(waiter.defer()) for waiter in (earlier, later)] == [False, True]
+
+
+@pytest.mark.parametrize(("round_trip_ms", "hold_ms"), [(1, 0), (1, 300), (100, 0), (100, 300), (100, 1_000)])
+def test_an_uncontended_lock_takes_less_than_a_tenth_longer_than_its_two_writes(round_trip_ms, hold_ms):
+    clients, turns = Clients(round_trip_ms), Turns()
+
+    for _ in range(41):
+        clients.run(clients.turn(hold_ms, turns))
+
+    assert clients.now_ms < 1.1 * 41 * (2 * round_trip_ms + hold_ms)
+
+
+def test_waiting_for_a_single_holder_makes_no_reservation():
+    clients = Clients()
+    clients.start(clients.turn(10_000))
+    clients.start(clients.turn(0), after_ms=10)
+
+    clients.advance(5_000)
+
+    assert list(clients.keys) == [b"job"]
+
+
+def test_the_reservation_of_a_dead_waiter_delays_a_single_attempt_but_does_not_fail_it():
+    clients, turns = Clients(), Turns()
+    clients.start(waiter := clients.turn(0), after_ms=10)
+    clients.run(clients.turn(1_000, turns))
+    clients.start(clients.turn(1_000, turns))
+    clients.advance(900)
+    waiter.close()
+    clients.advance(150)
+
+    assert 1_000 <= clients.run(clients.turn(0, turns, wait_ms=0)) < 1_300
+
+
+def test_a_client_remembers_a_limited_number_of_locks():
+    turns = Turns()
+    for number in range(LOCKS_MAX + 1):
+        turns.begin(("locks", b"%d" % number), 0, 0)
+        turns.end(("locks", b"%d" % number), 1_000)
+
+    assert [turns.is_check_due(("locks", key), 1_000) for key in (b"0", b"1")] == [False, True]

@@ -1,0 +1,45 @@
+"""When a client that keeps taking a lock checks whether a waiter has reserved it. See `fairness.py`."""
+
+import math
+from collections import OrderedDict
+
+from msgspec import Struct
+
+TURNS_PER_CHECK = 8  # One read for 16 writes keeps an uncontended lock cheap.
+LONG_TURN_MS = 250
+LONG_TURN_ROUND_TRIPS = 10  # A long turn also lasts this many round trips, so that a read adds little to it.
+LOCKS_MAX = 4_096  # The least recently acquired lock is forgotten, which postpones its next check.
+
+LockId = tuple[str, bytes]  # The bucket and the key.
+
+
+class Turn(Struct):
+    """A client's latest acquisition of a lock."""
+
+    number: int
+    began_at_ms: int
+    long_ms: int  # The duration from which the turn counts as long.
+    check_until_ms: float = -math.inf
+
+
+class Turns:
+    """A client's recent acquisitions, which determine when it looks for a reservation before its first attempt."""
+
+    def __init__(self) -> None:
+        self._latest: OrderedDict[LockId, Turn] = OrderedDict()  # Threads share it, so each access is one operation.
+
+    def is_check_due(self, lock: LockId, now_ms: int) -> bool:
+        """Return True after a run of turns, or so soon after a long turn that a waiter may not have polled since."""
+        turn = self._latest.get(lock)
+        return turn is not None and (turn.number % TURNS_PER_CHECK == 0 or now_ms < turn.check_until_ms)
+
+    def begin(self, lock: LockId, sent_at_ms: int, now_ms: int) -> None:
+        previous = self._latest.pop(lock, None)
+        long_ms = max(LONG_TURN_MS, LONG_TURN_ROUND_TRIPS * (now_ms - sent_at_ms))
+        self._latest[lock] = Turn(previous.number + 1 if previous else 1, now_ms, long_ms)
+        if len(self._latest) > LOCKS_MAX:
+            self._latest.popitem(last=False)
+
+    def end(self, lock: LockId, now_ms: int) -> None:
+        if (turn := self._latest.get(lock)) and now_ms - turn.began_at_ms >= turn.long_ms:
+            turn.check_until_ms = now_ms + turn.long_ms
