@@ -1,5 +1,6 @@
 """The command `lock`: exit codes, the fencing token, signals, and the end of the command when the lease is lost."""
 
+import ctypes
 import json
 import os
 import pty
@@ -12,16 +13,20 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
+from harness.cluster import wait_until
 from support.cli import ENVIRONMENT, as_text, zdynamo
 from support.failing_node import failing_node
 
 from zdynamo.config.loading import CLIENT_ENVIRONMENT
-from zdynamo.protocol.client import ConditionFailed, Mutated
+from zdynamo.protocol.client import ConditionFailed, Mutated, Refused
 from zdynamo.protocol.linearizable import version_context
+from zdynamo.system.supervisor.process_tree import read_process
 
 WITHIN_S = 30
+PTRACE_ATTACH, PTRACE_DETACH = 16, 17
 # The background process leaves the command's session and loses its parent, as a daemon does.
 WITH_DAEMON = "(setsid sleep 600 & echo $!); echo $$; exec sleep 600"
+AS_JOB = {"start_new_session": False, "process_group": 0}  # As a shell starts it, so that SIGTSTP takes effect.
 
 
 @pytest.fixture
@@ -127,6 +132,8 @@ def test_a_command_that_cannot_run_is_named_and_leaves_the_lock_free(
         ("k --ttl 0 -- true", "a lease must expire"),
         ("k --ttl 10 -- true", "--ttl"),
         ("k --wait soon -- true", "--wait"),
+        ("k --grace soon -- true", "--grace"),
+        ("k --ttl 3s --grace 1001ms -- true", "use at most 1000ms, or raise --ttl"),
     ],
 )
 def test_invalid_usage_is_one_line_with_exit_code_2(lock, line, message):
@@ -231,13 +238,128 @@ def test_ctrl_c_is_not_forwarded_because_the_terminal_signals_the_command_itself
 
 
 @pytest.mark.slow
-def test_the_command_ends_if_zdynamo_is_killed(linearizable):
-    with started(linearizable, "killed", ["sh", "-c", "echo; exec sleep 600"]) as process:
+@pytest.mark.parametrize(
+    ("target", "number", "code"),
+    [
+        ("supervisor", signal.SIGKILL, -signal.SIGKILL),
+        ("supervisor", signal.SIGSTOP, 75),
+        ("job", signal.SIGKILL, -signal.SIGKILL),
+        ("job", signal.SIGTSTP, 75),
+        ("guardian", signal.SIGKILL, 75),
+        ("command", signal.SIGKILL, 128 + signal.SIGKILL),
+    ],
+)
+def test_no_process_runs_when_the_next_holder_starts(linearizable, client, target, number, code):
+    key, command = f"{target}{number}", ["sh", "-c", f"trap '' TERM; {WITH_DAEMON}"]
+    with started(linearizable, key, command, "--ttl", "2s", **AS_JOB) as process:
+        daemon, shell = (int(process.stdout.readline()) for _ in range(2))
+        pids = {
+            "supervisor": process.pid,
+            "job": -process.pid,
+            "guardian": read_process(shell).parent,
+            "command": shell,
+        }
+
+        os.kill(pids[target], number)
+
+        with client.lock(key, bucket="exact", wait_ms=WITHIN_S * 1000):
+            assert not any(map(is_running, (daemon, shell)))
+        process.send_signal(signal.SIGCONT)
+        assert process.wait(WITHIN_S) == code
+
+
+@pytest.mark.slow
+def test_the_supervisor_kills_the_command_if_the_guardian_cannot_be_resumed(linearizable, client):
+    ptrace = ctypes.CDLL(None).ptrace
+    command = ["sh", "-c", "echo $PPID $$; exec sleep 600"]
+    with started(linearizable, "traced", command, "--ttl", "2s", "--grace", "0") as process:
+        guardian, shell = map(int, process.stdout.readline().split())
+        assert ptrace(PTRACE_ATTACH, guardian, None, None) == 0
+        os.waitpid(guardian, 0)
+
+        client.delete("traced", bucket="exact")
+
+        try:
+            wait_until(lambda: ") Z " in Path(f"/proc/{shell}/stat").read_text())
+        finally:
+            ptrace(PTRACE_DETACH, guardian, None, None)
+        assert process.wait(WITHIN_S) == 75
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("target", ["job", "guardian"])
+def test_a_pause_within_the_lease_does_not_disturb_the_command(linearizable, target):
+    command = ["sh", "-c", "echo $PPID; read line; echo $line"]
+    with started(linearizable, "paused", command, "--ttl", "1h", stdin=subprocess.PIPE, **AS_JOB) as process:
+        guardian = int(process.stdout.readline())
+
+        if target == "job":
+            os.killpg(process.pid, signal.SIGTSTP)
+            os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+            os.killpg(process.pid, signal.SIGCONT)
+        else:
+            os.kill(guardian, signal.SIGSTOP)  # The supervisor resumes it.
+
+        assert (*process.communicate("input\n", WITHIN_S), process.returncode) == ("input\n", "", 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "program",
+    [
+        "import ctypes, _thread, time; _thread.start_new_thread(time.sleep, (60,)); print(flush=True)\n"
+        "ctypes.CDLL(None).pthread_exit(0)",
+        "import os, time; print(flush=True); end = time.time() + 60\n"
+        "while time.time() < end and not os.fork(): os.setsid()\n"
+        "os._exit(0)",
+    ],
+    ids=["main thread has exited", "keeps forking"],
+)
+def test_a_process_that_is_hard_to_find_is_stopped(linearizable, program):
+    command = ["sh", "-c", '"$0" -c "$1" & exec sleep 600', sys.executable, program]
+    with started(linearizable, "hidden", command, "--grace", "100ms") as process:
         process.stdout.readline()
 
-        process.kill()
+        process.terminate()
 
-        assert process.communicate(timeout=WITHIN_S)[0] == ""  # The pipe closes only when the command has ended.
+        assert process.communicate(timeout=WITHIN_S) == ("", "")  # The pipes close only when all processes have ended.
+
+
+@pytest.mark.slow
+def test_a_background_process_continues_after_a_normal_exit(linearizable, client):
+    script = "exec 3<&0; (read line <&3; echo $line) & exit 3"
+    with started(linearizable, "daemon", ["sh", "-c", script], stdin=subprocess.PIPE) as process:
+        assert (process.wait(WITHIN_S), client.get("daemon", bucket="exact").exists) == (3, False)
+
+        assert process.communicate("alive\n", WITHIN_S)[0] == "alive\n"
+
+
+@pytest.mark.slow
+def test_a_command_that_was_stopped_exits_with_75_although_a_late_renewal_succeeds(tmp_path):
+    def refuse_renewals_until_sigterm(request):
+        if request.operation == "touch":
+            if not (tmp_path / "terminated").exists():
+                return Refused(request.request, "no renewals today")
+            (tmp_path / "renewed").touch()
+        return Mutated(request.request, 7, 1)
+
+    script = "cd $0; trap 'touch terminated' TERM; until test -e renewed; do sleep 0.02; done"
+    with failing_node(refuse_renewals_until_sigterm) as address:
+        done = as_text(zdynamo("lock", "k", "--bucket", "exact", "--ttl", "3s", "--json", "--node", address, "--",
+                               "sh", "-c", script, str(tmp_path)))  # fmt: skip
+
+    assert (done.returncode, json.loads(done.stdout)["exit_code"]) == (75, 0)
+    assert "was not renewed, so the command was stopped" in done.stderr
+
+
+@pytest.mark.slow
+def test_the_command_inherits_descriptors_and_ignored_signals_as_it_would_without_a_lock(linearizable):
+    command = ["sh", "-c", "ls /proc/self/fd; grep SigIgn /proc/self/status"]
+    wrapper = ("sh", "-c", 'trap "" HUP; exec "$@" 7</dev/null', "sh")
+    expected = subprocess.run([*wrapper, *command], capture_output=True, text=True, check=True).stdout
+
+    with started(linearizable, "inherit", command, wrapper=wrapper) as process:
+        assert process.communicate(timeout=WITHIN_S) == (expected, "")
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 import os
 import shutil
 import socket
-import sys
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -27,14 +26,17 @@ from zdynamo.console import LOCK_NOT_HELD, WrongUsage, note, show_json
 from zdynamo.errors import LockLost, LockTimeout, Refused, RequestError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.values import parse_duration_ms
-from zdynamo.system.process_tree import ProcessTree
+from zdynamo.system.supervisor.countdown import GRACE_MS, grace_ms_max
+from zdynamo.system.supervisor.process_tree import ProcessTree, can_list_processes
+from zdynamo.system.supervisor.signals import Signals
+from zdynamo.system.supervisor.supervisor import Outcome, Supervisor
 
 if TYPE_CHECKING:
     from zdynamo.client import Client, Lock
 
 TOKEN_VARIABLE = "ZDYNAMO_FENCING_TOKEN"
-CHECK_INTERVAL_MS = 50  # The longest delay before a lost lease is noticed.
-GRACE_S = 2.0  # Time between SIGTERM and SIGKILL.
+RENEWAL_POLL_MS = 10
+UNFINISHED = "the command may not have completed its work under the lock"
 NOT_EXECUTABLE = 126  # These two exit codes are those of shells.
 NOT_INSTALLED = 127
 
@@ -71,6 +73,14 @@ def run_with_lock(
         str | None,
         typer.Option("--wait", metavar="DURATION", help="How long to wait, or 0 to try once. Default: indefinitely."),
     ] = None,
+    grace: Annotated[
+        str | None,
+        typer.Option(
+            "--grace",
+            metavar="DURATION",
+            help="The time between SIGTERM and SIGKILL, at most a third of --ttl. Default: 2s, or that third if less.",
+        ),
+    ] = None,
     nodes: NodesOption = DEFAULT_NODES,
     bucket: BucketOption = DEFAULT_BUCKET,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
@@ -78,14 +88,18 @@ def run_with_lock(
 ) -> None:
     """Run a command while holding a lock.
 
-    The bucket must be linearizable. The command receives the fencing token in ZDYNAMO_FENCING_TOKEN. A paused process
+    The bucket must be linearizable. The command receives the fencing token in ZDYNAMO_FENCING_TOKEN. A paused machine
     can outlive its lease, so the protected resource should reject a token that is lower than one it has seen.
 
-    The exit code is that of the command, or 75 if the lock was not free in time or its lease was lost. After a lost
-    lease, the command and its descendants receive SIGTERM, and SIGKILL 2 seconds later.
+    If the lease cannot be renewed, the command and its descendants receive SIGTERM when the grace period is all that
+    remains, and SIGKILL before the lease ends. They are also stopped in time if zdynamo lock is killed or paused.
 
-    SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are forwarded to the command. After one of the first four, any
-    processes that outlive the command are terminated before the lock is released.
+    The exit code is that of the command, or 75 if the lock was not free in time, its lease was lost, or the command had
+    to be stopped.
+
+    SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are forwarded to the command. After one of the first four, or
+    if a signal ends the command, its remaining processes are stopped before the lock is released. After a normal exit,
+    background processes continue without the lock.
 
     Example: zdynamo lock nightly-report --bucket locks --wait 0 -- ./report.sh --full
     """
@@ -93,11 +107,15 @@ def run_with_lock(
     if not ttl_ms:
         raise typer.BadParameter("a lease must expire: use a duration such as 10s", param_hint="--ttl")
     wait_ms = None if wait is None else parse_option(parse_duration_ms, wait, "--wait")
+    grace_ms = _parse_grace_ms(grace, ttl_ms)
     _check_runnable(context.args[0])
     owner = f"{socket.gethostname()}:{os.getpid()}"
-    with ProcessTree() as tree, connect(nodes, timeout_ms) as client:
+    with Signals() as signals, ProcessTree() as tree, connect(nodes, timeout_ms) as client:
+        if not tree.adopts_orphans:
+            note("this system has no child subreapers, so a process whose parent has exited can outlive the lock")
         held = client.lock(os.fsencode(name), bucket=bucket, ttl_ms=ttl_ms, wait_ms=wait_ms, owner=owner)
-        exit_code, problem = _run_locked(tree, client, held, name, context.args)
+        supervisor = Supervisor(signals, tree, held._lease_end_ms, ttl_ms, grace_ms)
+        exit_code, problem = _run_locked(supervisor, signals, client, held, name, context.args)
     if problem:
         note(problem)
     if as_json:
@@ -106,10 +124,19 @@ def run_with_lock(
     raise typer.Exit(LOCK_NOT_HELD if problem or exit_code is None else exit_code)
 
 
+def _parse_grace_ms(text: str | None, ttl_ms: int) -> int:
+    longest_ms = grace_ms_max(ttl_ms)
+    grace_ms = min(GRACE_MS, longest_ms) if text is None else parse_option(parse_duration_ms, text, "--grace")
+    if grace_ms > longest_ms:
+        remedy = f"use at most {longest_ms}ms, or raise --ttl"
+        raise typer.BadParameter(f"{text} is more than a third of the lease: {remedy}", param_hint="--grace")
+    return grace_ms
+
+
 def _check_runnable(program: str) -> None:
     """Fail now if the command cannot run, rather than after waiting for the lock."""
-    if sys.platform != "linux":
-        raise Refused("zdynamo lock requires Linux: on this system, use Client.lock in Python")
+    if not can_list_processes():
+        raise Refused("zdynamo lock requires Linux with /proc mounted: on this system, use Client.lock in Python")
     if shutil.which(program):
         return
     if os.sep in program and os.path.exists(program):
@@ -120,7 +147,7 @@ def _check_runnable(program: str) -> None:
 
 
 def _run_locked(
-    tree: ProcessTree, client: "Client", held: "Lock", key: str, command: list[str]
+    supervisor: Supervisor, signals: Signals, client: "Client", held: "Lock", key: str, command: list[str]
 ) -> tuple[int | None, str]:
     """Acquire the lock, run the command and release the lock.
 
@@ -131,41 +158,45 @@ def _run_locked(
     """
     try:
         with exit_if_unknown("the command was not started, but the lock may be taken until its lease expires"):
-            client._run(held._acquire(), sleep=partial(_pause, tree))
+            client._run(held._acquire(), sleep=partial(_pause, signals))
     except LockTimeout:
         return None, f"the lock {key} is held, so the command was not started: retry, or raise --wait"
     except LockLost as error:
         return None, f"{error}; the command was not started"
     try:
-        _pause(tree, 0)
-        exit_code = _supervise(tree, held, command)
-    finally:
-        loss = _release(held)
-    return exit_code, loss
+        _pause(signals, 0)
+        while supervisor.is_renewal_needed():
+            _pause(signals, RENEWAL_POLL_MS)
+    except KeyboardInterrupt:
+        _release(held)
+        raise
+    if not held.held:
+        return None, f"{_release(held)}; the command was not started"
+    outcome = supervisor.run(command, {**os.environ, TOKEN_VARIABLE: str(held.token)})
+    if outcome.survivors:
+        note(f"these processes could not be killed and run without the lock: {outcome.survivors}")
+    if outcome.exec_error:
+        note(f"cannot run {command[0]}: {outcome.exec_error}; if it is a script, check its #! line")
+    problem = _release(held) or _stop_reason(outcome, held, key)
+    return NOT_EXECUTABLE if outcome.exec_error else outcome.exit_code, problem and f"{problem}; {UNFINISHED}"
 
 
-def _pause(tree: ProcessTree, for_ms: float) -> None:
+def _pause(signals: Signals, for_ms: float) -> None:
     """Sleep before the command starts. Raise KeyboardInterrupt if a signal has asked for termination."""
-    tree.wait(for_ms / 1000)
-    if tree.was_interrupted:
+    signals.wait(for_ms)
+    signals.receive()
+    if signals.was_interrupted:
         raise KeyboardInterrupt
 
 
-def _supervise(tree: ProcessTree, held: "Lock", command: list[str]) -> int | None:
-    """Run the command until it exits or the lease is lost, and return its exit code."""
-    try:
-        tree.start(command, {**os.environ, TOKEN_VARIABLE: str(held.token)})
-    except OSError as error:
-        note(f"cannot run {command[0]}: {error.strerror}; if it is a script, check its #! line")
-        return NOT_EXECUTABLE
-    try:
-        while tree.exit_code is None and (remaining_ms := held.remaining_ms):
-            tree.wait(min(remaining_ms, CHECK_INTERVAL_MS) / 1000)
-    finally:
-        must_stop = tree.exit_code is None or tree.was_interrupted or not held.held
-        if must_stop and (survivors := tree.terminate(GRACE_S)):
-            note(f"these processes could not be killed and run without the lock: {sorted(survivors)}")
-    return tree.exit_code
+def _stop_reason(outcome: Outcome, held: "Lock", key: str) -> str:
+    """Return why the command was stopped, or "" if it was not."""
+    if outcome.stopped_by == "guardian":
+        return "the guardian process died, so the command was stopped"
+    if outcome.stopped_by == "lease":
+        cause = held.renewal_error or "the cluster did not respond in time, or this process was paused"
+        return f"the lock {key} was not renewed, so the command was stopped: {cause}"
+    return ""
 
 
 def _release(held: "Lock") -> str:
@@ -173,7 +204,7 @@ def _release(held: "Lock") -> str:
     try:
         held.release()
     except LockLost as error:
-        return f"{error}; the command may not have completed its work under the lock"
+        return str(error)
     except RequestError as error:
         note(f"the lock could not be released and stays taken until its lease expires: {error}")
     return ""
