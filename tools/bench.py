@@ -24,6 +24,7 @@ Run a benchmark. Use an otherwise idle machine.
   grow          effect of a joining node on clients
   refill        effect of recovering a lost disk on clients
   drain         effect of hinted handoff on clients
+  throttle      speed of a refill and an expiry wave under steady load, and the latency of the clients
   backup        effect of a backup on clients
 
 The Redis gateway compared with Redis:
@@ -41,6 +42,7 @@ MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",
     "bookkeeping", "memory", "reclaim", "balance", "scale", "failures.availability", "consensus.linearizable",
     "consensus.locks", "watches.watch", "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
+    "rebalance.throttle",
     "redis_gateway.failover", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
 ]  # fmt: skip
 
