@@ -56,7 +56,7 @@ RELEASES = {
         level=2,
         schema=wire_0_3,
         former_names={"VersionVector": "Clock"},
-        gated_fields={"MemberRecord": ("priority",), "LayoutMember": ("priority",)},
+        gated_fields={"MemberRecord": ("priority",), "LayoutMember": ("priority",), "Register": ("revision",)},
         gated_types=set(),
         gated_messages=set(),
     ),

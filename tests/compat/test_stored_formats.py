@@ -67,7 +67,7 @@ STORED_FIELDS = {
     Manifest: "format version made_at cluster files partial",
     BackedUpCluster: "backup id constants members layout level term",
     BackedUpFile: "size digest",
-    Register: "stamp version written_ms expires_ms horizon_ms kept_until_ms receipts content_type value",
+    Register: "stamp version written_ms expires_ms horizon_ms kept_until_ms receipts content_type value revision",
     votes.PartitionVote: "promised horizon_ms majority",
     votes._Voter: "voter_id layout",
     KeyLine: "key bucket siblings context value type",

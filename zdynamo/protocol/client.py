@@ -140,6 +140,7 @@ class Mutate(Struct, array_like=True, tag=15, frozen=True):
     attempt: int = 1
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
+    revision: int = ANY_VERSION  # apply only if the key also has this revision, as in `Found`; -1 accepts any
 
     @property
     def sets_expiry(self) -> bool:
@@ -250,6 +251,7 @@ class Found(Struct, array_like=True, tag=0, frozen=True):
     siblings: tuple[SiblingValue, ...]
     kind: Literal["", "counter", "set", "map"] = ""  # if not empty, the only sibling is the computed value
     next_expiry_ms: int = 0  # with `kind`, the Unix time at which the first element expires, or 0
+    revision: int = 0  # in a linearizable bucket at feature level 3, a number that every write and touch changes
 
 
 class Absent(Struct, array_like=True, tag=1, frozen=True):
@@ -257,6 +259,7 @@ class Absent(Struct, array_like=True, tag=1, frozen=True):
 
     request: RequestId
     context: bytes
+    revision: int = 0  # as in `Found`; that of the deleted value, or 0 once its tombstone has been reaped
 
 
 class Vote(Struct, array_like=True, tag=18, frozen=True):

@@ -19,6 +19,7 @@ NEIGHBOURS_LEVEL = 2  # Large clusters monitor only neighbours. Release 0.2 expe
 BUCKETS_LEVEL = 2  # Layouts carry bucket settings, and buckets may be linearizable or have a data type.
 WATCH_LEVEL = 2  # Nodes report changes to watches. Below this level, watches compare state periodically.
 PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
+REVISIONS_LEVEL = 3  # Registers have a revision, which release 0.3 would drop; see `core/records/register.py`.
 PRIORITY_LEVEL = 3  # Members announce their priority. Release 0.3 would drop it from the records that it relays.
 EVEN_SPREAD_LEVEL = 3  # Layouts limit the replicas of a partition in each zone; see `core/ring/assignment.py`.
 TIME_INDEX_LEVEL = 3  # The tombstone index is ordered by time; see `core/replica/tombstones.py`.

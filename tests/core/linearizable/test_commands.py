@@ -9,7 +9,8 @@ from zdynamo.core.linearizable.commands import MSGPACK, TEXT
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ConditionFailed, Delete, Done, Mutated, Put, Stale, Touch, WrongType
-from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, version_context
+from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, version_context, version_in
 
 
 def run(owners, operation, **fields):
@@ -28,6 +29,39 @@ def test_a_condition_compares_the_version_and_zero_means_absent():
     assert late == ConditionFailed(late.request, version_context(second.version, KEY))
     assert 0 < first.version < second.version < 2**53
     assert owners.read("bc") == b"z"
+
+
+@pytest.mark.parametrize(
+    ("before", "between", "expected"),
+    [
+        ("put", "touch", ConditionFailed),
+        ("", "put delete", ConditionFailed),
+        ("put delete", "increment delete", ConditionFailed),
+        ("put touch", "touch", Mutated),
+        ("put delete", "delete touch", Mutated),
+    ],
+)
+def test_a_revision_detects_the_changes_that_keep_the_version(before, between, expected):
+    owners = Owners()
+
+    def apply(operations):
+        for operation in operations.split():
+            run(owners, operation, ttl_ms=9_000 if operation == "touch" else 1_000)
+
+    apply(before)
+    found = owners.run(owners.get("b"), "bc")
+    apply(between)
+
+    assert type(run(owners, "put", version=version_in(found.context), revision=found.revision)) is expected
+
+
+def test_registers_have_no_revision_while_the_cluster_can_roll_back():
+    owners = Owners()
+    owners.adopt("abc", level=FeatureLevel(2, 3))
+
+    run(owners, "put")
+
+    assert owners.register("a").revision == 0
 
 
 def test_versions_keep_increasing_after_a_delete():

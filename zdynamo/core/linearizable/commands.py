@@ -83,15 +83,16 @@ def read(register: Register, key: bytes, request: bytes) -> Found | Absent:
     """Return the response to a get. The caller has ruled out expiry."""
     context = version_context(register.version, key)
     if not register.version:
-        return Absent(request, context)
+        return Absent(request, context, register.revision)
     value = SiblingValue(register.content_type, register.value, register.written_ms, register.expires_ms)
-    return Found(request, context, (value,))
+    return Found(request, context, (value,), revision=register.revision)
 
 
 class Executor:
     """Applies commands to registers by this node's clock."""
 
     def __init__(self, clock: HybridClock, limits: NodeLimits) -> None:
+        self.has_revisions = False  # The cluster's feature level allows them.
         self._clock = clock
         self._limits = limits
         self._value_bytes_max = min(VALUE_BYTES_MAX, limits.value_bytes_max)
@@ -123,8 +124,11 @@ class Executor:
             suggested_ms = min(latest_ms - clock.skew_ms // 2, max(clock.wall_ms, register.last_issued_ms + 1))
             return Stale(command.request, suggested_ms)
         status, result = Status.CONDITION_FAILED, 0
-        if mutate.version in (ANY_VERSION, register.version):
+        if mutate.version in (ANY_VERSION, register.version) and mutate.revision in (ANY_VERSION, register.revision):
+            before = register.version, register.expires_ms
             status, result = _apply(mutate, register, clock, draw, self._value_bytes_max)
+            if self.has_revisions and register.version and (register.version, register.expires_ms) != before:
+                register.revision = draw() if mutate.operation == "touch" else register.version
         insort(receipts, prefix + _RESULT.pack(status, register.version, result))
         command.may_be_applied = True
         return _response(command, key, status, register.version, result)
@@ -154,7 +158,7 @@ def _response(command: Command, key: bytes, status: int, version: int, result: i
 def _apply(
     mutate: Mutate, register: Register, clock: HybridClock, draw: Callable[[], int], value_bytes_max: int
 ) -> tuple[Status, int]:
-    """Change the register, whose version meets the condition. Return the status and the result."""
+    """Change the register, which meets the condition. Return the status and the result."""
     exists, expires_ms = int(register.version > 0), _expires_ms(mutate, clock)
     if mutate.operation == "delete":
         register.clear()

@@ -29,6 +29,7 @@ from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import DISK_FULL, Found, OutcomeUnknown, Overloaded, QuorumNotMet, Refused, Stale
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.levels import REVISIONS_LEVEL
 from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVote
 from zdynamo.protocol.peer import DataAnswer, ReplicaRefused
 
@@ -100,6 +101,7 @@ class Proposer(Service):
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Give up all terms on a new layout, because votes count only under one layout number."""
         effects: list[Effect] = []
+        self._executor.has_revisions = placement.level >= REVISIONS_LEVEL
         for term in self._terms.values():
             term.adopt(placement)
         if before is None or before.layout == placement.layout:

@@ -6,12 +6,17 @@ fields are inside the sibling's value, so that no background job acts on a regis
 
 A *stamp* is `term << 20 | sequence`. Versions are drawn from the same sequence, so they increase even after a key is
 deleted and reaped.
+
+The version is also the fencing token, so a touch keeps it, and it is 0 for every absent state. The *revision* covers
+both cases: a touch draws a new one, and a tombstone keeps that of the deleted value. A key whose version and revision
+are unchanged has therefore not been written, unless it was absent and a tombstone has been reaped in between.
 """
 
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
 from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_stored, encode_record
 from zdynamo.errors import Malformed
@@ -36,6 +41,7 @@ class Register(Struct, array_like=True):
     receipts: list[Receipt] = []  # The results of recent write requests, sorted.
     content_type: str = ""
     value: bytes = b""
+    revision: Annotated[int, Meta(ge=0)] = 0  # Zero below `REVISIONS_LEVEL`.
 
     @property
     def term(self) -> int:
@@ -55,7 +61,7 @@ class Register(Struct, array_like=True):
         return 0 < self.expires_ms <= wall_ms
 
     def clear(self) -> None:
-        """Remove the value and keep the receipts."""
+        """Remove the value and keep the receipts and the revision."""
         self.version = self.written_ms = self.expires_ms = 0
         self.content_type, self.value = "", b""
 
@@ -101,5 +107,6 @@ def decode_register(encoded: bytes) -> Register:
 def encode_register(register: Register) -> bytes:
     """Encode a register as a record."""
     dot = (0, 0, register.stamp)
-    sibling = Sibling(dot, 0, 0, not register.version, "", _encoder.encode(register), b"")
+    fields = register if register.revision else astuple(register)[:-1]  # As release 0.3 stores it.
+    sibling = Sibling(dot, 0, 0, not register.version, "", _encoder.encode(fields), b"")
     return encode_record(Record(VersionVector((dot,)), (sibling,)))
