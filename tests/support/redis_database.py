@@ -13,6 +13,7 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, Get, Mutate, Topology
 from zdynamo.redis.commands import Operation, plan
+from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.executor import Database
 from zdynamo.redis.replies import CommandError
 from zdynamo.testkit.cluster import InProcessCluster
@@ -67,7 +68,9 @@ class Caller:
 
     def __init__(self, client: LoopClient, **options: Any) -> None:
         self.client, self.metrics = client, Metrics()
-        self.database = Database(client, metrics=self.metrics, **{"timeout_ms": TIMEOUT_MS, **options})
+        options = {"timeout_ms": TIMEOUT_MS, **options}
+        self.clock = ClusterClock(client, options["timeout_ms"])
+        self.database = Database(client, self.clock, metrics=self.metrics, **options)
 
     def submit(self, *commands: str, token: bytes = b"", number: int = 0, **options: Any) -> "asyncio.Future[Any]":
         """Submit the commands as one atomic job."""
@@ -102,6 +105,6 @@ async def caller_of(via: InProcessCluster | Relay | str, token: str = "", **opti
     async with client:
         caller = Caller(client, **options)
         await client.topology()
-        caller.database.now_ms()
-        await caller.database._context.clock.measured.wait()
+        while not caller.clock.is_confirmed():
+            await caller.clock.confirm()
         yield caller

@@ -67,6 +67,11 @@ def arity_error(name: str) -> CommandError:
     return CommandError(f"ERR wrong number of arguments for '{name}' command")
 
 
+def time_reply(time_us: int) -> Reply:
+    """Return the reply of TIME for a Unix time in microseconds."""
+    return [b"%d" % part for part in divmod(time_us, 1_000_000)]
+
+
 def check_arity(name: str, arity: int, count: int) -> None:
     """Raise CommandError unless `count`, which includes the name, fits the arity. A negative arity is a minimum."""
     if count != arity and not 0 < -arity <= count:

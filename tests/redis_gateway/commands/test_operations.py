@@ -7,7 +7,7 @@ import pytest
 from support.redis_requests import Episode
 
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
-from zdynamo.redis.commands import Entry, apply, plan
+from zdynamo.redis.commands import DELETED, Entry, apply, plan
 from zdynamo.redis.commands.entry import COLLECTION_BYTES_MAX
 from zdynamo.redis.replies import OK, CommandError, Error, SetReply
 from zdynamo.redis.values import stored_form
@@ -43,7 +43,7 @@ def test_a_write_sets_keeps_or_clears_the_expiry(command, expires_ms):
 
 @pytest.mark.parametrize("command", ["PEXPIRE k 0", "PEXPIREAT k 0", f"SET k v PXAT {NOW_MS}", "GETEX k EXAT 1"])
 def test_an_expiry_that_is_not_in_the_future_deletes_the_key(command):
-    assert run(Entry(b"1"), command)[0] is None
+    assert run(Entry(b"1"), command)[0] is DELETED
 
 
 @pytest.mark.parametrize(("left_ms", "seconds"), [(0, -2), (1, 0), (499, 0), (500, 1), (1499, 1), (1500, 2)])

@@ -74,6 +74,27 @@ async def test_a_batch_runs_again_after_a_conflict(relay: Relay, native: Client)
         assert caller.metrics.conflicts == 1
 
 
+@pytest.mark.parametrize("command", ["APPEND k w", "SET k w KEEPTTL", "EXPIRE k 200 GT"])
+@in_event_loop
+async def test_a_command_does_not_undo_a_concurrent_touch(relay: Relay, native: Client, command: str) -> None:
+    native.put("k", b"v", bucket="redis0", ttl_ms=100_000)
+    relay.before_first_write(lambda: native.touch("k", bucket="redis0", ttl_ms=10_000_000))
+
+    async with caller_of(relay) as caller:
+        assert (await caller.pipeline(command, "TTL k"))[1] > 9_000
+
+
+@pytest.mark.parametrize("first", ["SET k v", "RPUSH k v"])
+@in_event_loop
+async def test_a_batch_that_creates_and_deletes_a_key_breaks_a_condition(relay: Relay, first: str) -> None:
+    async with caller_of(relay) as caller:
+        absent = await caller.database.condition(b"", 0, b"k")
+
+        assert (await caller.pipeline("GET k", first, "EXISTS k", "DEL k"))[2:] == [1, 1]
+        assert await caller.submit("SET k mine", condition=absent) is None
+        assert await caller.call("EXISTS k") == 0
+
+
 @in_event_loop
 async def test_a_key_that_expires_before_the_write_is_not_revived(relay: Relay, native: Client) -> None:
     native.put("k", b"old", bucket="redis0", ttl_ms=3_600_000)
@@ -101,17 +122,17 @@ async def test_only_nodes_decide_that_a_key_has_expired(relay: Relay, native: Cl
 
 
 @in_event_loop
-async def test_a_version_is_a_condition_that_any_write_breaks(relay: Relay) -> None:
+async def test_any_write_breaks_a_condition(relay: Relay) -> None:
     async with caller_of(relay) as caller:
-        absent = await caller.database.version(b"", 0, b"k")
-        assert await caller.submit("SET k 1", version=absent) == [OK]
-        version = await caller.database.version(b"", 0, b"k")
+        absent = await caller.database.condition(b"", 0, b"k")
+        assert await caller.submit("SET k 1", condition=absent) == [OK]
+        present = await caller.database.condition(b"", 0, b"k")
 
         futures = [
-            caller.submit("GET k", version=absent),
+            caller.submit("GET k", condition=absent),
             caller.submit("SETNX k 2"),
-            caller.submit("GETSET k 1", version=version),
-            caller.submit("GETSET k 3", version=version),
+            caller.submit("GETSET k 1", condition=present),
+            caller.submit("GETSET k 3", condition=present),
             caller.submit("GET k"),
         ]
 
@@ -144,7 +165,7 @@ async def test_commands_fail_in_time_and_write_nothing_while_reads_get_no_respon
 
         assert await caller.pipeline("GET k", "APPEND k a", "GET k") == ["TRYAGAIN"] * 3
         with pytest.raises(CommandError, match="TRYAGAIN"):
-            await caller.database.version(b"", 0, b"k")
+            await caller.database.condition(b"", 0, b"k")
         assert set(relay.steps()) <= {"get"}
 
 
@@ -193,7 +214,7 @@ async def test_an_ordinary_or_missing_bucket_fails_with_the_fix(
 
     async with caller_of(cluster) as caller:
         futures = [caller.submit(command, number=number) for command in ["GET k", *WRITES]]
-        for attempt in (*futures, caller.database.version(b"", number, b"k")):
+        for attempt in (*futures, caller.database.condition(b"", number, b"k")):
             with pytest.raises(CommandError, match=f"ERR .* run zdynamo bucket create {bucket} --consistency"):
                 await attempt
         assert [await caller.call(command, number=number) for command in WRITES] == ["ERR"] * len(WRITES)

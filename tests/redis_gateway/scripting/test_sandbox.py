@@ -21,7 +21,7 @@ ALLOWED = """ARGV KEYS _G _VERSION assert cjson error getmetatable ipairs math n
 
 
 def run(source, *values, state=BEFORE, keys=(b"key",)):
-    return run_script(Call(parse_script(source.encode()), keys, values), state, NOW_MS)
+    return run_script(Call(parse_script(source.encode()), keys, values, time_us=NOW_MS * 1000 + 7), state, NOW_MS)
 
 
 def reply(source, *values):
@@ -96,10 +96,10 @@ def test_the_state_is_the_same_object_unless_the_script_wrote():
     assert run("return redis.call('SET', KEYS[1], 'before')")[0] is not BEFORE
 
 
-def test_time_and_expiry_use_the_time_of_the_batch():
+def test_expiry_uses_the_time_of_the_batch_and_time_that_of_the_call():
     state, time = run("redis.call('PEXPIRE', KEYS[1], 5) return redis.call('TIME')")
 
-    assert (state.expires_ms, time) == (NOW_MS + 5, [b"1700000000", b"250000"])
+    assert (state.expires_ms, time) == (NOW_MS + 5, [b"1700000000", b"250007"])
 
 
 @pytest.mark.parametrize(

@@ -155,7 +155,7 @@ async def test_an_outage_gives_one_error_per_command_and_never_nil() -> None:
             *errors, pong = await peer.replies()
             assert ([*map(code_of, errors)], pong) == (["TRYAGAIN"] * 4, PONG)
 
-            peer.send("MULTI", "GET a", "GET b", "EXEC")
+            peer.send("UNWATCH", "MULTI", "GET a", "GET b", "EXEC")
             assert code_of((await peer.replies())[-1]) == "TRYAGAIN"
             assert not peer.is_closed
 

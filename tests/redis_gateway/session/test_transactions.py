@@ -7,9 +7,11 @@ from structlog.testing import capture_logs
 from support.redis_gateway import RedisClient, RunningGateway, code_of, redis_gateway
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
+from zdynamo.core.settings import NodeLimits
 from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, Error
 from zdynamo.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
 from zdynamo.redis.session.keyless import PONG
+from zdynamo.redis.session.transactions import UNWATCHED
 from zdynamo.testkit.cluster import InProcessCluster
 
 ABORTED = Error(b"EXECABORT Transaction discarded because of previous errors.")
@@ -142,19 +144,69 @@ def test_a_block_after_watch_may_use_only_the_watched_key(
     assert client.call("EXISTS", key, f"{key}2") == 0
 
 
+@pytest.mark.parametrize(
+    ("lines", "is_aborted"),
+    [
+        (["GET {}"], True),
+        (["UNWATCH"], False),
+        (["MULTI", "DISCARD"], False),
+        (["MULTI", "EXEC"], False),
+        (["WATCH {}"], False),
+    ],
+)
+def test_a_failed_watch_aborts_the_next_block_unless_the_client_starts_over(
+    client: RedisClient, key: str, lines: list[str], is_aborted: bool
+) -> None:
+    client.call("WATCH", key, "other")
+    client.pipeline(*(line.format(key) for line in lines))
+
+    assert run_block(client, f"INCR {key}") == (UNWATCHED if is_aborted else [1])
+
+
 @in_event_loop
-async def test_a_failed_watch_aborts_only_a_block_that_was_already_sent(cluster: InProcessCluster, key: str) -> None:
-    block = ("MULTI", f"INCR {key}", "EXEC")
+async def test_a_watch_that_was_sent_before_the_failure_does_not_hide_it(cluster: InProcessCluster, key: str) -> None:
     async with unbound_server(cluster) as server:
         peer = Peer(server)
 
-        peer.send(f"WATCH {key} other", *block)
-        assert code_of((await peer.replies())[-1]) == "EXECABORT"
+        peer.send(f"WATCH {key}", "WATCH other", f"WATCH {key}", "MULTI", f"INCR {key}", "EXEC")
 
-        peer.send(f"WATCH {key} other")
+        assert (await peer.replies())[-1] == UNWATCHED
+
+
+@pytest.mark.parametrize("block", [["SET {} mine"], []])
+def test_exec_does_nothing_if_an_absent_key_was_created_and_deleted(
+    gateway: RunningGateway, client: RedisClient, key: str, block: list[str]
+) -> None:
+    client.call("WATCH", key)
+    with gateway.connect() as other:
+        other.pipeline(f"SET {key} theirs", f"DEL {key}")
+
+    assert run_block(client, *(line.format(key) for line in block)) == NULL_ARRAY
+
+
+def test_exec_does_nothing_after_a_native_touch(cluster: InProcessCluster, client: RedisClient, key: str) -> None:
+    client.pipeline(f"SET {key} old EX 100", f"WATCH {key}")
+    with cluster.client() as native:
+        native.touch(key, bucket="redis0", ttl_ms=200_000)
+
+    assert run_block(client, f"SET {key} mine") == NULL_ARRAY
+
+
+@pytest.mark.parametrize(("first", "expected"), [("DEL {}", NULL_ARRAY), ("SET {} 1", [2])])
+@in_event_loop
+async def test_the_watch_of_an_absent_key_ends_before_nodes_forget_a_deletion(
+    cluster: InProcessCluster, key: str, first: str, expected: object
+) -> None:
+    async with unbound_server(cluster) as server:
+        peer = Peer(server)
+        peer.send(first.format(key), f"WATCH {key}")
         await peer.replies()
-        peer.send(*block)
-        assert await peer.replies() == [OK, QUEUED, [1]]
+        session = peer.pipeline.session
+        session.watch = session.watch._replace(began_at_ms=session.watch.began_at_ms - NodeLimits().receipt_ms + 5_000)
+
+        peer.send("MULTI", f"INCR {key}", "EXEC")
+
+        assert (await peer.replies())[-1] == expected
 
 
 def test_multi_key_blocks_are_counted_and_the_first_is_logged(cluster: InProcessCluster) -> None:

@@ -1,7 +1,19 @@
 """The data commands of Redis 7.0, as pure functions of one key."""
 
-from zdynamo.redis.commands.entry import Arguments, Entry, State, type_name
+from zdynamo.redis.commands.entry import DELETED, Arguments, Entry, State, type_name
 from zdynamo.redis.commands.operations import Operation, Plan, apply, plan
 from zdynamo.redis.commands.table import COMMANDS, Command
 
-__all__ = ["COMMANDS", "Arguments", "Command", "Entry", "Operation", "Plan", "State", "apply", "plan", "type_name"]
+__all__ = [
+    "COMMANDS",
+    "DELETED",
+    "Arguments",
+    "Command",
+    "Entry",
+    "Operation",
+    "Plan",
+    "State",
+    "apply",
+    "plan",
+    "type_name",
+]

@@ -27,6 +27,10 @@ class Entry(Struct, frozen=True):
     packed: bytes | None = None  # The stored bytes, if `value` is only their rendering as text.
 
 
+# The state after a command has deleted the key. Like any expired entry, it counts as absent. Unlike None, it shows that
+# commands which create and then delete a key have written.
+DELETED = Entry(b"", expires_ms=1)
+
 State: TypeAlias = Entry | None
 Arguments: TypeAlias = Sequence[bytes]  # A whole request, starting with the name of the command.
 Result: TypeAlias = tuple[State, Reply]

@@ -33,6 +33,14 @@ class TimeFormat(Struct, frozen=True):
 EX, PX = TimeFormat(1000, is_relative=True), TimeFormat(1, is_relative=True)
 EXAT, PXAT = TimeFormat(1000, is_relative=False), TimeFormat(1, is_relative=False)
 TIME_OPTIONS = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
+_TIMED_COMMANDS = {b"expire", b"pexpire", b"expireat", b"pexpireat", b"ttl", b"pttl", b"setex", b"psetex"}
+
+
+def uses_clock(arguments: Arguments) -> bool:
+    """Return True if the effect or the reply of a data command depends on the current time."""
+    name = arguments[0].lower()
+    options = arguments[3:] if name == b"set" else arguments[2:] if name == b"getex" else ()
+    return name in _TIMED_COMMANDS or any(word.lower() in TIME_OPTIONS for word in options)
 
 
 def expiring_at(entry: Entry, time_ms: int) -> Entry:

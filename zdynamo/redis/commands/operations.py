@@ -5,7 +5,7 @@ from operator import itemgetter
 
 from msgspec import Struct
 
-from zdynamo.redis.commands.entry import Arguments, Result, State, check_size
+from zdynamo.redis.commands.entry import DELETED, Arguments, Result, State, check_size
 from zdynamo.redis.commands.table import COMMANDS, Command
 from zdynamo.redis.replies import CommandError, Error, Reply, check_arity
 
@@ -61,7 +61,8 @@ def _operation(command: Command, arguments: Arguments) -> Operation:
 def apply(operation: Operation, state: State, now_ms: int) -> Result:
     """Return the new state and the reply. The state is the same object if and only if the command wrote nothing.
 
-    An entry that has expired by `now_ms` counts as absent. A command that fails writes nothing and returns an `Error`.
+    An entry that has expired by `now_ms` counts as absent, and a deletion results in `DELETED`. A command that fails
+    writes nothing and returns an `Error`.
     """
     arguments = operation.arguments
     before = _unless_expired(state, now_ms)
@@ -73,7 +74,7 @@ def apply(operation: Operation, state: State, now_ms: int) -> Result:
             check_size(after.value, before)
     except CommandError as error:
         return state, error.reply
-    return _unless_expired(after, now_ms), reply
+    return _unless_expired(after, now_ms) or DELETED, reply
 
 
 def _unless_expired(state: State, now_ms: int) -> State:

@@ -15,7 +15,7 @@ from zdynamo.redis.database.failures import check_write_right
 from zdynamo.redis.database.hot_keys import HotKeys
 from zdynamo.redis.database.key_queue import JOB_OPERATIONS_MAX, Context, Job, KeyQueue, RunBatch
 from zdynamo.redis.database.keyspace import Keyspace
-from zdynamo.redis.database.requests import Target
+from zdynamo.redis.database.requests import Condition, Target
 from zdynamo.redis.replies import CommandError, Reply
 from zdynamo.system import monotonic
 
@@ -31,22 +31,27 @@ class Database:
     """
 
     def __init__(
-        self, client: LoopClient, *, timeout_ms: int, metrics: Metrics, run_batch: RunBatch = apply_in_turns
+        self,
+        client: LoopClient,
+        clock: ClusterClock,
+        *,
+        timeout_ms: int,
+        metrics: Metrics,
+        run_batch: RunBatch = apply_in_turns,
     ) -> None:
         """Create the databases. `run_batch` applies the batches that contain scripts or long jobs."""
-        clock = ClusterClock(client, timeout_ms // 3)  # The first commands wait for the first measurement.
         self._context = Context(client, timeout_ms, metrics, run_batch, clock, HotKeys(), {})
 
     def execute(
-        self, token: bytes, number: int, operations: Sequence[Operation], *, version: int | None = None
+        self, token: bytes, number: int, operations: Sequence[Operation], *, condition: Condition | None = None
     ) -> "asyncio.Future[list[Reply] | None]":
         """Apply operations on one key atomically, after those that this token has already submitted for the key.
 
         The future completes within the timeout. Its result is one reply per operation, or None if the key does not
-        have the required `version`. Cancelling the future does not withdraw the operations.
+        meet the `condition`. Cancelling the future does not withdraw the operations.
         """
         context, now_ms = self._context, monotonic.now_ms()
-        job = Job(operations, version, asyncio.get_running_loop().create_future(), now_ms + context.timeout_ms)
+        job = Job(operations, condition, asyncio.get_running_loop().create_future(), now_ms + context.timeout_ms)
         for operation in operations:
             is_script = type(operation) is not Operation
             job.writes |= operation.writes or is_script
@@ -70,13 +75,13 @@ class Database:
             job.finish(CommandError(QUEUE_FULL))
         return job.future
 
-    def version(self, token: bytes, number: int, key: bytes) -> "asyncio.Future[int]":
-        """Read a key's version, without waiting for queued operations. An absent key always has version 0."""
+    def condition(self, token: bytes, number: int, key: bytes) -> "asyncio.Future[Condition]":
+        """Read a key without waiting for queued operations, and return the condition that it is unchanged."""
         target = Target(token, bucket_of(number), key)
-        future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Condition] = asyncio.get_running_loop().create_future()
 
         def on_read(outcome: Outcome) -> None:
-            complete(future, target.version_in, outcome)
+            complete(future, target.condition_in, outcome)
 
         self._context.client.send(target.read(), self._context.timeout_ms, on_read)
         return future
@@ -84,8 +89,3 @@ class Database:
     async def keyspace(self, token: bytes, number: int, arguments: Arguments) -> Reply:
         """Run SCAN, KEYS, DBSIZE, FLUSHDB or FLUSHALL. The timeout applies to each page of keys."""
         return await Keyspace(self._context.client, token, self._context.timeout_ms).run(number, arguments)
-
-    def now_ms(self) -> int:
-        """Return the cluster's Unix time."""
-        self._context.clock.refresh(monotonic.now_ms())
-        return self._context.clock.now_ms()

@@ -21,12 +21,13 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.protocol.client import ConditionFailed, Get, Mutate, Mutated, WrongType
 from zdynamo.redis.commands import Operation, State, type_name
+from zdynamo.redis.commands.expiry import uses_clock
 from zdynamo.redis.database.batches import apply_all
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, unknown
 from zdynamo.redis.database.hot_keys import HotKeys
 from zdynamo.redis.database.native import native_write
-from zdynamo.redis.database.requests import Target, state_in
+from zdynamo.redis.database.requests import Condition, Target, state_in
 from zdynamo.redis.replies import CommandError, Reply
 from zdynamo.system import monotonic
 
@@ -37,6 +38,7 @@ JOB_OPERATIONS_MAX = 16  # A longer job is applied by `RunBatch`, which does not
 BACKOFF_MS_MAX = 100
 WRITE_RESERVE = 0.1  # With less than this fraction of its time left, a write fails rather than risk an unknown outcome.
 TIMED_OUT = "TRYAGAIN the command timed out before it could be written: the key is contended or the cluster is slow"
+NO_TIME = "TRYAGAIN the command needs the time, but the gateway has reached no node with a confirmed clock"
 TOO_SLOW = "TRYAGAIN the script or MULTI block timed out, and wrote nothing: do less work in each script or block"
 
 RunBatch = Callable[[State, Sequence[Any], int], Awaitable[tuple[State, Sequence[Reply]]]]
@@ -48,7 +50,7 @@ class Job(Struct, eq=False):
     """Operations that take effect atomically: one command, or the commands of a MULTI block for one key."""
 
     operations: Sequence[Operation]
-    version: int | None  # If set, the job runs only if the key has this version.
+    condition: Condition | None  # If set, the job runs only if the key is unchanged.
     future: "asyncio.Future[list[Reply] | None]"
     due_ms: int
     writes: bool = False
@@ -155,14 +157,17 @@ class KeyQueue:
     def _attempt(self) -> Steps:
         """Try to execute the batch. Jobs that remain unfinished return to the queue."""
         context, batch = self._context, self._batch
-        if not context.clock.measured.is_set():
-            _result_of((yield context.clock.measured.wait()), TIMED_OUT)
+        if not context.clock.is_confirmed() and (timed := [job for job in batch if _needs_time(job)]):
+            yield context.clock.confirm()
+            for job in () if context.clock.is_confirmed() else timed:
+                job.finish(CommandError(NO_TIME))
+            return
         if any([job.writes for job in batch]):  # noqa: C419 - faster
             now_ms = context.clock.now_ms()
             if not self._conflicts and (delay_ms := context.hot_keys.delay_ms(self._hash(), now_ms)):
                 yield delay_ms
                 return
-            is_plain = all([job.version is None and not job.is_slow for job in batch])  # noqa: C419 - faster
+            is_plain = all([job.condition is None and not job.is_slow for job in batch])  # noqa: C419 - faster
             if is_plain and (native := native_write(self._target, _operations_of(batch), now_ms)):
                 outcome = yield from self._write(native.request)
                 if isinstance(outcome, Mutated | ConditionFailed):
@@ -173,18 +178,18 @@ class KeyQueue:
 
     def _read_and_write(self) -> Steps:
         outcome = yield self._target.read()
-        version, state = self._target.version_in(outcome), state_in(outcome)
+        current, state = self._target.condition_in(outcome), state_in(outcome)
         now_ms = self._context.clock.now_ms()
         if state is not None and state.expires_ms:  # Only nodes expire a key, so that all gateways agree.
             now_ms = min(now_ms, state.expires_ms - 1)
         copied_bytes = len(outcome.siblings[0].value) if _copies_value(self._batch, state) else 0
-        jobs = _finish_reads(_limit_work(self._batch, copied_bytes), state, version, now_ms)
+        jobs = _finish_reads(_limit_work(self._batch, copied_bytes), state, current, now_ms)
         if not jobs:
             return
         if any(job.is_slow for job in jobs):
             task = yield self._context.run_batch(state, _operations_of(jobs), now_ms)
             try:
-                after, replies = _result_of(task, TOO_SLOW)
+                after, replies = _result_of(task)
             except CommandError as failure:
                 return _fail_slow_jobs(jobs, failure)
         else:
@@ -192,7 +197,7 @@ class KeyQueue:
         if after is not state:
             if self._is_overdue(jobs[0], monotonic.now_ms()):  # The job fails when it returns to the queue.
                 return
-            outcome = yield from self._write(self._target.write(after, version))
+            outcome = yield from self._write(self._target.write(after, *current))
             if isinstance(outcome, ConditionFailed):
                 return (yield from self._back_off())
             if not isinstance(outcome, Mutated):
@@ -222,14 +227,18 @@ class KeyQueue:
         return hash((self._target.bucket, self._target.key))
 
 
+def _needs_time(job: Job) -> bool:
+    return job.scripts > 0 or any(uses_clock(operation.arguments) for operation in job.operations)
+
+
 def _operations_of(jobs: list[Job]) -> list[Operation]:
     return [operation for job in jobs for operation in job.operations]
 
 
-def _result_of(task: "asyncio.Future[Any]", timeout_error: str) -> Any:
-    """Return the result of a step that was awaited. Raises: CommandError if it did not complete."""
+def _result_of(task: "asyncio.Future[Any]") -> Any:
+    """Return the result of a slow batch. Raises: CommandError if it did not complete."""
     if task.cancelled() or isinstance(task.exception(), TimeoutError):
-        raise CommandError(timeout_error)
+        raise CommandError(TOO_SLOW)
     return task.result()
 
 
@@ -254,13 +263,13 @@ def _limit_work(batch: list[Job], value_bytes: int) -> list[Job]:
     return batch
 
 
-def _finish_reads(batch: list[Job], state: State, version: int, now_ms: int) -> list[Job]:
+def _finish_reads(batch: list[Job], state: State, current: Condition, now_ms: int) -> list[Job]:
     """Finish the leading quick jobs that need no write. Return the following jobs that can share one write."""
     jobs: list[Job] = []
     for job in batch:
-        if jobs and job.version is not None:  # Its condition depends on whether the earlier jobs write.
+        if jobs and job.condition is not None:  # Its condition depends on whether the earlier jobs write.
             break
-        if job.version not in (None, version):
+        if job.condition not in (None, current):
             job.finish(None)
         elif jobs or job.writes or job.is_slow:
             jobs.append(job)

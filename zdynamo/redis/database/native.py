@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from zdynamo.protocol.client import ANY_VERSION, ConditionFailed, Mutate, Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
-from zdynamo.redis.commands import Entry, Operation, apply
+from zdynamo.redis.commands import DELETED, Entry, Operation, apply
 from zdynamo.redis.database.batches import apply_all
 from zdynamo.redis.database.requests import Target
 from zdynamo.redis.replies import OK, Reply
@@ -52,7 +52,7 @@ def _overwrite(target: Target, operations: Sequence[Operation], now_ms: int) -> 
 def _create(target: Target, operation: Operation, now_ms: int) -> NativeWrite | None:
     """Store a value if the key is absent. The reply for an existing key does not depend on its value."""
     state, created = apply(operation, None, now_ms)
-    if state is None:
+    if state is None or state is DELETED:
         return None
     return NativeWrite(
         target.write(state, 0),

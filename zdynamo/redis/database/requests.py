@@ -1,17 +1,26 @@
 """Builds the requests that read and write the state of one key."""
 
+from typing import NamedTuple
+
 from msgspec import Struct
 
 from zdynamo.client.api.validation import BY_BUCKET, UNSENT
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.connection import ANONYMOUS
-from zdynamo.protocol.client import Absent, Found, Get, Mutate
+from zdynamo.protocol.client import ANY_VERSION, Absent, Found, Get, Mutate
 from zdynamo.protocol.linearizable import version_in
-from zdynamo.redis.commands import State
+from zdynamo.redis.commands import DELETED, State
 from zdynamo.redis.database.failures import error_in, read_failure_of, unusable_bucket
 from zdynamo.redis.values import entry_of, stored_form
 
 NO_EXPIRY = 0  # As in Redis, a key expires only if a command says so. The bucket's default TTL does not apply.
+
+
+class Condition(NamedTuple):
+    """Identifies the state that a read found. Any write changes it, including a native touch."""
+
+    version: int  # Zero if the key is absent.
+    revision: int
 
 
 class Target(Struct, frozen=True):
@@ -24,17 +33,20 @@ class Target(Struct, frozen=True):
     def read(self) -> Get:
         return Get(UNSENT, "", 0, self.bucket, self.key, token=self.token or ANONYMOUS)
 
-    def write(self, state: State, version: int) -> Mutate:
-        """Build the request that stores a state if the key has this version, which may be `ANY_VERSION`."""
+    def write(self, state: State, version: int, revision: int = ANY_VERSION) -> Mutate:
+        """Build the request that stores a state if the key has this version and revision, each maybe `ANY_VERSION`.
+
+        Deleting an absent key would not abort a WATCH. Unless the key exists, `DELETED` is stored as an expired value.
+        """
         token = self.token or ANONYMOUS
-        if state is None:
-            return Mutate(UNSENT, "", 0, self.bucket, self.key, "delete", 0, version, token=token)
+        if state is None or (version > 0 and state == DELETED):
+            return Mutate(UNSENT, "", 0, self.bucket, self.key, "delete", 0, version, token=token, revision=revision)
         content_type, value = stored_form(state)
         expires_ms = state.expires_ms
         ttl_ms = BY_BUCKET if expires_ms else NO_EXPIRY  # Nodes refuse a TTL together with an expiry time.
         return Mutate(
             UNSENT, "", 0, self.bucket, self.key, "put", 0, version, value, content_type, 0, ttl_ms, expires_ms,
-            token=token,
+            token=token, revision=revision,
         )  # fmt: skip
 
     def increment(self, by: int) -> Mutate:
@@ -49,6 +61,12 @@ class Target(Struct, frozen=True):
         if version is None:
             raise unusable_bucket(self.bucket)
         return version
+
+    def condition_in(self, outcome: Outcome) -> Condition:
+        """Return the condition that the key is still as a read found it. Raises: CommandError, as `version_in` does."""
+        version = self.version_in(outcome)
+        assert isinstance(outcome, Found | Absent)
+        return Condition(version, outcome.revision)
 
 
 def state_in(outcome: Outcome) -> State:

@@ -26,6 +26,7 @@ class Call(Struct, frozen=True, array_like=True):
     keys: Arguments = ()  # All the same key.
     values: Arguments = ()  # ARGV.
     only_compiles: bool = False  # If true, the script does not run, and the reply is None or its syntax error.
+    time_us: int = 0  # The Unix time that TIME returns.
 
 
 class Request(Struct, frozen=True, array_like=True):
@@ -33,7 +34,7 @@ class Request(Struct, frozen=True, array_like=True):
 
     state: bytes
     calls: list[Call]
-    now_ms: int  # Unix time.
+    now_ms: int  # The Unix time from which TTLs count.
     due_ms: int  # Monotonic time. The gateway no longer waits after this, so no call starts later.
 
 

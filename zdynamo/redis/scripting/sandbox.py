@@ -11,7 +11,7 @@ from lupa.lua51 import LuaMemoryError, LuaRuntime
 
 from zdynamo.redis.commands import COMMANDS, State, apply, plan
 from zdynamo.redis.commands.entry import Result
-from zdynamo.redis.replies import CommandError, Error, Reply, check_arity
+from zdynamo.redis.replies import CommandError, Error, Reply, check_arity, time_reply
 from zdynamo.redis.scripting.conversion import ReplyBuilder, error_of, lua_form
 from zdynamo.redis.scripting.messages import Call
 from zdynamo.redis.scripting.source import sha_of
@@ -138,7 +138,7 @@ class _Execution:
         if name == b"time":
             if argument_count != 1:
                 raise CommandError(WRONG_ARITY)
-            return [b"%d" % (self._now_ms // 1000), b"%d" % (self._now_ms % 1000 * 1000)]
+            return time_reply(self._call.time_us)
         if name in _KEYSPACE_COMMANDS:
             self._abort(
                 f"ERR the script wrote nothing, because {name.upper().decode()} uses all keys: send it separately"

@@ -1,8 +1,10 @@
 """EVAL, EVALSHA and SCRIPT. A script is a function of one key's state, so it can run again after a conflict."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import groupby
+
+from msgspec.structs import replace
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
@@ -12,6 +14,7 @@ from zdynamo.redis.commands.integers import parse_integer
 from zdynamo.redis.commands.operations import EMPTY_KEY
 from zdynamo.redis.database.batches import apply_in_turns
 from zdynamo.redis.database.buckets import META_BUCKET, bucket_of
+from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.failures import check_write_right
 from zdynamo.redis.replies import OK, CommandError, Error, Reply
 from zdynamo.redis.scripting.messages import Call
@@ -25,6 +28,8 @@ NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 SEVERAL_KEYS = "CROSSSLOT a script can use only one key: keep related data in one hash"
 TIMED_OUT = "TRYAGAIN the script timed out, and wrote nothing: other scripts are slow or too many"
 
+_TIME_SCRIPT = parse_script(b"return redis.call('TIME')")
+
 
 class ScriptOperation(Operation, frozen=True):
     """A script on one key, which only `Scripts.run_batch` can apply."""
@@ -35,11 +40,11 @@ class ScriptOperation(Operation, frozen=True):
 class Scripts:
     """The script commands of one gateway process. Methods raise CommandError, and expect a request of a valid arity."""
 
-    def __init__(self, client: LoopClient, settings: RedisSettings, log: ProcessLog, now_ms: Callable[[], int]) -> None:
-        """Create the commands without starting a process. `now_ms` returns the cluster's Unix time."""
+    def __init__(self, client: LoopClient, settings: RedisSettings, log: ProcessLog, clock: ClusterClock) -> None:
+        """Create the commands without starting a process."""
         self._client = client
         self._settings = settings
-        self._now_ms = now_ms
+        self._clock = clock
         self._store = ScriptStore(client, settings.timeout_ms)
         self._process = LuaProcess(log, timeout_ms=settings.timeout_ms)
 
@@ -61,6 +66,7 @@ class Scripts:
             script = await self._compile(arguments[1])
         if keys:
             return _plan_of(script, keys, arguments)
+        await self._clock.confirm()
         reply = await self._run_keyless(Call(script, values=arguments[3:]))
         return Plan((), lambda replies: reply)
 
@@ -70,7 +76,7 @@ class Scripts:
         for _, group in groupby(operations, type):
             adjacent = list(group)
             if calls := [each.call for each in adjacent if isinstance(each, ScriptOperation)]:
-                state, new_replies = await self._process.run(state, calls, now_ms)
+                state, new_replies = await self._run(state, calls, now_ms)
             else:
                 state, new_replies = await apply_in_turns(state, adjacent, now_ms)
             replies += new_replies
@@ -83,7 +89,7 @@ class Scripts:
         if subcommand == b"load":
             check_write_right(self._client, token, META_BUCKET)
             script = await self._compile(arguments[2])
-            await self._store.save(token, arguments[2], self._now_ms())
+            await self._store.save(token, arguments[2])
             return script.sha
         words = [word.lower() for word in arguments[2:]]
         if subcommand == b"exists":
@@ -132,10 +138,21 @@ class Scripts:
     async def _run_keyless(self, call: Call) -> Reply:
         try:
             async with asyncio.timeout(self._settings.timeout_ms / 1000):
-                _, (reply,) = await self._process.run(None, [call], self._now_ms())
+                _, (reply,) = await self._run(None, [call], self._clock.now_ms())
         except TimeoutError:
             raise CommandError(TIMED_OUT) from None
         return reply
+
+    async def _run(self, state: State, calls: list[Call], now_ms: int) -> tuple[State, list[Reply]]:
+        """Apply the calls, each with its own TIME."""
+        times_us = self._clock.draw_us(len(calls))
+        timed = [replace(call, time_us=time_us) for call, time_us in zip(calls, times_us, strict=True)]
+        return await self._process.run(state, timed, now_ms)
+
+
+def time_plan(key: bytes) -> Plan:
+    """Plan TIME as a script, so that it runs in order with the scripts on a key."""
+    return _plan_of(_TIME_SCRIPT, (key,), (b"time",))
 
 
 def _is_evalsha(arguments: Arguments) -> bool:

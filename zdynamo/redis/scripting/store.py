@@ -3,6 +3,8 @@
 import re
 from collections import OrderedDict
 
+from msgspec.structs import replace
+
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import ANY_VERSION, Found, Mutated
 from zdynamo.redis.commands import Arguments, Entry
@@ -37,10 +39,10 @@ class ScriptStore:
         if len(self._cache) > CACHED_MAX:
             self._cache.popitem(last=False)
 
-    async def save(self, token: bytes, source: bytes, now_ms: int) -> None:
+    async def save(self, token: bytes, source: bytes) -> None:
         """Store a script for all gateways, or renew its expiry."""
-        request = Target(token, META_BUCKET, sha_of(source)).write(Entry(source, now_ms + STORED_MS), ANY_VERSION)
-        (outcome,) = await self._keyspace(token).ask([request])
+        request = Target(token, META_BUCKET, sha_of(source)).write(Entry(source), ANY_VERSION)
+        (outcome,) = await self._keyspace(token).ask([replace(request, ttl_ms=STORED_MS)])
         if not isinstance(outcome, Mutated):
             raise failure_of(error_in(outcome))
 

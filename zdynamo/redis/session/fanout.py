@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Sequence
 
 from zdynamo.redis.commands import Operation, Plan
+from zdynamo.redis.database.requests import Condition
 from zdynamo.redis.replies import NULL_ARRAY, CommandError, Error, Reply
 from zdynamo.redis.resp import REPLY_BYTES_MAX, ReplyTooLarge, encode
 from zdynamo.redis.session.state import Session
@@ -26,17 +27,17 @@ class Fanout:
     """
 
     __slots__ = (
-        "_failure", "_operations", "_plan", "_replies", "_session", "_version", "_writers", "reply_bytes",
+        "_condition", "_failure", "_operations", "_plan", "_replies", "_session", "_writers", "reply_bytes",
         "running", "unsent",
     )  # fmt: skip
 
-    def __init__(self, session: Session, plan: Plan, version: int | None) -> None:
+    def __init__(self, session: Session, plan: Plan, condition: Condition | None) -> None:
         """Group the operations. Raises: CommandError if a key is so long that only other keys would be written."""
         self._session = session
         self._plan = plan
         self._operations = operations = plan.operations
-        self._version = version
-        self._replies: list[Reply] | None = [None] * len(operations)  # None if the version differed.
+        self._condition = condition
+        self._replies: list[Reply] | None = [None] * len(operations)  # None if the condition failed.
         self._failure: Error | None = None
         self._writers = 0  # The groups that may have written.
         self.reply_bytes = 0  # The size of the replies so far, if there are several groups.
@@ -57,7 +58,7 @@ class Fanout:
         """Submit the next group. The caller passes both results to `on_result` when the future is done."""
         session, group = self._session, self.unsent.pop()
         operations = [self._operations[position] for position in group]
-        future = session.gateway.database.execute(session.token, session.number, operations, version=self._version)
+        future = session.gateway.database.execute(session.token, session.number, operations, condition=self._condition)
         self.running += 1
         self._writers += self._group_writes(group)
         return group, future

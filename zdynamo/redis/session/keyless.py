@@ -13,7 +13,7 @@ from zdynamo.redis.commands.integers import parse_integer
 from zdynamo.redis.commands.patterns import matches
 from zdynamo.redis.database.buckets import DATABASES
 from zdynamo.redis.database.failures import failure_of
-from zdynamo.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, Status, Verbatim, arity_error
+from zdynamo.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, Status, Verbatim, arity_error, time_reply
 from zdynamo.redis.session.state import Gateway, Session
 from zdynamo.security.tokens import credentials_of
 
@@ -58,10 +58,10 @@ def echo(session: Session, arguments: Arguments) -> Reply:
     return arguments[1]
 
 
-def current_time(session: Session, arguments: Arguments) -> Reply:
+async def current_time(session: Session, arguments: Arguments) -> Reply:
     """Return the cluster's time, which decides when keys expire."""
-    seconds, milliseconds = divmod(session.gateway.database.now_ms(), 1000)
-    return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
+    await session.gateway.clock.confirm()
+    return time_reply(session.gateway.clock.draw_us()[0])
 
 
 def select(session: Session, arguments: Arguments) -> Reply:

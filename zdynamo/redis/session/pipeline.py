@@ -29,7 +29,6 @@ TURN_REQUESTS_MAX = 512  # After this many requests, other connections get a tur
 STALE = Error(b"TRYAGAIN the gateway was paused, so the command may be stale: send it again")
 SHUTTING_DOWN = Error(b"TRYAGAIN the gateway is shutting down: reconnect")
 NO_MEMORY = Error(b"TRYAGAIN too many large requests and replies are in progress: try again later")
-UNWATCHED = Error(b"EXECABORT Transaction discarded because the preceding WATCH failed.")
 INTERNAL_ERROR = Error(b"UNKNOWN internal error: see the gateway's log")
 CONTROLS: dict[bytes, Callable[[Session, Arguments], Step]] = {
     b"multi": transactions.multi,
@@ -176,8 +175,6 @@ class Pipeline:
             job.name, step = _dispatch(self.session, arguments)
             if block is not None and job.name == b"exec":
                 self._resize(job, block.buffered_bytes)
-                if offset < self._unwatched_until:
-                    step, self._unwatched_until = UNWATCHED, 0
             self._take(job, step)
         except Exception as error:
             self._on_exception(job, error)
@@ -187,7 +184,7 @@ class Pipeline:
         if isinstance(step, Plan):
             job.fanout, self._sending = Fanout(self.session, step, None), job
         elif isinstance(step, Conditional):
-            job.fanout, self._sending = Fanout(self.session, step.plan, step.version), job
+            job.fanout, self._sending = Fanout(self.session, step.plan, step.condition), job
         elif isinstance(step, Barrier):
             job.barrier, self._blocker = step, job
         elif isinstance(step, Hangup):
@@ -303,8 +300,11 @@ class Pipeline:
             self._sending = None
         if job.name:
             self._gateway.metrics.command(job.name, outcome_of(reply.text) if isinstance(reply, Error) else "ok")
-        if job.name == b"watch" and isinstance(reply, Error) and self.session.block is None:
-            self._unwatched_until = self.parser.received_bytes
+        if job.name == b"watch" and self.session.has_failed_watch:
+            if isinstance(reply, Error):
+                self._unwatched_until = self.parser.received_bytes
+            elif job.offset >= self._unwatched_until:  # The client has started over.
+                self.session.has_failed_watch = False
 
     def _has_large_backlog(self, job: Job) -> bool:
         return len(self.output) + self._jobs_bytes - job.size >= SMALL_BYTES_MAX

@@ -13,7 +13,9 @@ from zdynamo.gateway.server import limit_connections
 from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.redis.commands import Arguments
+from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.executor import Database
+from zdynamo.redis.database.requests import Condition
 from zdynamo.redis.isolation import IsolationMonitor
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES
 from zdynamo.redis.scripting.scripts import Scripts
@@ -31,9 +33,10 @@ class Gateway:
         self.metrics = metrics
         self.log = log
         self.tokens = TokenVerifier(client)
-        self.scripts = Scripts(client, settings, log, self._now_ms)
+        self.clock = ClusterClock(client, settings.timeout_ms)
+        self.scripts = Scripts(client, settings, log, self.clock)
         self.database = Database(
-            client, timeout_ms=settings.timeout_ms, metrics=metrics, run_batch=self.scripts.run_batch
+            client, self.clock, timeout_ms=settings.timeout_ms, metrics=metrics, run_batch=self.scripts.run_batch
         )
         self.isolation = IsolationMonitor(client, settings.timeout_ms)
         self.stalls = StallDetector()
@@ -43,9 +46,6 @@ class Gateway:
         self.started_at_s = time.monotonic()
         self.unsupported_logged_at_s: dict[bytes, float] = {}
         self.has_logged_multi_key_block = False
-
-    def _now_ms(self) -> int:
-        return self.database.now_ms()
 
     async def close(self) -> None:
         await self.scripts.close()
@@ -67,11 +67,12 @@ class Block:
 
 
 class Watch(NamedTuple):
-    """A watched key, and its version at the time of WATCH."""
+    """A watched key, and its state at the time of WATCH."""
 
     number: int
     key: bytes
-    version: int
+    condition: Condition
+    began_at_ms: int  # Monotonic time.
 
 
 @dataclass(slots=True)
@@ -87,3 +88,7 @@ class Session:
     name: bytes = b""
     block: Block | None = None
     watch: Watch | None = None
+    has_failed_watch: bool = False  # The client may rely on a condition that does not exist, so EXEC fails.
+
+    def unwatch(self) -> None:
+        self.watch, self.has_failed_watch = None, False

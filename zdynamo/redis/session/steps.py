@@ -6,15 +6,16 @@ from typing import Any, TypeAlias, final
 from msgspec import Struct
 
 from zdynamo.redis.commands import Plan
+from zdynamo.redis.database.requests import Condition
 from zdynamo.redis.replies import Reply
 
 
 @final
 class Conditional(Struct, frozen=True):
-    """A plan for one key that runs only if the key has this version. Otherwise the reply is a null array."""
+    """A plan for one key that runs only if the key is unchanged. Otherwise the reply is a null array."""
 
     plan: Plan
-    version: int
+    condition: Condition
 
 
 @final

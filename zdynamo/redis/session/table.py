@@ -52,7 +52,7 @@ async def _script(session: Session, arguments: Arguments) -> Reply:
 
 
 def _unwatch(session: Session, arguments: Arguments) -> Reply:
-    session.watch = None
+    session.unwatch()
     return OK
 
 

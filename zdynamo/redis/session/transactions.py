@@ -1,4 +1,4 @@
-"""MULTI blocks and WATCH. A block is atomic for each key, and can be conditional on the version of one key."""
+"""MULTI blocks and WATCH. A block is atomic for each key, and can require that one key is unchanged."""
 
 from collections.abc import Coroutine, Sequence
 from functools import partial
@@ -9,10 +9,15 @@ from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
 from zdynamo.redis.commands.operations import EMPTY_KEY
 from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, CommandError, Error, Reply
 from zdynamo.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
+from zdynamo.redis.scripting.scripts import ScriptOperation, time_plan
 from zdynamo.redis.session.state import Block, Gateway, Session, Watch
 from zdynamo.redis.session.steps import Barrier, Conditional, Step
 from zdynamo.redis.session.table import Kind, Row, find_row
+from zdynamo.system import monotonic
 
+# Nodes remember a deletion for a minute (`NodeLimits.receipt_ms`), so an older watch of an absent key counts as broken.
+ABSENT_WATCH_MS = 50_000
+UNWATCHED = Error(b"EXECABORT Transaction discarded because the preceding WATCH failed.")
 STRICT = "CROSSSLOT redis.strict forbids {} with several keys, which is not atomic: use one key at a time"
 
 
@@ -26,7 +31,7 @@ def multi(session: Session, arguments: Arguments) -> Step:
 def discard(session: Session, arguments: Arguments) -> Step:
     if session.block is None:
         return Error(b"ERR DISCARD without MULTI")
-    session.block = session.watch = None
+    _end_block(session)
     return OK
 
 
@@ -37,14 +42,24 @@ def watch(session: Session, arguments: Arguments) -> Step:
 
 
 async def _watch(session: Session, keys: set[bytes]) -> Reply:
+    try:
+        session.watch = await _begin_watch(session, keys)
+    except Exception:
+        session.has_failed_watch = True
+        raise
+    return OK
+
+
+async def _begin_watch(session: Session, keys: set[bytes]) -> Watch:
     key, number, watched = keys.pop(), session.number, session.watch
     if keys or (watched and (watched.number, watched.key) != (number, key)):
         raise CommandError("CROSSSLOT a connection can watch only one key: keep related data in one hash")
     if not key:
         raise CommandError(EMPTY_KEY)
-    if watched is None:  # Watching the key again must not hide a change since the first WATCH.
-        session.watch = Watch(number, key, await session.gateway.database.version(session.token, number, key))
-    return OK
+    if watched:  # Watching the key again must not hide a change since the first WATCH.
+        return watched
+    now_ms = monotonic.now_ms()
+    return Watch(number, key, await session.gateway.database.condition(session.token, number, key), now_ms)
 
 
 def enqueue(block: Block, row: Row, arguments: Arguments) -> Reply:
@@ -64,7 +79,7 @@ def enqueue(block: Block, row: Row, arguments: Arguments) -> Reply:
 def reject(session: Session, row: Row | None, error: Error) -> Error:
     """Apply the effect of a rejected command to the session's block, and return the reply."""
     if row is not None and row.name == b"exec":
-        session.block = session.watch = None
+        _end_block(session)
         return Error(b"EXECABORT Transaction discarded because of: " + error.text.removeprefix(b"ERR "))
     if session.block is not None:
         session.block = Block(is_aborted=True)
@@ -73,17 +88,26 @@ def reject(session: Session, row: Row | None, error: Error) -> Error:
 
 def execute(session: Session, arguments: Arguments) -> Step:
     """End the block, and return the step that runs it."""
-    block, watched = session.block, session.watch
+    block, watched, has_failed_watch = session.block, session.watch, session.has_failed_watch
     if block is None:
         return Error(b"ERR EXEC without MULTI")
-    session.block = session.watch = None
+    _end_block(session)
     if block.is_aborted:
         return Error(b"EXECABORT Transaction discarded because of previous errors.")
+    if has_failed_watch:
+        return UNWATCHED
+    if watched and not watched.condition.version and monotonic.now_ms() - watched.began_at_ms > ABSENT_WATCH_MS:
+        return NULL_ARRAY
     plans = [_plan_without_io(session, command) for command in block.commands]
     ready = [each for each in plans if each is not None]
     if len(ready) == len(plans) and (watched is None or any(each.operations for each in ready)):
         return _merge(session, ready, watched)
     return Barrier(partial(_plan_with_io, session, block.commands, watched))
+
+
+def _end_block(session: Session) -> None:
+    session.block = None
+    session.unwatch()
 
 
 def _plan_without_io(session: Session, arguments: Arguments) -> Plan | None:
@@ -102,22 +126,28 @@ def _plan_without_io(session: Session, arguments: Arguments) -> Plan | None:
 async def _plan_with_io(session: Session, commands: list[Arguments], watched: Watch | None) -> Step:
     """Run the keyless commands and load the scripts, in order, and then return the step for the keys."""
     database = session.gateway.database
-    if watched and await database.version(session.token, watched.number, watched.key) != watched.version:
-        return NULL_ARRAY  # Checked first, so that no keyless command runs. The commit checks the version again.
-    plans = []
+    if watched and await database.condition(session.token, watched.number, watched.key) != watched.condition:
+        return NULL_ARRAY  # Checked first, so that no keyless command runs. The commit checks the condition again.
+    plans, script_key = [], b""
     for arguments in commands:
         try:
-            plans.append(_plan_without_io(session, arguments) or await _plan_slowly(session, arguments))
+            planned = _plan_without_io(session, arguments) or await _plan_slowly(session, arguments, script_key)
         except CommandError as error:
             if error.reply.text.startswith((b"TRYAGAIN", b"UNKNOWN")):
                 raise  # An outage must not make the block run without one of its commands.
-            plans.append(_constant(error.reply))
+            planned = _constant(error.reply)
+        plans.append(planned)
+        if planned.operations and isinstance(planned.operations[0], ScriptOperation):
+            script_key = planned.operations[0].key
     return _merge(session, plans, watched)
 
 
-async def _plan_slowly(session: Session, arguments: Arguments) -> Plan:
+async def _plan_slowly(session: Session, arguments: Arguments, script_key: bytes) -> Plan:
+    """Plan a command that may need I/O. `script_key` is the key of the block's latest script, if any."""
     row = find_row(arguments)
     assert row is not None
+    if row.name == b"time" and script_key:  # That script has not run yet, but must see an earlier time.
+        return time_plan(script_key)
     if row.kind is Kind.SCRIPT:
         return await session.gateway.scripts.plan(session.token, session.number, arguments)
     assert row.handler is not None
@@ -144,7 +174,7 @@ def _merge(session: Session, plans: list[Plan], watched: Watch | None) -> Step:
         remaining = iter(replies)
         return [each.combine(list(islice(remaining, len(each.operations)))) for each in plans]
 
-    return Conditional(Plan(operations, combine), watched.version) if watched else Plan(operations, combine)
+    return Conditional(Plan(operations, combine), watched.condition) if watched else Plan(operations, combine)
 
 
 def _count_multi_key_block(gateway: Gateway, key_count: int) -> None:
