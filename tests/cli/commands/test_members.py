@@ -126,7 +126,7 @@ def test_a_zone_leaves_in_one_rebalance():
     with ipc_cluster(5, zones=ZONES) as cluster:
         client = cluster.client("a")
         client.put_many(KEYS)
-        before = client.topology().layout.number
+        before, plan = client.topology().layout.number, json_output(cluster, "plan", "leave", "--zone", "east")
 
         refused, done = cluster.run("leave", "c", "--zone", "east"), cluster.run("leave", "--zone", "east")
 
@@ -134,6 +134,7 @@ def test_a_zone_leaves_in_one_rebalance():
         assert "only 2 of 3 replicas would remain" in refused.stderr
         assert (done.returncode, done.stdout, done.stderr) == (0, "d has left\ne has left\n", "")
         assert owned(cluster) == {"a": 16, "b": 16, "c": 16}
+        assert {share["name"]: share["after"] for share in plan["members"] if share["after"]} == owned(cluster)
         assert client.topology().layout.number <= before + 5  # Three steps, and one to drop each former owner.
         assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
 
@@ -165,7 +166,7 @@ def test_a_zone_is_checked_and_removed_as_a_unit():
 @pytest.mark.slow
 def test_an_unknown_or_empty_zone_is_a_usage_error_that_lists_the_zones():
     with ipc_cluster(3, zones={"a": "west", "b": "\x1b[2J"}) as cluster:
-        for command in (["safe", "stop"], ["leave"], ["remove"], ["join"]):
+        for command in (["safe", "stop"], ["leave"], ["remove"], ["join"], ["plan", "leave"]):
             for zone in ("east", ""):
                 done = cluster.run(*command, "--zone", zone)
 

@@ -14,8 +14,11 @@ from zdynamo.cli.options import (
     JsonOption,
     NodesOption,
     TimeoutOption,
+    ZonesOption,
     connect,
     find_member,
+    find_members,
+    node_arguments,
 )
 from zdynamo.console import counted, note, short_bytes, short_count, show_json, show_table
 from zdynamo.errors import Refused
@@ -40,6 +43,7 @@ def plan(
     context: typer.Context,
     change: ChangeArgument = "",
     name: NodesArgument = "",
+    zones: ZonesOption = None,
     nodes: NodesOption = DEFAULT_NODES,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
@@ -58,7 +62,9 @@ def plan(
 
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
-    names = [name, *context.args] if name else []
+    if zones and not change:
+        raise typer.BadParameter("specify the change to preview, as in plan leave --zone NAME", param_hint="--zone")
+    names = node_arguments(name, context) + [each.record.id for each in find_members([], zones, snapshot.topology)]
     targets = owners_after(change, names, snapshot.topology)
     removed = [find_member(each, snapshot.topology).record.id for each in names if change == "remove"]
     if snapshot.topology.is_forming:
