@@ -68,3 +68,15 @@ def test_status_groups_nodes_by_zone_and_escapes_zone_names(capsys):
     assert hostile.startswith("\\x1b[2J 1 of 2 24 ")
     assert west.endswith(" \\x1b[2J: 40")
     assert warning.startswith("warning: zones \\x1b[2J and west each have 2 of 4 owners")
+
+
+def test_status_has_a_priority_column_only_if_a_node_has_a_priority(capsys):
+    seen = snapshot(description("a"), description("b"))
+    a, b = seen.topology.members
+    preferring_b = replace(seen.topology, members=(a, replace(b, record=replace(b.record, priority=7))))
+
+    show_cluster(seen)
+    show_cluster(seen._replace(topology=preferring_b))
+
+    second_cells = [line.split()[1] for line in capsys.readouterr().out.splitlines()]
+    assert second_cells[:6] == ["ADDRESS", "a:client", "b:client", "PRIORITY", "0", "7"]

@@ -346,6 +346,12 @@ def test_nodes_are_grouped_by_zone_with_round_trips_and_a_warning(browser, serve
         assert width_of(page) <= width
 
 
+def test_only_a_node_with_a_priority_shows_it(browser, server):
+    events = event_stream(node("a", "alive", priority=7), node("b", "alive", priority=0))
+    with open_page(browser, server.url, events=events) as opened:
+        expect(opened.page.locator(".node-name small")).to_have_text(["a:1 · priority 7", "b:1"])
+
+
 def test_rebalancing_is_shown_first(browser: Browser, server: RunningServer) -> None:
     seen = snapshot(*(description(name) for name in "abc"))
     joining = seen._replace(topology=replace(seen.topology, layout=layout_changing("ab", "abc")))

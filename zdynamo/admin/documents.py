@@ -62,6 +62,7 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
                 **member_document(member),
                 "http": member.record.addresses.http,
                 "zone": member.record.zone,
+                "priority": member.record.priority,
                 "phi": round(member.phi, 2),
                 "round_trip_ms": after.round_trip_ms(member.record.id),
                 "owns": owned[member.record.id],

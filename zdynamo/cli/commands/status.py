@@ -98,14 +98,18 @@ def status(
 
 def show_cluster(snapshot: ClusterSnapshot) -> None:
     """Print the tables of nodes and zones, the rebalance and the warning about zones."""
-    if zones := summarize_zones(snapshot):
-        members = sorted(snapshot.members, key=lambda member: member.record.zone)
-        rows = [(member.record.name, member.record.zone or "-", *row(member, snapshot)[1:]) for member in members]
-        show_table(("NAME", "ZONE", *COLUMNS[1:]), rows, right=COLUMNS[TEXT_COLUMNS:])
+    zones, members = summarize_zones(snapshot), sorted(snapshot.members, key=lambda member: member.record.zone)
+    placement: dict[str, list[object]] = {}  # The columns that only some clusters need.
+    if zones:
+        placement["ZONE"] = [member.record.zone or "-" for member in members]
+    if any(member.record.priority for member in members):
+        placement["PRIORITY"] = [member.record.priority for member in members]
+    rows = [row(member, snapshot) for member in members]
+    rows = [(name, *added, *rest) for (name, *rest), *added in zip(rows, *placement.values(), strict=True)]
+    show_table(("NAME", *placement, *COLUMNS[1:]), rows, right=("PRIORITY", *COLUMNS[TEXT_COLUMNS:]))
+    if zones:
         show_line("")
         show_table(ZONE_COLUMNS, map(_zone_row, zones), right=ZONE_COLUMNS[1:-1])
-    else:
-        show_table(COLUMNS, [row(member, snapshot) for member in snapshot.members], right=COLUMNS[TEXT_COLUMNS:])
     if change := current_rebalance(snapshot):
         show_line(summarize_rebalance(change))
     if warning := zone_warning(snapshot.topology):
@@ -123,7 +127,7 @@ def document(member: MemberView, snapshot: ClusterSnapshot) -> dict[str, Any]:
     """Return a member's JSON status. The statistics are null if the node did not respond."""
     id = member.record.id
     node = snapshot.descriptions.get(id)
-    named = {**member_document(member), "zone": member.record.zone}
+    named = {**member_document(member), "zone": member.record.zone, "priority": member.record.priority}
     return {**named, "error": snapshot.errors.get(id), **(_document(node) if node else UNKNOWN)}
 
 
@@ -182,6 +186,8 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
     yield "state", member.state
     if member.record.zone:
         yield "zone", member.record.zone
+    if member.record.priority:
+        yield "priority", member.record.priority
     node = snapshot.descriptions.get(member.record.id)
     if node is None:
         return

@@ -78,8 +78,9 @@ function zoneHeading({ name, nodes, alive, first_of: firstOf, round_trips: round
 function row(node, colours) {
   const swatch = html("span.swatch", { "aria-hidden": "true" });
   swatch.style.background = colours.get(node.id);
+  const details = node.priority ? `${node.address} · priority ${node.priority}` : node.address;
   const name = html("div.node-name", {}, swatch,
-    html("div", {}, html("b", {}, dashboardLink(node)), html("small.soft", { title: node.id }, node.address)));
+    html("div", {}, html("b", {}, dashboardLink(node)), html("small.soft", { title: node.id }, details)));
   const { mark, about, name: stateClass } = stateOf(node);
   const up = node.uptime_ms ? `up ${duration(node.uptime_ms)}, phi ${node.phi}` : about;
   const state = html(`span.state.${stateClass}`, { title: up }, html("span", { "aria-hidden": "true" }, `${mark} `), node.state,
