@@ -18,6 +18,7 @@ Run a benchmark. Use an otherwise idle machine.
   balance       load balance of placement strategies
   scale         membership cost by cluster size
   availability  failed requests and tail latency while a node has failed, compared with etcd
+  sites         latency from each of three sites compared with etcd, and the time to refill a distant node
   linearizable  linearizable buckets compared with etcd
   locks         records and memory left behind by locks
   watch         watch latency compared with etcd, and the cost of idle and stopped watches
@@ -44,6 +45,7 @@ MODULES = [
     "consensus.locks", "watches.watch", "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
     "rebalance.throttle",
     "redis_gateway.failover", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
+    "wide_area.sites",
 ]  # fmt: skip
 
 if __name__ == "__main__":

@@ -18,6 +18,8 @@ from benchmarks.redis_gateway.failover import Comparison as FailoverComparison
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
 from benchmarks.watches.watch import Result as WatchResult
+from benchmarks.wide_area.deployment import ROUND_TRIPS_MS
+from benchmarks.wide_area.sites import SiteLatencies
 
 Figures = dict[str, dict[str, float]]  # By row and column.
 
@@ -44,6 +46,17 @@ SYSTEMS = {
     "etcd-follower": "etcd {version}, follower fails",
 }
 FAULTS = {"none": "None", "kill": "Killed", "pause": "Paused", "slow": f"{SLOW_MS} ms slow", "isolate": "Isolated"}
+SITES = """`tools/bench.py sites` delays packets between three sites. Round trips take {ab} ms between A and B, {ac} ms
+between A and C, {bc} ms between B and C, and {aa} ms within a site. A is zdynamo's
+[home site](../operations/sites.md#choose-a-home-site), and has etcd's leader. A client in each site sends one request
+at a time. Cells show the median of {samples} requests in milliseconds, with the 90th percentile in parentheses."""
+SITES_METHOD = """Each site has one node, or two for N=6, in its own network namespace. All nodes call fsync before they
+acknowledge a write. zdynamo uses `Client`, and its deletes have no context. etcd {version} has its default settings,
+and is used through the JSON gateway of the site's member. Its get with R=1 is a serializable read, and its locks reuse
+one lease."""
+SITES_REFILL = """After the node in C lost its disk, its replacement copied all 256 partitions and could vote again
+{seconds:g} s after its process started. The cluster had about {keys:,} keys in an ordinary bucket, and as many
+in a linearizable one."""
 PEERS = """`tools/peers.py` runs the systems in alternating rounds. Cells show operations per second, with p99 latency
 in milliseconds in parentheses. Each ratio is the median of zdynamo's throughput divided by the other system's: below 1,
 zdynamo is slower. `put:64` means 64 concurrent puts from one minimal pipelining client, and `mixed` is half gets.
@@ -86,7 +99,8 @@ TABLES = {
         "only replicates a dictionary. Its gets return no values.",
     ),
 }
-SECTIONS = ("availability", "peers", "linearizable", "watch", "failover", "redis", *TABLES)  # In the order of the page.
+# In the order of the page.
+SECTIONS = ("availability", "sites", "peers", "linearizable", "watch", "failover", "redis", *TABLES)
 GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
 PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
 
@@ -105,17 +119,18 @@ class Section(Struct, omit_defaults=True):
     redis: RateComparison | None = None
     idle_connections: IdleResult | None = None
     availability: FailureTable | None = None
+    sites: SiteLatencies | None = None
 
     @property
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.failover or self.idle_connections
-        result = comparison or self.availability
+        result = comparison or self.availability or self.sites
         return result.holds if result else all(all(row.values()) for row in self.figures.values())
 
     def method(self, stated_environment: str = "") -> str:
         """Describe the measurement, omitting the environment if the page has already stated the same one."""
         environment = "" if self.environment == stated_environment else f" ({self.environment})"
-        if self.watch:
+        if self.watch or self.sites:
             return f"Figures are from one run{environment}."
         if self.rounds == 1:
             return f"Figures are from one run of {self.seconds:g} s{environment}."
@@ -133,6 +148,8 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
         section = sections[name]
         if section.availability:
             blocks += _availability(section.availability)
+        elif section.sites:
+            blocks += _sites(section.sites)
         elif section.comparison:
             blocks += _comparison(section.comparison)
         elif section.linearizable:
@@ -170,6 +187,14 @@ def _availability(table: FailureTable) -> Iterator[str]:
     if shares := " and ".join(f"{row.slow_puts_percent:g}% of the {row.system} puts" for row in slow):
         yield f"While it was slow, the zdynamo node coordinated {shares}."
     yield from (f"Error in {problem}." for problem in table.problems)
+
+
+def _sites(result: SiteLatencies) -> Iterator[str]:
+    header, *rows = result.tabulate()
+    yield from ("## Several sites", SITES.format(samples=result.samples, **ROUND_TRIPS_MS), _table(header, rows))
+    yield SITES_METHOD.format(version=result.etcd_version)
+    yield SITES_REFILL.format(seconds=result.refill_s, keys=result.keys)
+    yield from (f"Error: {problem}." for problem in result.problems)
 
 
 def _comparison(comparison: Comparison) -> Iterator[str]:

@@ -38,6 +38,7 @@ from benchmarks.failures import availability
 from benchmarks.page import GENERATED, SECTIONS, Figures, Section, write_page
 from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
 from benchmarks.watches import watch
+from benchmarks.wide_area import sites
 from zdynamo import Client, Value, __version__
 from zdynamo.console import WrongUsage, note
 from zdynamo.devtools.load import LoadGenerator, Measurement
@@ -54,6 +55,7 @@ ZIPFIAN = 0.99  # YCSB's exponent.
 SEQUENCE_LENGTH = 200_000  # A workload repeats after this many operations.
 REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.
     ("availability", "etcd", "etcd"),
+    ("sites", "etcd", "etcd"),
     ("linearizable", "etcd", "etcd"),
     ("watch", "etcd", "etcd"),
     ("failover", "redis", "redis-server"),
@@ -109,9 +111,10 @@ def run(options: Options) -> Report:
         if name in names and options.only == SECTIONS and not (getattr(options, flag) or which(program)):
             note(f"{program} was not found, so the section {name} is not measured: install it, or pass --{flag} PATH")
             names.remove(name)
-    if "availability" in names and options.only == SECTIONS and (reason := why_unavailable()):
-        note(f"{reason}, so the section availability is not measured")
-        names.remove("availability")
+    for name in ("availability", "sites"):
+        if name in names and options.only == SECTIONS and (reason := why_unavailable()):
+            note(f"{reason}, so the section {name} is not measured")
+            names.remove(name)
     report = _read_json(path, Report) if path.exists() or not names else Report()
     path.parent.mkdir(parents=True, exist_ok=True)
     for name in names:
@@ -141,6 +144,8 @@ def measure_section(name: str, options: Options) -> Section:
     if name == "availability":
         faults = availability.Options(rounds=options.rounds, etcd=etcd)
         return Section(environment, faults.rounds, faults.seconds, availability=availability.run(faults))
+    if name == "sites":
+        return Section(environment, 1, options.seconds, sites=sites.run(sites.Options(etcd=etcd)))
     if name == "linearizable":
         chosen = linearizable.Options(seconds=options.seconds, rounds=options.rounds, etcd=etcd)
         return Section(environment, options.rounds, options.seconds, linearizable=linearizable.run(chosen))

@@ -1,0 +1,30 @@
+"""The benchmark of three sites."""
+
+from shutil import which
+
+import pytest
+from benchmarks.page import Section, write_page
+from benchmarks.wide_area import sites
+from benchmarks.wide_area.sites import Options, SiteLatencies
+from support.hosts import needs_hosts
+
+
+def test_missed_targets_are_reported_and_the_figures_are_published(tmp_path):
+    result = SiteLatencies(samples=3, keys=10, refill_s=16, etcd_version="3.4")
+    result.add("zdynamo", {"b": {"Get": [60, 69, 90]}, "c": {"Get": [81, 114, 200]}})
+    result.add("etcd", {"c": {"Lock": [900, 900, 900]}})
+
+    page = write_page({"sites": Section("", 1, 1.0, sites=result)}, tmp_path).read_text()
+
+    assert result.missed_targets == ["Get from C took 114 ms instead of 80", "the refill took 16 s instead of 15"]
+    assert "| Request | zdynamo, B | zdynamo, C | etcd, C |" in page
+    assert "| Get | 69 (90) | 114 (200) | - |" in page
+
+
+@needs_hosts
+@pytest.mark.skipif(not which("etcd"), reason="etcd is not installed")
+def test_a_write_to_etcd_waits_for_its_leader_in_the_home_site():
+    results = sites.run(Options(["etcd"], samples=1)).results
+
+    overwrites = {row.site: row.p50_ms for row in results if row.operation == "Linearizable overwrite"}
+    assert all(overwrites[site] >= minimum_ms for site, minimum_ms in {"a": 40, "b": 80, "c": 120}.items())
