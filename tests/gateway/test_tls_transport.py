@@ -13,7 +13,7 @@ from support.redis_peers import in_event_loop, until
 
 from zdynamo.gateway.tls_transport import TlsListener
 from zdynamo.redis.replies import Error
-from zdynamo.redis.server import TLS_REQUIRED
+from zdynamo.redis.server import Server
 
 SERVING, TRUSTING = tls_contexts()
 NEVER_S = 3600.0
@@ -47,7 +47,9 @@ class Recorder(asyncio.Protocol):
 def listening(recorder: Recorder, *, backlog: int = 8, handshake_s: float = NEVER_S) -> Iterator[int]:
     bound = socket.create_server(("127.0.0.1", 0))
     with closing(
-        TlsListener(lambda: recorder, bound, SERVING, backlog=backlog, refusal=TLS_REQUIRED, handshake_s=handshake_s)
+        TlsListener(
+            lambda: recorder, bound, SERVING, backlog=backlog, refusal=Server.TLS_REQUIRED, handshake_s=handshake_s
+        )
     ):
         yield bound.getsockname()[1]
 

@@ -3,8 +3,9 @@
 import json
 import re
 import socket
+import ssl
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 from harness.cluster import wait_until
 from support.deadlines import SETUP_MS
 from support.http_server import RunningServer, http_server
+from support.redis_gateway import tls_contexts
 
 from zdynamo.http.app_state import UNSENT_BYTES_MAX
 from zdynamo.http.connections import HEAD_BYTES_MAX, KEEP_ALIVE_S, READING_S, REQUEST_S, SILENT_S
@@ -62,14 +64,16 @@ def read_until(server: RunningServer, *pieces: bytes, ending: bytes = PONG) -> b
         b"GET\r\n\r\n",
         b"CONNECT /ping HTTP/1.1\r\n\r\n",
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
-        b"DELETE /v1/buckets/b/keys/k#1 HTTP/1.1\r\n\r\n",
+        b"DELETE /v1/buckets/b/keys/k#1 HTTP/1.1\r\nHost: localhost\r\n\r\n",
         b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
         b"GET /\xff HTTP/1.1\r\n\r\n",
-        b"GET / HTTP/9.9\r\n\r\n",
+        b"GET /ping HTTP/9.9\r\nHost: localhost\r\n\r\n",
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
         b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: x\r\n\r\n",
         b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n",
-        b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
+        b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
+        b"GET /ping HTTP/1.1\r\n\r\n",
+        b"GET /ping HTTP/1.0\r\nHost: a.example\r\nHost: localhost\r\n\r\n",
     ],
 )
 def test_invalid_http_gets_a_standard_400_and_is_closed(server: RunningServer, nonsense: bytes) -> None:
@@ -116,7 +120,8 @@ def test_a_chunked_body_is_accepted_and_an_oversized_one_closes_the_connection(s
 
 
 @pytest.mark.parametrize(
-    "beginning", [b"\r\n", b"GET /ping HT", b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 9\r\n\r\nhalf"]
+    "beginning",
+    [b"GET /ping HT", b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nhalf"],
 )
 def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(server: RunningServer, beginning: bytes) -> None:
     with server.connect() as connection:
@@ -138,6 +143,7 @@ def test_a_connection_without_a_request_is_closed_soon(server: RunningServer) ->
 def test_the_request_timeout_does_not_apply_between_requests(server: RunningServer) -> None:
     with server.connect() as connection:
         ping(connection)
+        connection.sendall(b"\r\n")  # Some clients send an empty line after a request.
 
         check_timeouts_after(server, REQUEST_S + 1)
 
@@ -187,7 +193,7 @@ def test_shutdown_completes_requests_in_progress(cluster: InProcessCluster) -> N
 
 
 def head(method, key, *headers):
-    return "\r\n".join([f"{method} /v1/buckets/b/keys/{key} HTTP/1.1", *headers, "", ""]).encode()
+    return "\r\n".join([f"{method} /v1/buckets/b/keys/{key} HTTP/1.1", "Host: localhost", *headers, "", ""]).encode()
 
 
 def read(key):
@@ -266,6 +272,68 @@ def test_the_response_to_head_has_no_body(server):
     assert (statuses(received), received.count(PONG)) == ([200, 200], 1)
 
 
+@pytest.mark.parametrize(
+    ("sent", "status", "has_body"),
+    [
+        (b"BREW /ping HTTP/1.1\r\nHost: localhost\r\n\r\n", 501, True),
+        (b"GET /ping HTTP/1.2\r\nHost: localhost\r\nConnection: close\r\n\r\n", 200, True),
+        (b"HEAD /ping HTTP/1.1\r\n\r\n", 400, False),
+        (b"HEAD /ping HTTP/1.1\r\n\x00", 400, False),
+    ],
+)
+def test_unusual_methods_and_versions_get_the_standard_response(server, sent, status, has_body):
+    received = exchange(server, sent)
+
+    assert (statuses(received), not received.endswith(b"\r\n\r\n")) == ([status], has_body)
+
+
+def half_close(server, sent):
+    with server.connect() as connection:
+        connection.sendall(sent)
+        connection.shutdown(socket.SHUT_WR)
+        return until_closed(connection)
+
+
+@pytest.mark.parametrize(
+    ("rest", "last"), [(b"", []), (b"GET /pi", [400]), (head("PUT", "half", "Content-Length: 1"), [400])]
+)
+def test_a_half_closed_connection_gets_all_its_responses(server, rest, last):
+    sent = head("PUT", "half", "Content-Length: 1") + b"x" + head("GET", "half") + rest
+
+    assert statuses(half_close(server, sent)) == [204, 200, *last]
+
+
+@pytest.mark.slow
+def test_a_half_closed_tls_connection_gets_its_response(cluster):
+    serving, trusting = tls_contexts()
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    tls = trusting.wrap_bio(incoming, outgoing, server_hostname="127.0.0.1")
+    with http_server(cluster, tls=serving) as server, server.connect() as connection:
+        while not tls.version():
+            try:
+                tls.do_handshake()
+            except ssl.SSLWantReadError:
+                connection.sendall(outgoing.read())
+                incoming.write(connection.recv(65536))
+        tls.write(head("PUT", "tls", "Content-Length: 1") + b"x")
+        with suppress(ssl.SSLWantReadError):
+            tls.unwrap()
+        connection.sendall(outgoing.read())
+        incoming.write(until_closed(connection))
+
+    assert statuses(tls.read()) == [204]
+
+
+def test_a_half_closed_connection_gets_a_whole_listing_and_a_free_lock(server, cluster):
+    with cluster.client(deadline_ms=SETUP_MS) as client:
+        client.create_bucket("exact", consistency="linearizable")
+
+    listing = half_close(server, b"GET /v1/buckets/empty/keys HTTP/1.0\r\n\r\n")
+    lease = half_close(server, b"POST /v1/buckets/exact/locks/half HTTP/1.0\r\n\r\n")
+
+    assert (b'"done":true' in listing, statuses(lease)) == (True, [200])
+
+
 def test_an_idle_connection_is_closed_eventually(server):
     with server.connect() as connection:
         ping(connection)
@@ -296,7 +364,7 @@ def test_a_bulk_read_waits_for_its_client_and_frees_its_memory_when_the_client_l
     with server.connect() as connection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2**16)
         connection.sendall(b"POST /v1/buckets/large/keys?timeout_ms=%d HTTP/1.1\r\n" % SETUP_MS)
-        connection.sendall(b"Content-Length: %d\r\n\r\n" % len(large_read))
+        connection.sendall(b"Host: localhost\r\nContent-Length: %d\r\n\r\n" % len(large_read))
         connection.sendall(large_read)
         wait_until(lambda: any(each.unread_since is not None for each in connections_of(server)))
 

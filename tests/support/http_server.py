@@ -36,7 +36,7 @@ class RunningServer(NamedTuple):
 
 
 @contextmanager
-def http_server(cluster: InProcessCluster, served_by: str = "", **limits) -> Iterator[RunningServer]:
+def http_server(cluster: InProcessCluster, served_by: str = "", tls=None, **limits) -> Iterator[RunningServer]:
     listening = socket.create_server(("127.0.0.1", 0))
     port = listening.getsockname()[1]
     started: queue.SimpleQueue[RunningServer] = queue.SimpleQueue()
@@ -48,7 +48,7 @@ def http_server(cluster: InProcessCluster, served_by: str = "", **limits) -> Ite
         state = AppState(client, settings.served_by, names=allowed_host_names(settings, listening))
         server = Server(state, **limits)
         started.put(RunningServer(port, server, asyncio.get_running_loop()))
-        await server.run(listening)
+        await server.run(listening, tls)
 
     thread = threading.Thread(target=lambda: asyncio.run(run()))
     thread.start()

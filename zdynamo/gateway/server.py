@@ -8,6 +8,7 @@ from collections.abc import Coroutine, Iterable
 from typing import Any, Generic, Protocol, TypeVar
 
 from zdynamo.gateway.listener import Listener, PlainListener
+from zdynamo.gateway.tls_transport import TlsListener
 from zdynamo.system.processes import files_max
 
 BACKLOG = 1_024  # Connections waiting to be accepted; the kernel may lower it.
@@ -31,6 +32,8 @@ def limit_connections(connections_max: int) -> int:
 class GatewayServer(ABC, Generic[Connection]):
     """Accepts connections until `end` is called. A subclass supplies the protocol."""
 
+    TLS_REQUIRED = b""  # Sent to a client that connects to a TLS port without TLS.
+
     def __init__(self, *, finish_s: float, check_s: float = CHECK_S) -> None:
         """Create a server that, at shutdown, gives requests in progress `finish_s` seconds to finish."""
         self.connections: set[Connection] = set()
@@ -46,9 +49,9 @@ class GatewayServer(ABC, Generic[Connection]):
         """Serve until `end` is called, then close the socket, the connections and the client."""
         backlog = min(BACKLOG, files_max() // 16)  # This many are accepted before the connection limit applies.
         if tls is None:
-            listener: Listener | asyncio.Server = PlainListener(self._create_connection, listening, backlog=backlog)
+            listener: Listener = PlainListener(self._create_connection, listening, backlog=backlog)
         else:
-            listener = await self._listen_tls(listening, tls, backlog)
+            listener = TlsListener(self._create_connection, listening, tls, backlog=backlog, refusal=self.TLS_REQUIRED)
         watchers = [asyncio.create_task(each) for each in (self._check_periodically(), *self._watchers())]
         try:
             await self._ended.wait()
@@ -77,12 +80,6 @@ class GatewayServer(ABC, Generic[Connection]):
     @abstractmethod
     def _create_connection(self) -> asyncio.Protocol:
         """Create a connection, which keeps itself in `connections` while it is open."""
-
-    @abstractmethod
-    async def _listen_tls(
-        self, listening: socket.socket, tls: ssl.SSLContext, backlog: int
-    ) -> Listener | asyncio.Server:
-        """Start to accept TLS connections."""
 
     @abstractmethod
     def _watchers(self) -> Iterable[Coroutine[Any, Any, None]]:

@@ -101,7 +101,7 @@ class TlsTransport(asyncio.Transport):
         with suppress(OSError):
             if name == "peername":
                 return self._socket.getpeername()
-        return default
+        return self._socket.context if name == "sslcontext" else default
 
     def is_closing(self) -> bool:
         return self._is_closing

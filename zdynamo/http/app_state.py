@@ -1,5 +1,6 @@
 """State shared by all requests in a process: the client, event streams and memory budgets."""
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from zdynamo.client.engine.limits import DEFAULTS
@@ -53,6 +54,7 @@ class AppState:
         self.unsent_bytes = 0
         self.stalls = StallDetector()
         self.bodies_bytes = 0  # Memory reserved for request bodies.
+        self.converting = asyncio.Lock()  # Large bodies are converted one at a time, because that needs much memory.
         self.lock_waiters = 0  # Requests that are waiting for a lock.
         self.redis_metrics: list[Metrics] = []  # The counters of the Redis processes that have the same parent.
         self.redis_setup: int | None = None  # A pipe that closes once the parent has tried to create their buckets.

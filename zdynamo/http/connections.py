@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import re
 from collections import deque
 from contextlib import suppress
 from typing import cast
@@ -20,6 +21,7 @@ REQUEST_S = 30.0  # A request that takes longer to arrive gets 408.
 READING_S = 30.0  # A connection that reads nothing of its response for this long is aborted.
 KEEP_ALIVE_S = 75.0  # A connection that is idle between requests for this long is closed.
 DISCARD_BYTES_MAX = 128 * 2**20  # Input discarded after an error. With more, the client may see a reset instead.
+REQUEST_LINE = re.compile(rb"\s*([\w-]{1,64}) \S+ HTTP/1\.\d\r\n")
 
 
 class Connection(asyncio.Protocol):
@@ -40,13 +42,14 @@ class Connection(asyncio.Protocol):
         self._connections_max = connections_max
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
-        self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)  # None: discard input.
+        self._parser: httptools.HttpRequestParser | None = self._create_parser()  # None: discard input.
         self._target = b""
         self._headers: list[tuple[bytes, bytes]] = []
         self._unparsed_bytes = 0  # Received since the parser last delivered a head or part of a body.
         self._exchanges: deque[Exchange] = deque()  # The first is being served; the others are pipelined.
         self._arriving: Exchange | None = None  # The exchange whose body is incomplete.
-        self._refusal: Problem | None = None  # Sent after the responses to all exchanges.
+        self._refusal = b""  # A response that is sent after those to all exchanges.
+        self._has_input_ended = False
         self._writable = asyncio.Event()
         self._writable.set()
         self._idle_since = self._loop.time()
@@ -91,16 +94,23 @@ class Connection(asyncio.Protocol):
             if self._unparsed_bytes > DISCARD_BYTES_MAX:
                 self.transport.abort()
             return
-        if self._arriving_since is None:
-            self._arriving_since = self._loop.time()
+        is_between_requests = self._arriving_since is None
         try:
             self._parse(data)
         except httptools.HttpParserError as error:
-            cause = error.__context__  # httptools wraps the exceptions of callbacks.
-            self._refuse(cause if isinstance(cause, Problem) else malformed("this is not a valid HTTP/1.1 request"))
+            self._refuse(_problem_of(error, data if is_between_requests and not self._exchanges else b""))
             return
         if self._unparsed_bytes > HEAD_BYTES_MAX:
             self._refuse(Problem(431, "head_too_large", f"headers or trailers exceed {HEAD_BYTES_MAX} bytes"))
+
+    def eof_received(self) -> bool:
+        """Keep the connection open until all complete requests are answered (RFC 9112, 9.6)."""
+        self._has_input_ended = True
+        if self._arriving_since is not None:
+            self._refuse(malformed("the connection closed before the request was complete"))
+        for exchange in self._exchanges:
+            exchange.end_input()
+        return bool(self._exchanges)
 
     def on_message_begin(self) -> None:
         self._target, self._headers = b"", []
@@ -122,11 +132,15 @@ class Connection(asyncio.Protocol):
             return  # `_parse` repeats the request without the offer.
         is_http_11 = scope["http_version"] == "1.1"
         exchange = Exchange(scope, self.transport, self._writable, keep_alive=is_http_11 and parser.should_keep_alive())
+        hosts = 0
         for name, value in self._headers:
+            hosts += name == b"host"
             if name == b"transfer-encoding" and value.lower() != b"chunked":
                 raise Problem(501, "transfer_encoding", "this Transfer-Encoding is not supported: use only chunked")
             if name == b"expect":
                 exchange.expects_continue = is_http_11 and value.lower() == b"100-continue"
+        if hosts > 1 or (is_http_11 and not hosts):
+            raise malformed(f"the request has {hosts} Host headers: send one")
         self._arriving = exchange
         self._exchanges.append(exchange)
         if len(self._exchanges) == 1:
@@ -180,11 +194,18 @@ class Connection(asyncio.Protocol):
                 headers = [b": ".join(header) for header in self._headers if header[0] != b"upgrade"]
                 request_line = b"%b %b HTTP/%b" % (method, self._target, version)
                 data = b"\r\n".join([request_line, *headers, b"", data[upgrade.args[0] :]])
-                self._parser = httptools.HttpRequestParser(self)
+                self._parser = self._create_parser()
+
+    def _create_parser(self) -> httptools.HttpRequestParser:
+        parser = httptools.HttpRequestParser(self)
+        parser.set_dangerous_leniencies(lenient_version=True)  # `_create_scope` checks the version.
+        return parser
 
     def _create_scope(self, method: str, version: str) -> Scope:
         if method in ("CONNECT", "PRI"):  # Both switch protocols without an Upgrade header.
             raise malformed("tunnels and HTTP/2 are not supported: use HTTP/1.1")
+        if version >= "2":
+            raise malformed(f"HTTP/{version} is not supported: use HTTP/1.1")
         if b"#" in self._target:  # Dropping the fragment would address a different key.
             raise malformed("the request target contains #: write it as %23")
         url = httptools.parse_url(self._target)
@@ -192,7 +213,7 @@ class Connection(asyncio.Protocol):
         return {
             "type": "http",
             "asgi": {"version": "3.0", "spec_version": "2.3"},
-            "http_version": version,
+            "http_version": min(version, "1.1"),  # Later minor versions are compatible (RFC 9110, 2.5).
             "method": method,
             "scheme": self._scheme,
             "path": unquote(path.decode("ascii")),
@@ -226,18 +247,29 @@ class Connection(asyncio.Protocol):
             self.transport.resume_reading()
         if self._exchanges:
             self._start(self._exchanges[0])
-        elif self._refusal is not None:
-            self._refuse(self._refusal)
+        elif self._refusal:
+            self._send_refusal()
+        elif self._has_input_ended:
+            self._close()
 
     def _refuse(self, problem: Problem) -> None:
         """Stop parsing. Respond with `problem` after the responses to earlier requests, and close."""
+        response = problem.response()
+        body = b"" if self._is_head_arriving() else response.body
+        self._refusal = encode_head(problem.status, [*response.raw_headers, CLOSE]) + body
         self._parser = self._arriving_since = None
-        self._refusal = problem
         if self._arriving is not None:
             self._arriving.interrupt(problem)
-        if not self._exchanges and not self.transport.is_closing():
-            response = problem.response()
-            self.transport.write(encode_head(problem.status, [*response.raw_headers, CLOSE]) + response.body)
+        if not self._exchanges:
+            self._send_refusal()
+
+    def _is_head_arriving(self) -> bool:
+        has_method = self._arriving_since is not None and bool(self._target)
+        return has_method and self._parser is not None and self._parser.get_method() == b"HEAD"
+
+    def _send_refusal(self) -> None:
+        if not self.transport.is_closing():
+            self.transport.write(self._refusal)
             self._close()
 
     def _close(self) -> None:
@@ -251,10 +283,19 @@ class Connection(asyncio.Protocol):
         self._idle_since, self._idle_s_max = self._loop.time(), REQUEST_S
         if self.transport.is_closing():
             return
-        if not expects_input:
+        if self._has_input_ended or not expects_input:
             self.transport.close()
             return
         self.transport.resume_reading()
         if self.transport.can_write_eof():
             with suppress(OSError):  # The client has already reset the connection.
                 self.transport.write_eof()
+
+
+def _problem_of(error: httptools.HttpParserError, request: bytes) -> Problem:
+    """Return the response to a parser error. `request` is the start of the failed request, or empty if unknown."""
+    if isinstance(error.__context__, Problem):  # httptools wraps the exceptions of callbacks.
+        return error.__context__
+    if isinstance(error, httptools.HttpParserInvalidMethodError) and (line := REQUEST_LINE.match(request)):
+        return Problem(501, "method", f"the method {line[1].decode()} is not supported: see /docs")
+    return malformed("this is not a valid HTTP/1.1 request")

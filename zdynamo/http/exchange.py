@@ -11,6 +11,7 @@ from http import HTTPStatus
 from starlette.types import Message, Scope
 
 from zdynamo.http.framework.problems import Problem
+from zdynamo.http.framework.request import ENDS_WITH_INPUT
 
 PIECE_BYTES = 256 * 2**10  # Bodies are buffered and written in pieces of this size, so that progress is visible.
 STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}".encode() for status in HTTPStatus}
@@ -36,6 +37,7 @@ class Exchange:
         self._changed = asyncio.Event()
         self._body = bytearray()
         self._is_complete = False
+        self._has_input_ended = False
         self._disconnect: Message | None = None
         self._head = b""  # The response head is written together with the first piece of the body.
         self._is_chunked = False
@@ -50,6 +52,11 @@ class Exchange:
         self._is_complete = True
         self._changed.set()
 
+    def end_input(self) -> None:
+        """Report that the client has closed its sending side. It may still read the response."""
+        self._has_input_ended = True
+        self._changed.set()
+
     def interrupt(self, problem: Problem | None = None) -> None:
         """Report that no more input will arrive. A handler that needs the body responds with `problem`."""
         self._disconnect = {"type": "http.disconnect", "problem": problem}
@@ -57,6 +64,8 @@ class Exchange:
 
     async def receive(self) -> Message:
         """Return the next part of the body. After the last part, wait until the client disconnects."""
+        if self._has_input_ended and ENDS_WITH_INPUT in self.scope:
+            self.interrupt()
         if self._disconnect is None:
             if not self._is_complete and not self._transport.is_closing():
                 if self.expects_continue:

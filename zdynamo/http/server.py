@@ -4,7 +4,6 @@ import asyncio
 import ipaddress
 import random
 import socket
-import ssl
 import sys
 from collections.abc import Coroutine, Iterable
 from typing import Any
@@ -18,7 +17,6 @@ from zdynamo.gateway.process import serve_until_stopped
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.server import CHECK_S, GatewayServer, limit_connections
 from zdynamo.gateway.settings import GatewaySettings
-from zdynamo.gateway.tls_transport import HANDSHAKE_S
 from zdynamo.http.app_state import UNSENT_BYTES_MAX, AppState
 from zdynamo.http.connections import CONNECTIONS_MAX, READING_S, Connection
 from zdynamo.http.framework.openapi import documentation
@@ -57,11 +55,6 @@ class Server(GatewayServer[Connection]):
 
     def _create_connection(self) -> Connection:
         return Connection(self._app, self.connections, self.tasks, self._connections_max)
-
-    async def _listen_tls(self, listening: socket.socket, tls: ssl.SSLContext, backlog: int) -> asyncio.Server:
-        return await asyncio.get_running_loop().create_server(
-            self._create_connection, sock=listening, backlog=backlog, ssl=tls, ssl_handshake_timeout=HANDSHAKE_S
-        )
 
     def _watchers(self) -> Iterable[Coroutine[Any, Any, None]]:
         return [self.state.stalls.watch()]

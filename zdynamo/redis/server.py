@@ -10,18 +10,18 @@ from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.server import CHECK_S, GatewayServer
-from zdynamo.gateway.tls_transport import TlsListener
 from zdynamo.redis.replies import Error
 from zdynamo.redis.session.connection import Connection
 from zdynamo.redis.session.state import Gateway
 
 FINISH_S = 0.9  # At shutdown, commands in progress get this long to finish.
-TLS_REQUIRED = b"-ERR this port requires TLS: use a rediss:// URL, or redis-cli --tls\r\n"
 ISOLATED = Error(b"TRYAGAIN this gateway cannot serve keys: reconnect")
 
 
 class Server(GatewayServer[Connection]):
     """Serves Redis clients."""
+
+    TLS_REQUIRED = b"-ERR this port requires TLS: use a rediss:// URL, or redis-cli --tls\r\n"
 
     def __init__(self, gateway: Gateway) -> None:
         super().__init__(finish_s=FINISH_S)
@@ -36,9 +36,6 @@ class Server(GatewayServer[Connection]):
 
     def _create_connection(self) -> Connection:
         return Connection(self.gateway, self.connections)
-
-    async def _listen_tls(self, listening: socket.socket, tls: ssl.SSLContext, backlog: int) -> TlsListener:
-        return TlsListener(self._create_connection, listening, tls, backlog=backlog, refusal=TLS_REQUIRED)
 
     def _watchers(self) -> Iterable[Coroutine[Any, Any, None]]:
         return [self.gateway.stalls.watch(), self.gateway.isolation.watch()]

@@ -34,6 +34,11 @@ QUALITY = re.compile(r"[01](\.[0-9]{0,3})?|\.[0-9]{1,3}")  # Java's HttpURLConne
 UTF_8 = ("charset=utf-8", 'charset="utf-8"', "charset=us-ascii")
 
 
+def is_document(given: str | None) -> bool:
+    """Return True if `stored_body` decodes a body of this type as structured data, which is slow."""
+    return (given or "").lower().startswith((JSON, *PACKED_TYPES))
+
+
 def stored_body(given: str | None, body: bytes) -> tuple[str, bytes]:
     """Return the content type and bytes to store. Raises Problem if the body is not of the given type."""
     if not given:

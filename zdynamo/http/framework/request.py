@@ -1,5 +1,8 @@
 """The request object for handlers. Each part is validated on access."""
 
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 import msgspec
@@ -16,6 +19,10 @@ from zdynamo.http.framework.responses import JSON
 from zdynamo.system.monotonic import now_ms
 
 FORMS = ("", JSON, "text/plain", "application/x-www-form-urlencoded")  # Types that curl and browsers use for JSON.
+EMPTY_BODIES = (b"", b"{}", b"null")  # Some clients send these when they have no body.
+EMPTY_BYTES_MAX = 64  # Allows for whitespace.
+INLINE_BYTES_MAX = 64 * 2**10  # A larger body is converted in a thread, so that other requests continue.
+ENDS_WITH_INPUT = "zdynamo.ends_with_input"  # A key of the ASGI scope. See `Request.end_with_input`.
 T = TypeVar("T")
 
 
@@ -31,7 +38,7 @@ class Request:
         self.path: bytes = scope["raw_path"]
         self.query: dict[str, Any] = {}  # Only the parameters present in the request.
         self.peer = str((scope.get("client") or ("",))[0])  # The client's address.
-        self._parts = scope["path_params"]
+        self._scope = scope
         self._receive = receive
         self._reserved_bytes = 0
         self._due_ms: int | None = None
@@ -60,7 +67,7 @@ class Request:
 
     def part(self, name: str) -> bytes:
         """Return a percent-decoded path parameter. Raises: Problem."""
-        return percent_decode(self._parts[name], name)
+        return percent_decode(self._scope["path_params"][name], name)
 
     @property
     def key(self) -> bytes:
@@ -101,26 +108,48 @@ class Request:
 
     async def check_no_body(self) -> None:
         """Raise Problem if the request has a body, which the route would otherwise ignore."""
-        if await self.body():
+        try:
+            is_empty = b"".join((await self._read(EMPTY_BYTES_MAX)).split()) in EMPTY_BODIES
+        except Problem as problem:
+            if problem.status != 413:
+                raise
+            is_empty = False
+        if not is_empty:
             raise malformed("this request must not have a body: pass its parameters in the query string")
+
+    def end_with_input(self) -> None:
+        """Treat the end of the client's input as a disconnection. Call this after reading the body.
+
+        A client that has left looks like one that has only closed its sending side. A request that waits for long
+        assumes the former, because it would otherwise occupy a limited place, or take a lock for a departed client.
+        """
+        self._scope[ENDS_WITH_INPUT] = True
+
+    async def convert(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a pure function whose work grows with the body."""
+        if self._reserved_bytes <= INLINE_BYTES_MAX:
+            return function(*arguments)
+        async with self.state.converting:
+            thread = ThreadPoolExecutor(1)
+            result = thread.submit(function, *arguments)
+            thread.shutdown(wait=False)
+            return await asyncio.wrap_future(result)
 
     async def wait_disconnected(self) -> None:
         """Return when the client has closed its connection. Read the body first."""
         while (await self._receive())["type"] != "http.disconnect":
             pass
 
-    async def json(self, kind: type[T]) -> T:
-        """Decode the body as JSON of the given type. Raises Problem if it is invalid or too large."""
+    async def json(self, kind: type[T], bytes_max: int | None = None) -> T:
+        """Decode the body as JSON of the given type. Raises Problem if it is invalid or too large.
+
+        `bytes_max` lowers the size limit, which by default allows for the largest value.
+        """
         given = (self.header("content-type") or "").partition(";")[0].strip().lower()
         if given not in FORMS:
             raise Problem(415, "content_type", f"the body is {given}: send JSON, with Content-Type: {JSON}")
-        body = prepare_json(await self._read(2 * self.state.value_bytes_max + JSON_BYTES_EXTRA))
-        if not body:
-            raise malformed("the body is empty: send a JSON object")
-        try:
-            return msgspec.json.decode(body, type=kind)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise malformed(f"invalid JSON body: {with_position(error, body)}") from None
+        limit = 2 * self.state.value_bytes_max + JSON_BYTES_EXTRA
+        return await self.convert(_decode_json, await self._read(min(limit, bytes_max or limit)), kind)
 
     def close(self) -> None:
         self.state.release(self._reserved_bytes)
@@ -146,6 +175,16 @@ class Request:
             more = received.get("more_body", False)
             self.state.hold(len(chunks[-1]))
             self._reserved_bytes += len(chunks[-1])
+
+
+def _decode_json(body: bytes, kind: type[T]) -> T:
+    body = prepare_json(body)
+    if not body:
+        raise malformed("the body is empty: send a JSON object")
+    try:
+        return msgspec.json.decode(body, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise malformed(f"invalid JSON body: {with_position(error, body)}") from None
 
 
 def parse_context(encoded: str, where: str) -> bytes:

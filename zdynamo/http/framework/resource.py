@@ -23,11 +23,10 @@ from zdynamo.http.framework.request import Request
 READING = ("GET", "HEAD")
 DATA = ("/kvstore", "/v1/buckets/")  # Prefixes of the data routes, which are the only routes traced.
 WATCH = "/v1/buckets/{bucket}/watch"  # Not traced, because the trace of a stream would grow without limit.
-# Headers that restrict a write. Ignoring one would write more than the client asked for.
-RESTRICTIONS = frozenset(
-    b"if if-match if-none-match if-modified-since if-unmodified-since if-range".split()
-    + b"range content-range zdynamo-context".split()
-)
+# These headers restrict a write, as do all that start with `If-`. Ignoring one would write more than the client wants.
+RESTRICTIONS = frozenset(b"if range content-range zdynamo-context".split())
+VERSION_CONDITIONS = (b"zdynamo-context", b"if-match")
+BODY_HEADERS = frozenset((b"content-length", b"transfer-encoding"))
 UNENCODED = ("", "identity", "utf-8", "utf8")  # Some clients send their charset as the Content-Encoding.
 REPORT_EVERY_S = 1.0  # Minimum interval between logged tracebacks, per path.
 
@@ -77,6 +76,10 @@ class Resource(BaseRoute):
             if request.method not in READING:
                 check_write_headers(request, operation)
                 check_fresh(self._state.stalls.waited_ms(), request.deadline_ms or DEADLINE_MS)
+            elif b"if-match" in request.header_names:  # A read may ignore the other conditions (RFC 9110, 13.1).
+                check_supported("If-Match", request, operation)
+            if not operation.body and (request.method not in READING or BODY_HEADERS & request.header_names):
+                await request.check_no_body()
             response = await operation.handler(request)
             if request.method == "GET":
                 reserved = self._state.reserve_response(len(getattr(response, "body", b"")))
@@ -123,16 +126,25 @@ class Resource(BaseRoute):
 
 def check_write_headers(request: Request, operation: Operation) -> None:
     """Raise Problem if a header changes the meaning of a write and the operation does not declare support for it."""
-    for name in RESTRICTIONS.intersection(request.header_names):
-        header = name.decode().title()
-        if header == "If-Unmodified-Since" and b"if-match" in request.header_names:
+    names = request.header_names
+    for name in names:
+        if name == b"if-unmodified-since" and b"if-match" in names:
             continue  # If-Match takes precedence (RFC 9110, 13.1.4).
-        if all(header != supported.name for supported in operation.headers):
-            raise malformed(f"{request.method} {operation.path} does not support the header {header}: remove it")
+        if name in RESTRICTIONS or name.startswith(b"if-"):
+            check_supported(name.decode("latin-1").title(), request, operation)
+    # Next to a real condition, the version is only a header that the client has copied from a response.
+    if b"zdynamo-version" in names and names.isdisjoint(VERSION_CONDITIONS) and "if_version" not in request.query:
+        raise malformed("Zdynamo-Version is not a condition: use the query parameter if_version, or If-Match")
     for coding in request.header_list("content-encoding"):
         if operation.body and coding.lower() not in UNENCODED:
             message = "Content-Encoding is not supported: send the body uncompressed, or as application/gzip or similar"
             raise Problem(415, "content_encoding", message, headers={"accept-encoding": "identity"})
+
+
+def check_supported(header: str, request: Request, operation: Operation) -> None:
+    """Raise Problem unless the operation declares the header."""
+    if all(header != supported.name for supported in operation.headers):
+        raise malformed(f"{request.method} {operation.path} does not support the header {header}: remove it")
 
 
 def check_fresh(waited_ms: int, deadline_ms: int) -> None:

@@ -44,7 +44,6 @@ class Appended(Struct):
 )
 async def increment(request: Request) -> Response:
     """Atomically add to an integer in a linearizable bucket. A key without a value counts as 0."""
-    await request.check_no_body()
     message = make_increment(
         request.key, request.bucket, by=request.query.get("by", 1), ttl_ms=request.query.get("ttl_ms")
     )

@@ -19,6 +19,7 @@ from zdynamo.protocol.client import TTL_MS_MAX
 from zdynamo.protocol.cluster import Consistency
 
 PATH = "/v1/buckets/{bucket}"
+SETTINGS_BYTES_MAX = 64 * 2**10
 NO_BUCKET = Answer("The bucket has no settings (`no_bucket`).")
 CONFLICT_MODES = "siblings, lww or merge:MODULE:FUNCTION, or one of the permanent types counter, set and map."
 
@@ -84,7 +85,7 @@ async def show_bucket(request: Request) -> Response:
 )
 async def create_bucket(request: Request) -> Response:
     """Create a bucket. Needs write access to all buckets."""
-    name, given = request.bucket, await request.json(NewBucket)
+    name, given = request.bucket, await request.json(NewBucket, SETTINGS_BYTES_MAX)
     settings = _specified(given)
     try:
         info = await request.client.create_bucket(
@@ -108,7 +109,7 @@ async def create_bucket(request: Request) -> Response:
 )
 async def change_bucket(request: Request) -> Response:
     """Change settings of a bucket. Needs write access to all buckets."""
-    name, settings = request.bucket, _specified(await request.json(BucketSettings))
+    name, settings = request.bucket, _specified(await request.json(BucketSettings, SETTINGS_BYTES_MAX))
     if not settings:
         raise malformed(f"the body has no setting: send at least one of {', '.join(BucketSettings.__struct_fields__)}")
     try:

@@ -78,7 +78,9 @@ async def bulk(request: Request) -> Response:
         raise malformed(f"the request has {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
     if len({each.key for each in operations}) < len(operations):
         raise malformed("a key is repeated: operations are unordered, so send each key once")
-    requests = [_request(each, bucket, request.query, f"operations[{at}]") for at, each in enumerate(operations)]
+    requests = await request.convert(
+        lambda: [_request(each, bucket, request.query, f"operations[{at}]") for at, each in enumerate(operations)]
+    )
     # Writes finish before the response starts, so that they do not depend on how fast the client reads.
     writes: list[ClientRequest] = [each for each in requests if not isinstance(each, Get)]
     outcomes = await request.client.ask_many(writes, request.deadline_ms) if writes else []

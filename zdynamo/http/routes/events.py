@@ -28,6 +28,7 @@ async def events(request: Request) -> Response:
     check_origin(request.headers)
     if request.method == "HEAD":
         return Response(None, 200, HEADERS, EVENTS)
+    request.end_with_input()
     admit = partial(authenticate, request.state.tokens, request.headers, is_open=False)
     return EventStream(request.state.broadcaster, request.peer, request.query.get("limit", EVENTS_MAX), admit)
 

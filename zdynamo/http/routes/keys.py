@@ -12,7 +12,7 @@ from zdynamo.client.api.convergent import make_counter_add, make_map_update, mak
 from zdynamo.client.api.linearizable import EXPIRES_MS_MAX, make_compare_and_delete, make_compare_and_set
 from zdynamo.client.api.validation import make_delete, make_explain, make_get, make_touch
 from zdynamo.client.engine.outcomes import answer_of
-from zdynamo.http.framework.media import stored_body, stored_json
+from zdynamo.http.framework.media import is_document, stored_body, stored_json
 from zdynamo.http.framework.operation import Answer, Body, Header, operation
 from zdynamo.http.framework.parameters import PR, PW, TIMEOUT, TTL, Query, R, W
 from zdynamo.http.framework.problems import CONTEXT, EXPIRES, VERSION, context_headers, malformed, not_found
@@ -39,7 +39,7 @@ from zdynamo.http.routes.siblings import (
     merge_siblings,
     value_response,
 )
-from zdynamo.protocol.client import Absent, Explained, Found, Modified, Modify, Mutate, Mutated
+from zdynamo.protocol.client import COLLECTION_BYTES_MAX, Absent, Explained, Found, Modified, Modify, Mutate, Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
 PATH = "/v1/buckets/{bucket}/keys/{key}"
@@ -57,6 +57,7 @@ EXPIRES_AT = Query(
 )
 WRONG_TYPE = {409: Answer("The bucket's type does not support this request (`wrong_type`).")}
 UPDATE_FIELDS = {"counter": {"increment", "id"}, "set": {"add", "remove"}, "map": {"put", "remove"}}
+UPDATE_BYTES_MAX = 6 * COLLECTION_BYTES_MAX + 2**10  # A JSON escape has up to six bytes for each stored byte.
 UPDATE_FORMS = "send increment and optionally id for a counter, add or remove for a set, and put or remove for a map"
 
 
@@ -122,10 +123,10 @@ async def get(request: Request) -> Response:
 async def put(request: Request) -> Response:
     """Store the body. Without a context or condition, overwrite the current value."""
     if request.query.get("convert"):
-        body, stored = None, stored_json(await request.json(object))
+        body, stored = None, await request.convert(stored_json, await request.json(object))
     else:
-        body = await request.body()
-        stored = stored_body(request.header("content-type"), body)
+        body, given = await request.body(), request.header("content-type")
+        stored = await request.convert(stored_body, given, body) if is_document(given) else stored_body(given, body)
     version, ttl_ms, expires_ms = (
         expected_version(request),
         request.query.get("ttl_ms"),
@@ -153,10 +154,12 @@ async def put(request: Request) -> Response:
 )
 async def modify(request: Request) -> Response:
     """Update a counter, set or map."""
-    update = await request.json(KeyUpdate)
+    update = await request.json(KeyUpdate, UPDATE_BYTES_MAX)
+    if (count := sum(len(each or ()) for each in (update.add, update.put, update.remove))) > COLLECTION_BYTES_MAX:
+        raise malformed(f"the update has {count} elements: split it into updates of {COLLECTION_BYTES_MAX} bytes")
     data_type = await _data_type_of(update, request)
     try:
-        message = _make_modify(update, data_type, request)
+        message = await request.convert(_make_modify, update, data_type, request)
     except (TypeError, ValueError) as error:
         raise malformed(str(error)) from None
     modified = answer_of(await request.client.ask(message, request.remaining_ms()), Modified)
@@ -172,7 +175,6 @@ async def modify(request: Request) -> Response:
 )
 async def touch(request: Request) -> Response:
     """Extend the TTL of a value. The TTL is never shortened."""
-    await request.check_no_body()
     r, w, ttl_ms = map(request.query.get, ("r", "w", "ttl_ms"))
     message = make_touch(request.key, request.bucket, ttl_ms=ttl_ms, context=request.context, r=r, w=w)
     return JsonResponse(Touched((await change_value(request, message)).changed))

@@ -49,10 +49,12 @@ class Lease(Struct):
 async def acquire_lock(request: Request) -> Response:
     """Acquire a lock in a linearizable bucket."""
     received_at_ms, state = now_ms(), request.state
-    lock = await _lock(request, token=None)
+    lock = _lock(request, token=None)
     may_wait = bool(request.query.get("wait_ms"))
     if may_wait and state.lock_waiters >= WAITERS_MAX:
         raise busy(f"{WAITERS_MAX} requests are already waiting for locks: try again later, or omit wait_ms")
+    if may_wait:
+        request.end_with_input()
     disconnected = asyncio.create_task(request.wait_disconnected())
     state.lock_waiters += may_wait
     try:
@@ -71,7 +73,7 @@ async def acquire_lock(request: Request) -> Response:
 async def renew_lock(request: Request) -> Response:
     """Extend the lease of a held lock. The token does not change."""
     received_at_ms = now_ms()
-    lock = await _lock(request, token=request.required(FENCE))
+    lock = _lock(request, token=request.required(FENCE))
     await lock.renew()
     return _lease_response(lock, received_at_ms)
 
@@ -79,13 +81,12 @@ async def renew_lock(request: Request) -> Response:
 @operation("DELETE", PATH, {204: Answer("Released."), 412: LOST}, query=(FENCE, TIMEOUT))
 async def release_lock(request: Request) -> Response:
     """Release a held lock."""
-    lock = await _lock(request, token=request.required(FENCE))
+    lock = _lock(request, token=request.required(FENCE))
     await lock.release()
     return Response(None, 204)
 
 
-async def _lock(request: Request, *, token: int | None) -> AsyncLock:
-    await request.check_no_body()
+def _lock(request: Request, *, token: int | None) -> AsyncLock:
     return request.client.lock(
         request.key,
         bucket=request.bucket,

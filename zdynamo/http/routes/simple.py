@@ -41,6 +41,17 @@ class KeyValue(Struct):
     bucket: Any = DEFAULT_BUCKET
 
 
+class _ReceivedKeyValue(KeyValue):
+    """Unknown fields are ignored, so this type adds those that are meant as conditions, in order to refuse them."""
+
+    context: Any = None
+    if_absent: Any = None
+    if_context: Any = None
+    if_match: Any = None
+    if_none_match: Any = None
+    if_version: Any = None
+
+
 class StoredKey(Struct):
     """The stored key and the node that served the request."""
 
@@ -87,14 +98,17 @@ class Pong(Struct):
 )
 async def store(request: Request) -> Response:
     """Store a JSON value under a key, overwriting the current value."""
-    given = await request.json(KeyValue)
+    given = await request.json(_ReceivedKeyValue)
+    for name in given.__struct_fields__[len(KeyValue.__struct_fields__) :]:
+        if getattr(given, name) is not None:
+            raise malformed(f"the body has the field {name}: send Zdynamo-Context, If-Match or If-None-Match instead")
     key = given.key if given.Key is UNSET else given.Key
     value = given.value if given.Value is UNSET else given.Value
     if not isinstance(key, str) or value is UNSET:
         raise malformed('the body needs a text key and a value: send {"Key": "cart", "Value": ["milk"]}')
     if given.bucket and given.bucket != DEFAULT_BUCKET:
         raise malformed(f"/kvstore writes only to the bucket {DEFAULT_BUCKET}: use /v1/buckets/BUCKET/keys")
-    await put_value(request, DEFAULT_BUCKET, key, stored_json(value), given.ttl_ms)
+    await put_value(request, DEFAULT_BUCKET, key, await request.convert(stored_json, value), given.ttl_ms)
     return JsonResponse(StoredKey(key, request.state.served_by))
 
 

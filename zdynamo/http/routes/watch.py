@@ -55,6 +55,7 @@ async def watch_prefix(request: Request) -> Response:
 
 async def _respond(request: Request, key: bytes | None = None, prefix: bytes | None = None) -> Response:
     check_origin(request.headers)
+    request.end_with_input()
     query, last_id = request.query, request.header(LAST_EVENT_ID.name)
     open_watch = partial(
         request.client.watch, key, prefix=prefix, bucket=request.bucket, r=query.get("r"), pr=query.get("pr")
