@@ -1,9 +1,9 @@
-"""SCAN, KEYS, DBSIZE, FLUSHDB and FLUSHALL."""
+"""Flushes, and the errors of the commands that list a database."""
 
 from typing import Any
 
 import pytest
-from support.redis_database import Caller, Relay, caller_of
+from support.redis_database import Relay, caller_of
 from support.redis_peers import in_event_loop
 
 from zdynamo.client import Client
@@ -13,41 +13,6 @@ from zdynamo.redis.database.keyspace import PAGE_KEYS
 from zdynamo.redis.replies import OK, CommandError
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import PARTITIONS
-
-
-async def scan(caller: Caller, cursor: bytes, options: str, number: int) -> tuple[bytes, set[bytes]]:
-    cursor, keys = await caller.keyspace(f"SCAN {cursor.decode()} {options}", number=number)
-    assert len(keys) == len(set(keys))
-    return cursor, set(keys)
-
-
-@in_event_loop
-async def test_a_small_database_is_listed_in_one_call(cluster: InProcessCluster) -> None:
-    async with caller_of(cluster) as caller:
-        await caller.pipeline("SET a1 v", "SET a2 v", "HSET ab f v", "SADD b v", "SET gone v", "DEL gone", number=1)
-
-        assert await scan(caller, b"0", "", 1) == (b"0", {b"a1", b"a2", b"ab", b"b"})
-        assert await scan(caller, b"0", "MATCH a[0-9]", 1) == (b"0", {b"a1", b"a2"})
-        assert await scan(caller, b"0", "TYPE HASH", 1) == (b"0", {b"ab"})
-        assert await scan(caller, b"99999", "", 1) == (b"0", set())
-        assert sorted(await caller.keyspace("KEYS *b", number=1)) == [b"ab", b"b"]
-        assert await caller.keyspace("DBSIZE", number=1) == 4
-
-
-@in_event_loop
-async def test_a_scan_skips_no_key_while_its_caller_deletes(cluster: InProcessCluster, native: Client) -> None:
-    keys = {b"key%d" % number for number in range(100)}
-    native.put_many(dict.fromkeys(keys, b"v"), bucket="redis2")
-    cursor, pages = b"0", []
-
-    async with caller_of(cluster) as caller:
-        while cursor != b"0" or not pages:
-            cursor, page = await scan(caller, cursor, "COUNT 3", 2)
-            native.delete_many(page, bucket="redis2")
-            pages.append(page)
-
-    assert len(pages) > 2
-    assert sorted(key for page in pages for key in page) == sorted(keys)
 
 
 @in_event_loop

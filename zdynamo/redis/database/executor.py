@@ -16,6 +16,7 @@ from zdynamo.redis.database.hot_keys import HotKeys
 from zdynamo.redis.database.key_queue import JOB_OPERATIONS_MAX, Context, Job, KeyQueue, RunBatch
 from zdynamo.redis.database.keyspace import Keyspace
 from zdynamo.redis.database.requests import Condition, Target
+from zdynamo.redis.database.scan import Positions, Scan
 from zdynamo.redis.replies import CommandError, Reply
 from zdynamo.system import monotonic
 
@@ -41,6 +42,7 @@ class Database:
     ) -> None:
         """Create the databases. `run_batch` applies the batches that contain scripts or long jobs."""
         self._context = Context(client, timeout_ms, metrics, run_batch, clock, HotKeys(), {})
+        self._scan_positions = Positions()
 
     def execute(
         self, token: bytes, number: int, operations: Sequence[Operation], *, condition: Condition | None = None
@@ -88,4 +90,7 @@ class Database:
 
     async def keyspace(self, token: bytes, number: int, arguments: Arguments) -> Reply:
         """Run SCAN, KEYS, DBSIZE, FLUSHDB or FLUSHALL. The timeout applies to each page of keys."""
-        return await Keyspace(self._context.client, token, self._context.timeout_ms).run(number, arguments)
+        keyspace = Keyspace(self._context.client, token, self._context.timeout_ms)
+        if arguments[0].lower() == b"scan":
+            return await Scan(keyspace, self._scan_positions, bucket_of(number), arguments).run()
+        return await keyspace.run(number, arguments)

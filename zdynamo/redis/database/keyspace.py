@@ -1,10 +1,7 @@
-"""SCAN, KEYS, DBSIZE, FLUSHDB and FLUSHALL, which list partitions and are not atomic.
-
-A SCAN cursor is the number of the next partition, so it needs no state and is valid on every gateway.
-"""
+"""KEYS, DBSIZE, FLUSHDB and FLUSHALL, which list partitions and are not atomic, and the requests that SCAN shares."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Sequence, Sized
 from functools import partial
 
 from zdynamo.client.api.validation import UNSENT
@@ -14,7 +11,7 @@ from zdynamo.client.io.connection import ANONYMOUS
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import ANY_VERSION, ClientRequest, DescribeCluster, KeysListed, ListKeys, Mutated, Topology
 from zdynamo.redis.commands import Arguments, type_name
-from zdynamo.redis.commands.patterns import literal_prefix, matches, parse_cursor, parse_scan_options
+from zdynamo.redis.commands.patterns import literal_prefix, matches
 from zdynamo.redis.database.buckets import DATABASES, bucket_of
 from zdynamo.redis.database.failures import (
     check_write_right,
@@ -30,7 +27,6 @@ from zdynamo.system import monotonic
 
 ARITIES = {b"scan": -2, b"keys": 2, b"dbsize": 1, b"flushdb": -1, b"flushall": -1}
 REPLY_KEYS_MAX = 200_000  # A KEYS or SCAN that would return more keys fails.
-SCAN_KEYS_MAX = 10_000  # After examining this many keys, or after the timeout, SCAN starts no further partition.
 # Nodes confirm each recently deleted key with a read, so even an empty page can be expensive. The number of concurrent
 # pages therefore starts low, doubles after a quick step and is halved after a slow one.
 PAGE_KEYS = 128
@@ -45,16 +41,14 @@ class Keyspace:
     def __init__(self, client: LoopClient, token: bytes, timeout_ms: int) -> None:
         self._client = client
         self._token = token or ANONYMOUS
-        self._timeout_ms = timeout_ms
+        self.timeout_ms = timeout_ms
         self._has_deleted = False
-        self._pages = PAGES_INITIAL
+        self.pages = PAGES_INITIAL  # How many pages to request concurrently.
 
     async def run(self, number: int, arguments: Arguments) -> Reply:
-        """Run a command whose name is in `ARITIES`. Raises: CommandError."""
+        """Run a command of `ARITIES` other than SCAN. Raises: CommandError."""
         name, bucket = arguments[0].lower(), bucket_of(number)
         check_arity(name.decode(), ARITIES[name], len(arguments))
-        if name == b"scan":
-            return await self._scan(bucket, arguments)
         if name == b"keys":
             return await self._keys(bucket, arguments[1])
         if name == b"dbsize":
@@ -63,30 +57,12 @@ class Keyspace:
             raise CommandError(SYNTAX_ERROR)
         return await self.flush([bucket] if name == b"flushdb" else [bucket_of(each) for each in range(DATABASES)])
 
-    async def _scan(self, bucket: str, arguments: Arguments) -> Reply:
-        """Return whole partitions, because an offset within one would skip keys if the caller deletes others."""
-        cursor, options = parse_cursor(arguments[1]), parse_scan_options(arguments[2:], allows_type=True)
-        prefix = literal_prefix(options.pattern)
-        remaining = (await self._partitions([bucket]))[cursor:]
-        found: list[Reply] = []
-        examined, width, due_ms = 0, 1, monotonic.now_ms() + self._timeout_ms
-        while remaining and len(found) < options.count and examined < SCAN_KEYS_MAX:
-            async for page in self._list(bucket, remaining[:width], prefix):
-                examined += len(page)
-                keys = [key for key in page if matches(options.pattern, key)]
-                found += keys if options.type_name is None else await self._of_type(bucket, keys, options.type_name)
-                _check_size(found, "use a MATCH pattern that selects fewer keys")
-            remaining, width = remaining[width:], min(2 * width, self._pages)
-            if monotonic.now_ms() >= due_ms:
-                break
-        return [b"%d" % (remaining[0] if remaining else 0), found]
-
     async def _keys(self, bucket: str, pattern: bytes) -> Reply:
         prefix = literal_prefix(pattern)
         found: list[Reply] = []
         async for page in self._list(bucket, await self._partitions([bucket]), prefix):
             found += [key for key in page if matches(pattern, key)]
-            _check_size(found, "use SCAN")
+            check_size(found, "use SCAN")
         return found
 
     async def flush(self, buckets: list[str]) -> Reply:
@@ -96,7 +72,7 @@ class Keyspace:
         partitions = await self._partitions(buckets)
         try:
             for bucket in buckets:
-                self._pages = PAGES_INITIAL
+                self.pages = PAGES_INITIAL
                 async for page in self._list(bucket, partitions):
                     for start in range(0, len(page), KEYS_IN_FLIGHT):
                         await self._delete(bucket, page[start : start + KEYS_IN_FLIGHT])
@@ -114,7 +90,8 @@ class Keyspace:
         if errors:
             raise failure_of(max(errors, key=lambda error: error.may_be_applied))
 
-    async def _of_type(self, bucket: str, keys: list[bytes], name: bytes) -> list[bytes]:
+    async def of_type(self, bucket: str, keys: list[bytes], name: bytes) -> list[bytes]:
+        """Return the keys whose value has this Redis type. Raises: CommandError."""
         found = []
         for start in range(0, len(keys), KEYS_IN_FLIGHT):
             targets = [Target(self._token, bucket, key) for key in keys[start : start + KEYS_IN_FLIGHT]]
@@ -124,7 +101,10 @@ class Keyspace:
         return found
 
     async def _partitions(self, buckets: list[str]) -> range:
-        """Return all partitions, after checking the buckets: nodes would also list an eventually consistent one."""
+        return range((await self.describe(buckets)).constants.partitions)
+
+    async def describe(self, buckets: list[str]) -> Topology:
+        """Return the topology, after checking the buckets: nodes would also list an eventually consistent one."""
         (topology,) = await self.ask([DescribeCluster(UNSENT, "", self._token)])
         if not isinstance(topology, Topology):
             raise read_failure_of(error_in(topology))
@@ -132,40 +112,45 @@ class Keyspace:
         for bucket in buckets:
             if bucket not in linearizable:
                 raise unusable_bucket(bucket)
-        return range(topology.constants.partitions)
+        return topology
 
     async def _list(self, bucket: str, partitions: range, prefix: bytes = b"") -> AsyncIterator[list[bytes]]:
         """Yield the keys of these partitions that start with the prefix, several pages at a time."""
         pending = [(partition, b"") for partition in partitions]  # The partition and the last key listed.
         while pending:
-            started, pending = pending[: self._pages], pending[self._pages :]
-            requests = [
-                ListKeys(UNSENT, "", 0, bucket, partition, prefix, after, PAGE_KEYS, token=self._token)
-                for partition, after in started
-            ]
-            keys: list[bytes] = []
-            sent_at_ms = monotonic.now_ms()
-            for request, page in zip(requests, await self.ask(requests), strict=True):
-                if not isinstance(page, KeysListed):
-                    raise read_failure_of(error_in(page))
-                keys += page.keys
-                if page.more:
-                    pending.append((request.partition, page.last))
-            elapsed_ms = monotonic.now_ms() - sent_at_ms
-            if elapsed_ms > SLOW_MS:
-                self._pages = max(PAGES_MIN, self._pages // 2)
-            elif elapsed_ms < QUICK_MS and len(started) == self._pages:
-                self._pages = min(PAGES_MAX, 2 * self._pages)
-            yield keys
+            started, pending = pending[: self.pages], pending[self.pages :]
+            pages = await self.list_pages(bucket, started, prefix)
+            pending += [(start[0], page.last) for start, page in zip(started, pages, strict=True) if page.more]
+            yield [key for page in pages for key in page.keys]
+
+    async def list_pages(self, bucket: str, starts: list[tuple[int, bytes]], prefix: bytes) -> list[KeysListed]:
+        """Return one page for each partition and last key, and adapt `pages` to their latency. Raises: CommandError."""
+        requests = [
+            ListKeys(UNSENT, "", 0, bucket, partition, prefix, after, PAGE_KEYS, token=self._token)
+            for partition, after in starts
+        ]
+        pages = []
+        sent_at_ms = monotonic.now_ms()
+        for page in await self.ask(requests):
+            if not isinstance(page, KeysListed):
+                raise read_failure_of(error_in(page))
+            pages.append(page)
+        elapsed_ms = monotonic.now_ms() - sent_at_ms
+        if elapsed_ms > SLOW_MS:
+            self.pages = max(PAGES_MIN, self.pages // 2)
+        elif elapsed_ms < QUICK_MS and len(starts) == self.pages:
+            self.pages = min(PAGES_MAX, 2 * self.pages)
+        return pages
 
     async def ask(self, requests: Sequence[ClientRequest]) -> list[Outcome]:
         """Send requests concurrently, and return their outcomes in order."""
         futures = [asyncio.get_running_loop().create_future() for _ in requests]
         for request, future in zip(requests, futures, strict=True):
-            self._client.send(request, self._timeout_ms, partial(complete, future, lambda outcome: outcome))
+            self._client.send(request, self.timeout_ms, partial(complete, future, lambda outcome: outcome))
         return [await future for future in futures]
 
 
-def _check_size(found: list[Reply], remedy: str) -> None:
+def check_size(found: Sized, remedy: str) -> None:
+    """Raise CommandError if a reply would have too many keys."""
     if len(found) > REPLY_KEYS_MAX:
         raise CommandError(f"ERR the reply would have more than {REPLY_KEYS_MAX} keys: {remedy}")
