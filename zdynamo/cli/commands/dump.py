@@ -73,7 +73,7 @@ async def write_keys(
     written, cursor, batch_keys, started = 0, after, FIRST_BATCH_KEYS, time.monotonic()
     is_terminal = sys.stdout.isatty()
     try:
-        with progress_bar("dumping", is_shown=not is_terminal) as update:
+        with progress_bar("dumping", unit="keys", is_shown=not is_terminal) as update:
             while batch := [key for _ in range(batch_keys) if (key := await anext(keys, None))]:
                 largest = 1
                 outcomes = await client.ask_many([make_get(key, bucket, r=r) for key in batch])
@@ -84,7 +84,7 @@ async def write_keys(
                         largest, written = max(largest, len(line)), written + 1
                 sys.stdout.buffer.flush()
                 cursor, batch_keys = keys.cursor, min(BATCH_KEYS, BATCH_BYTES // largest + 1)
-                update(completed=written)
+                update(completed=written, total=keys._listing.estimated_count)
                 await asyncio.sleep(time.monotonic() - started if throttle else 0)
                 started = time.monotonic()
     except RequestError:

@@ -1,9 +1,13 @@
 """The command `load`: writes keys from JSON Lines, with the same result as applying the lines in order."""
 
+import os
+import stat
+import sys
 from collections import Counter
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, BinaryIO
 
 import typer
 from typer import Argument, Option
@@ -74,17 +78,29 @@ def load(
             show_json({"line": line.number, "key": key, **({"error": line.error} if line.error else outcome)})
         elif line.error:
             note(f"line {line.number}: {line.error}")
-        update(advance=1)
+        advance()
 
     async def run() -> None:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
             await load_lines(client, read_lines(stream, line_bytes_max), bucket, report, throttle=not full_speed)
 
     source = file.open("rb") if file and str(file) != "-" else nullcontext(standard_input("FILE"))
-    with source as stream, progress_bar("loading", is_shown=not as_json and not stream.isatty()) as update:
+    with source as stream, _progress(stream, as_json=as_json) as advance:
         asyncio.run(run())
     if not as_json:
         others = [f"{outcomes[name]} {name}" for name in ("expired", "failed") if outcomes[name]]
         print(", ".join([f"{counted(outcomes['put'], 'key')} written", *others]))
     if outcomes["failed"]:
         raise typer.Exit(FAILED)
+
+
+@contextmanager
+def _progress(stream: BinaryIO, *, as_json: bool) -> Iterator[Callable[[], None]]:
+    """Show the bytes read from a file, or the lines read from a pipe. Yield a function to call after each line."""
+    size = None
+    with suppress(OSError):  # The stream has no file descriptor.
+        status = os.fstat(stream.fileno())
+        size = status.st_size if stat.S_ISREG(status.st_mode) else None
+    is_shown = not stream.isatty() and not (as_json and sys.stdout.isatty())
+    with progress_bar("loading", size, unit="bytes" if size else "lines", is_shown=is_shown) as update:
+        yield lambda: update(completed=os.lseek(stream.fileno(), 0, os.SEEK_CUR)) if size else update(advance=1)

@@ -87,13 +87,13 @@ def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, confirm: bool
         WrongUsage: Confirmation is required and standard input is not a terminal.
         RequestError: A request fails. Some keys may already be deleted.
     """
-    count = sum(1 for _ in client.keys(prefix, bucket=bucket))
+    count = _count_keys(client, prefix, bucket)
     selection = f"{counted(count, 'key')} in bucket {bucket}" + f" with the prefix {os.fsdecode(prefix)}" * bool(prefix)
     if count and confirm:
         if not sys.stdin.isatty():
             raise WrongUsage(f"{selection} would be deleted: pass --yes to confirm")
         typer.confirm(one_line(f"Delete {selection}?"), err=True, abort=True)
-    with progress_bar("deleting", count) as update:
+    with progress_bar("deleting", count, unit="keys") as update:
         try:
             delete = partial(client.delete_prefix, prefix) if prefix else client.clear
             deleted = delete(bucket=bucket, progress=lambda done: update(completed=done)) if count else 0
@@ -104,6 +104,15 @@ def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, confirm: bool
         show_json({"deleted": deleted})
     else:
         print(f"{counted(deleted, 'key')} deleted")
+
+
+def _count_keys(client: "Client", prefix: bytes, bucket: str) -> int:
+    keys, count = client.keys(prefix, bucket=bucket), 0
+    with progress_bar("counting", unit="keys") as update:
+        while page := list(islice(keys, BATCH_KEYS)):
+            count += len(page)
+            update(completed=count, total=keys._listing.estimated_count)
+    return count
 
 
 def _pages(bucket: str) -> Iterator[list[bytes]]:

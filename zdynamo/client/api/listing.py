@@ -37,6 +37,9 @@ class Listing:
         self._pages: dict[int, KeysListed] = {}  # Fetched but unread pages, by partition.
         self._keys: deque[bytes] = deque()
         self._page: KeysListed | None = None  # The page that `_keys` came from.
+        self._first_partition = self._partition
+        self._returned = 0
+        self.estimated_count: int | None = None  # Of all keys to return, extrapolated from the finished partitions.
 
     def fetch(self) -> Submission[None] | None:
         """Return the next fetch to submit, or None if `next_key` is ready. A failed fetch is returned again."""
@@ -82,6 +85,7 @@ class Listing:
         if not self._keys:
             return None
         key = self._after = self._keys.popleft()
+        self._returned += 1
         if not self._keys and self._page is not None:
             self._advance(self._page)
         return key
@@ -106,7 +110,10 @@ class Listing:
     def _advance(self, page: KeysListed) -> None:
         """Advance to the next page or partition."""
         self._after = page.last if page.more else b""
-        self._partition += not page.more
+        if not page.more:
+            self._partition += 1
+            first = self._first_partition
+            self.estimated_count = self._returned * (self._partitions - first) // (self._partition - first)
 
 
 def _decode_cursor(cursor: str) -> tuple[bytes, int, bytes]:
