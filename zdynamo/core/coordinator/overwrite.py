@@ -118,7 +118,7 @@ class Overwrites(Service):
         """Write the value again under a new dot, replacing the versions that the first W replicas reported."""
         entry, local, writes = first.entry, self._replica.load(first.key), self._writes
         if is_superseded(local.record.siblings, entry.draft):
-            return writes.respond(first)
+            return writes.respond(first, placement)
         self._pending.drop(first)
         write, overwrite.is_rewritten, entry.continuation = Write(entry), True, None
         # A rewrite must not replace a value that was written after the client's call ended. That is possible after the

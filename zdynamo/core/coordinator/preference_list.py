@@ -3,9 +3,12 @@
 A key's preference list is its owners followed by its fallbacks. Each unavailable owner is replaced by the next live
 fallback, which stores a hint for it (a sloppy quorum). With too few fallbacks, each stores hints for several owners.
 With none, a coordinating owner stores the hints itself.
+
+In a cluster with zones, each fallback is taken from the zone that has the fewest copies.
 """
 
-from collections.abc import Container, Mapping
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
@@ -49,6 +52,8 @@ class PreferenceList:
             return WriteTargets(chosen, {}, tuple(owner for owner in missing if owner not in up), len(chosen) < len(up))
         if not missing:  # All owners are up, but none responded to the forwarded request.
             return WriteTargets(chosen, {}, owners, len(chosen) < len(reachable))
+        if placement.has_zones:
+            fallbacks = _spread(fallbacks, len(missing), (placement.me, *chosen), placement)
         hints = _assign_hints(missing, fallbacks if is_owner else [placement.me, *fallbacks])
         own_hints = hints.pop(placement.me, ())
         return WriteTargets(chosen, hints, own_hints, len(chosen) < len(reachable))
@@ -61,15 +66,39 @@ class PreferenceList:
         missing = len(owners) - (placement.me in owners) - len(reachable)
         if not missing:
             return reachable, ()
-        fallbacks = tuple(node for node in placement.fallbacks_of(key) if node not in lost)[:missing]
-        return reachable if fallbacks else up, fallbacks
+        fallbacks = [node for node in placement.fallbacks_of(key) if node not in lost]
+        if placement.has_zones:  # Writes chose the same fallbacks.
+            holders = (placement.me, *reachable) if placement.me in owners else reachable
+            fallbacks = _spread(fallbacks, missing, holders, placement)
+        return reachable if fallbacks else up, tuple(fallbacks[:missing])
 
-    def next_fallback(self, key: bytes, placement: Placement, chosen: Container[NodeId]) -> NodeId | None:
-        """Return the first reachable fallback that has capacity and is not in `chosen`, or None."""
-        for node in placement.fallbacks_of(key):
-            if node not in chosen and node not in self._lost and self._bytes_to[node] < self._peer_bytes_max:
-                return node
-        return None
+    def next_fallback(
+        self, key: bytes, placement: Placement, chosen: Container[NodeId], holders: Sequence[NodeId] = ()
+    ) -> NodeId | None:
+        """Return the first reachable fallback that has capacity and is not in `chosen`, or None.
+
+        Prefer the zones with the fewest of the `holders`.
+        """
+        fallbacks = [
+            node
+            for node in placement.fallbacks_of(key)
+            if node not in chosen and node not in self._lost and self._bytes_to[node] < self._peer_bytes_max
+        ]
+        if placement.has_zones:
+            fallbacks = _spread(fallbacks, 1, holders, placement)
+        return fallbacks[0] if fallbacks else None
+
+
+def _spread(fallbacks: list[NodeId], count: int, holders: Iterable[NodeId], placement: Placement) -> list[NodeId]:
+    """Choose up to `count` fallbacks, each from the zone with the fewest copies. The `holders` have a copy already."""
+    zones, remaining = placement.zones, list(fallbacks)
+    copies, chosen = Counter(map(zones.get, holders)), list[NodeId]()
+    while remaining and len(chosen) < count:
+        node = min(remaining, key=lambda each: copies[zones[each]])
+        remaining.remove(node)
+        chosen.append(node)
+        copies[zones[node]] += 1
+    return chosen
 
 
 def _assign_hints(missing: list[NodeId], fallbacks: list[NodeId]) -> dict[NodeId, tuple[NodeId, ...]]:

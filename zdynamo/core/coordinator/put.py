@@ -5,6 +5,10 @@ any others remain as siblings. Other writes stage their own change and then shar
 
 An owner that is down or exceeds its replica timeout is replaced by a fallback, which stores the record with a hint. If
 an owner fails after the client's response, the coordinator stores the hint itself.
+
+A fallback in the coordinator's zone responds sooner than a distant owner, but would be lost together with the
+coordinator. A quorum that fallbacks *confine* to one zone therefore waits until the other zones have failed
+or timed out.
 """
 
 from collections.abc import Callable, Sequence
@@ -63,6 +67,8 @@ class Write(Batch[WriteEntry]):
     other_owners: Sequence[NodeId] = ()  # Those that receive the write.
     revoked: Nodes = ()  # Replicas that must acknowledge again, and are awaited even if down.
     resent: Nodes = ()  # Replicas to which the write was resent under a later reaping round.
+    has_timed_out = False  # The owners have exceeded their replica timeout.
+    other_zone_asked_ms = 0  # When a fallback in another zone last replaced a replica.
 
 
 class Writes(Service):
@@ -247,12 +253,24 @@ class Writes(Service):
         """Respond to the clients if the quorum is reached or has become unreachable."""
         if not write.quorum.is_reached():
             return [] if write.quorum.is_reached(assuming=write.waiting) else self._fail(write)
+        if write.quorum.hints and placement.has_zones and self._wait_for_other_zones(write, placement):
+            return []
         if write.key and write.entry.continuation:
             return write.entry.continuation(write, placement, now)
-        return self.respond(write)
+        return self.respond(write, placement)
 
-    def respond(self, write: Write) -> list[Effect]:
+    def _wait_for_other_zones(self, write: Write, placement: Placement) -> bool:
+        """Wait, and return True, if the write is confined to one zone and a replica in another may still respond."""
+        awaited = _awaited_in_other_zones(write, placement)
+        if not awaited or not write.has_timed_out:
+            return bool(awaited)
+        asked_ms = max(write.began_ms, write.other_zone_asked_ms)
+        return self._pending.wait_until(write, asked_ms + self._peer_timeouts.timeout_ms(awaited, write.size))
+
+    def respond(self, write: Write, placement: Placement) -> list[Effect]:
         """Report success to each client of a batch."""
+        if write.quorum.hints and placement.has_zones and write.quorum.is_confined(placement.zones):
+            self._counters["writes.single_zone"] += 1
         self._pending.mark_succeeded(write)
         effects: list[Effect] = []
         is_committed = self._replica.store.commits > write.commits
@@ -263,7 +281,7 @@ class Writes(Service):
 
     def _fail(self, write: Write) -> list[Effect]:
         self._pending.mark_answered(write)
-        return outcome_unknown(write, write.quorum.copies)
+        return outcome_unknown(write, min(write.quorum.copies, write.quorum.needed - 1))
 
     # Failures. These methods handle batches of one.
 
@@ -279,9 +297,7 @@ class Writes(Service):
             effects += sent
             if not sent:
                 self._store_hint(owner, write, placement)
-        if write.answered or write.quorum.is_reached(assuming=write.waiting):
-            return effects
-        return effects + self._fail(write)
+        return effects if write.answered else effects + self._advance(write, placement, now)
 
     def on_timeout(self, write: Write, placement: Placement, now: Now) -> list[Effect]:
         """Replace unresponsive owners with fallbacks, or abandon the write at its deadline."""
@@ -293,13 +309,30 @@ class Writes(Service):
             effects = [] if write.answered else self._fail(write)
             self._pending.drop(write)
             return effects
+        if write.has_timed_out:
+            self._pending.reschedule(write, write.deadline_at_ms)
+            return self._give_up_on_other_zones(write, placement, now)
         if self._pending.wait_until(write, write.began_ms + self._peer_timeouts.timeout_ms(unresponsive, write.size)):
             return []
+        write.has_timed_out = True
         effects = timed_out(unresponsive, write.began_ms, self._peer_timeouts, placement, now)
         for owner in unresponsive if not write.answered else ():
             if self._peer_timeouts.may_replace(suspect=owner in placement.suspects):
                 effects += self._send_to_fallback(owner, write, placement, now)
-        return effects
+        return effects + self._give_up_on_other_zones(write, placement, now) if placement.has_zones else effects
+
+    def _give_up_on_other_zones(self, write: Write, placement: Placement, now: Now) -> list[Effect]:
+        """Complete a confined write once all other zones are late. Replace their fallbacks if it needs more copies."""
+        if write.answered or self._wait_for_other_zones(write, placement):
+            return []
+        late = _awaited_in_other_zones(write, placement)
+        effects: list[Effect] = []
+        for fallback in late if not write.quorum.is_reached() else ():
+            if fallback in write.quorum.hints and self._peer_timeouts.may_replace(
+                suspect=fallback in placement.suspects
+            ):
+                effects += self._send_to_fallback(write.quorum.hints[fallback][0], write, placement, now, late)
+        return effects + self._advance(write, placement, now)
 
     def on_stale_round(self, replica: NodeId, write: Write, placement: Placement, now: Now) -> list[Effect]:
         """Resend the current local copy, once, to a replica that refused the write for a stale reaping round.
@@ -338,11 +371,23 @@ class Writes(Service):
             write.quorum.stored, write.quorum.hints = (), {}  # This node is no longer an owner, and all owners are up.
         return self.submit(write, entry, encoded, placement, now)
 
-    def _send_to_fallback(self, owner: NodeId, write: Write, placement: Placement, now: Now) -> list[Effect]:
-        """Send the write to a fallback for `owner`. Return [] if there is none or the local copy lost the write."""
-        node = self._preference_list.next_fallback(write.key, placement, write.quorum.hints)
+    def _send_to_fallback(
+        self, owner: NodeId, write: Write, placement: Placement, now: Now, avoided: Sequence[NodeId] = ()
+    ) -> list[Effect]:
+        """Send the write to a fallback for `owner`. Return [] if there is none or the local copy lost the write.
+
+        Avoid the zones of the `avoided` nodes, by default those that have a copy or are expected to store one.
+        """
+        if placement.has_zones and not avoided:
+            late = write.other_owners if write.has_timed_out else ()
+            avoided = (*write.quorum.stored, *write.waiting.difference(late))
+        node = self._preference_list.next_fallback(write.key, placement, write.quorum.hints, avoided)
         if node is None or not self._local_copy(write):
             return []
+        if placement.zones[node] != placement.zones[placement.me]:
+            write.other_zone_asked_ms = now.monotonic_ms
+            if write.has_timed_out:
+                self._pending.wait_until(write, now.monotonic_ms + self._peer_timeouts.timeout_ms([node], write.size))
         write.quorum.hints = {**write.quorum.hints, node: (owner,)}
         self._pending.wait_for(write, node)
         self._counters["writes.sloppy"] += 1
@@ -371,6 +416,14 @@ class Writes(Service):
             self._replica.hints.add(target, write.key, write.size - ENTRY_BYTES)
         else:
             self._counters["hints.refused"] += 1
+
+
+def _awaited_in_other_zones(write: Write, placement: Placement) -> list[NodeId]:
+    """Return the awaited replicas outside the zone to which a write is confined, or [] if it is not confined."""
+    zones = placement.zones
+    if not write.quorum.is_confined(zones):
+        return []
+    return sorted(node for node in write.waiting if zones.get(node) != zones.get(write.quorum.stored[0]))
 
 
 def reuse_stored(entry: WriteEntry, record: Record, seen: VersionVector) -> bool:

@@ -51,6 +51,16 @@ class WriteQuorum(Struct):
                 return False
         return True
 
+    def is_confined(self, zones: Mapping[NodeId, str]) -> bool:
+        """Return True if all copies so far are in one zone, whose owners are too few for the quorum."""
+        stored_in = {zones.get(node) for node in self.stored}
+        if self.needed < 2 or len(stored_in) != 1:
+            return False
+        return any(
+            sum(zones.get(owner) in stored_in for owner in owners) < min(self.needed, len(owners))
+            for owners in self.replica_sets
+        )
+
     def _count(self, nodes: Nodes, owners: Nodes) -> tuple[int, int]:
         """Return how many of the owners these nodes represent, and how many of the nodes are owners."""
         missing = set(owners).difference(nodes)

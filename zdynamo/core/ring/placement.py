@@ -33,6 +33,9 @@ class Placement:
         self.owners_since = layout.number - layout.amendments  # The first layout with these owners and this step.
         self.step = layout.step
         self.layout_members = tuple(member.id for member in layout.members)
+        self.zones = {member.id: member.zone for member in layout.members}
+        self.zones |= {member.record.id: member.record.zone for member in view.members}
+        self.has_zones = len(set(self.zones.values())) > 1
         self.changing = ring.changing  # The other replica set of each moving partition.
         self.readers = ring.owners  # Owners that serve reads, coordinate, and act as transfer sources.
         self.writers = ring.writers  # Owners that receive writes and take part in reaping.

@@ -63,6 +63,9 @@ METRICS: dict[str, Metric] = {
     "listings": Metric(*COORDINATED, {"kind": "list"}),
     "writes.sloppy": Metric(*SLOPPY, {"kind": "write"}),
     "reads.sloppy": Metric(*SLOPPY, {"kind": "read"}),
+    "writes.single_zone": Metric(
+        "single_zone_writes_total", "Writes acknowledged within one zone, because no other zone responded in time."
+    ),
     "requests.overloaded": Metric(*REJECTED, {"why": "overloaded"}),
     "requests.refused": Metric(*REJECTED, {"why": "refused"}),
     "requests.late": Metric(*REJECTED, {"why": "late"}),

@@ -1,0 +1,103 @@
+"""Fallbacks keep the copies of a write in different zones."""
+
+import pytest
+from msgspec.structs import replace
+from support.fallbacks import LIMITS, hint_targets, request_number
+from support.nodes import PARTITIONS, LoneNode, get, put, responses, sent, view
+
+from zdynamo.core.events import Tick
+from zdynamo.core.ring.layout import build_layout
+from zdynamo.protocol.client import Done, OutcomeUnknown
+from zdynamo.protocol.cluster import LayoutMember
+from zdynamo.protocol.peer import FetchReplica, ReplicaRefused, ReplicaStored
+
+TIMEOUT_MS = LIMITS.replica_timeout_ms
+
+
+class Coordinator(LoneNode):
+    """Node a with a put in progress. The owners a, b and c are in `zones`, and so are the fallbacks d, e and f."""
+
+    def __init__(self, down="", zones="xyzxyz", **fields):
+        zone_of = dict(zip("abcdef", zones, strict=True))
+        members = tuple(LayoutMember(name, zone, 1) for name, zone in zone_of.items())
+        seen = view(others="bcdef", down=down, layout=build_layout(1, "rest", members, ((0, 1, 2),) * PARTITIONS))
+        located = (replace(each, record=replace(each.record, zone=zone_of[each.record.id])) for each in seen.members)
+        super().__init__(replace(seen, members=tuple(located)), limits=LIMITS)
+        self.first = self.submit(put(**fields))
+        self.number = request_number(self.first)
+
+    def stored_by(self, replica):
+        return self.receive(replica, ReplicaStored(self.number))
+
+    def after(self, ms):
+        self.monotonic_ms, self.wall_ms = self.monotonic_ms + ms, self.wall_ms + ms
+        return self.step(Tick())
+
+
+def outcomes(effects):
+    return [type(each) for each in responses(effects)]
+
+
+@pytest.mark.parametrize(("down", "fallbacks"), [("b", "e"), ("c", "f"), ("bc", "ef"), ("bcf", "de")])
+def test_writes_and_reads_use_the_fallbacks_of_the_zones_without_a_copy(down, fallbacks):
+    a = Coordinator(down)
+
+    queried = {to for to, _ in sent(a.submit(get(2)), FetchReplica)}
+
+    assert set(hint_targets(a.first)) == queried - {"b", "c"} == set(fallbacks)
+
+
+def test_a_local_fallback_does_not_complete_a_write_while_another_zone_may_respond():
+    a = Coordinator(down="cef")
+
+    assert outcomes(a.stored_by("d") + a.after(TIMEOUT_MS - 1)) == []
+    assert (outcomes(a.stored_by("b")), a.counter("writes.single_zone")) == ([Done], 0)
+
+
+@pytest.mark.parametrize(
+    "fail", [lambda a: a.after(TIMEOUT_MS), lambda a: a.receive("b", ReplicaRefused(a.number, "disk"))]
+)
+def test_a_write_completes_within_one_zone_if_the_others_fail(fail):
+    a = Coordinator(down="cef")
+    a.stored_by("d")
+
+    assert (outcomes(fail(a)), a.counter("writes.single_zone")) == ([Done], 1)
+
+
+@pytest.mark.parametrize("responds", [True, False])
+def test_the_replacement_of_a_late_owner_gets_its_own_timeout(responds):
+    a = Coordinator(down="bf", zones="xyzxzz")  # The fallback e is in the zone of the owner c.
+    assert list(hint_targets(a.first)) == ["d"]
+    a.stored_by("d")
+
+    replaced = a.after(TIMEOUT_MS)
+    early = replaced + a.after(TIMEOUT_MS - 20)
+    last = a.stored_by("e") if responds else a.after(20)
+
+    assert (hint_targets(replaced), outcomes(early), outcomes(last)) == ({"e": ("c",)}, [], [Done])
+    assert a.counter("writes.single_zone") == (not responds)
+
+
+def test_a_zone_that_is_cut_off_unnoticed_uses_its_own_fallback_last():
+    a = Coordinator()
+
+    asked = [set(hint_targets(a.after(TIMEOUT_MS))) for _ in range(3)]
+
+    assert (asked, outcomes(a.stored_by("d"))) == ([{"e", "f"}, {"d"}, set()], [Done])
+
+
+def test_a_deadline_does_not_turn_a_confined_write_into_a_success():
+    a = Coordinator(down="cef", deadline_ms=TIMEOUT_MS // 2)
+    a.stored_by("d")
+
+    (unknown,) = responses(a.after(TIMEOUT_MS // 2))
+
+    assert unknown == OutcomeUnknown(unknown.request, needed=2, got=1)
+
+
+@pytest.mark.parametrize("zones", ["xxyxxy", "xxxxxx"])
+def test_a_zone_with_a_quorum_of_owners_does_not_wait_for_another(zones):
+    a = Coordinator(down="bf", zones=zones)
+    (fallback,) = hint_targets(a.first)
+
+    assert (outcomes(a.stored_by(fallback)), a.counter("writes.single_zone")) == ([Done], 0)
