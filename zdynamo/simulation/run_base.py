@@ -25,16 +25,20 @@ from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import Audit
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_model import Operation
+from zdynamo.simulation.checks.zones import ZoneObserver
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
+from zdynamo.simulation.faults.sites import LASTING_SITE_KINDS, SITE_KINDS, place_in_sites
 from zdynamo.simulation.faults.votes import VOTE_KINDS
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 from zdynamo.simulation.upgrades import SimulatedUpgrade
 
 SHORT_KINDS = KINDS | VOTE_KINDS  # The faults during the workload.
-ALL_KINDS = SHORT_KINDS | LASTING_KINDS
+ALL_KINDS = SHORT_KINDS | SITE_KINDS | LASTING_KINDS
+SITE_FAULTS = {*SITE_KINDS, *LASTING_SITE_KINDS}
+SITES_RATIO = 0.35  # The share of runs with sites, if the plan has both site faults and others.
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
 FORMING_MS = 20_000
 CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
@@ -92,6 +96,17 @@ class Run(ABC):
         self.upgrade = SimulatedUpgrade(simulation, self._fork(), self.oldest_level, self.pace)
         simulation.make_disk = self._make_disk
         simulation.limits = _with_small_pages(simulation.limits, Random(f"pages {plan.seed}"))
+        self._zones = self._place_in_sites()
+
+    def _place_in_sites(self) -> ZoneObserver | None:
+        """Give some runs several sites, with their faults and their invariant. Return None for the other runs."""
+        random, allowed = Random(f"sites of {self.plan.seed}"), set(self.plan.faults)
+        if allowed.isdisjoint(SITE_FAULTS) or (allowed - SITE_FAULTS and random.random() >= SITES_RATIO):
+            return None
+        place_in_sites(self.simulation, self.names, random)
+        self.faults.add_kinds({name: kind for name, kind in SITE_KINDS.items() if name in allowed})
+        self.coverage["runs with sites"] += 1
+        return ZoneObserver(self.faults, self.coverage)
 
     def result(self) -> RunResult:
         """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
@@ -100,6 +115,7 @@ class Run(ABC):
             if self.form() and self.exercise() and self._finish_upgrade_and_backup():
                 self._check_availability()
             self.violations += [*self.check(), *self._late_detections(), *cluster_invariants.trees_match(simulation)]
+            self.violations += self._zones.violations if self._zones else []
             self.violations += [*cluster_invariants.answered_once(simulation), *cluster_invariants.no_crash(simulation)]
         operations = Counter(self.outcomes())
         if self.backup.made and not self.violations:
@@ -174,6 +190,7 @@ class Run(ABC):
     def _check_availability(self) -> None:
         kinds = [name for name in self.plan.faults if name in LASTING_KINDS]
         random, has_short_faults = self._fork(), len(kinds) < len(self.plan.faults)
+        kinds = [name for name in kinds if self._zones or name not in SITE_FAULTS]
         if not kinds or (has_short_faults and self._random.random() >= self.availability_ratio):
             return
         usual = replace(self.simulation.limits, **{name: getattr(NodeLimits(), name) for name in REFUSING_LIMITS})

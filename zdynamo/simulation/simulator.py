@@ -114,9 +114,9 @@ class Simulation:
     def zone_of(self, name: str) -> str:
         return self.zones.get(name, "")
 
-    def inherit_site(self, name: str, predecessor: str) -> None:
-        """Give a replacement the zone and priority of its predecessor."""
-        self.zones[name], self.priorities[name] = self.zone_of(predecessor), self.priorities.get(predecessor, 0)
+    def inherit_site(self, name: str, other: str) -> None:
+        """Give a new node the zone and priority of another."""
+        self.zones[name], self.priorities[name] = self.zone_of(other), self.priorities.get(other, 0)
 
     def kill(self, name: str) -> None:
         """Kill a node, like SIGKILL. Committed data survives, and peers see their connections break."""

@@ -30,8 +30,9 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     " join, leave, remove, replace, replaced-wakes, reweigh,"
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
     "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
-    "stall-accept, vote-and-lose-disk, blackout, lost-majority, "
-    "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all"
+    "stall-accept, vote-and-lose-disk, blackout, lost-majority, site-outage, site-isolate, site-loss, reprioritize, "
+    "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all, "
+    "long-site-outage, long-site-isolate"
 )
 RUN_KINDS = ("eventual", "linearizable", "convergent")
 CONSISTENCIES = ("mixed", *RUN_KINDS)

@@ -16,7 +16,7 @@ from zdynamo.simulation.faults.schedule import FaultRecord
 # Under these faults, clocks are correct and any two strict write quorums share a replica that has kept its data.
 TIMING_FAULTS = frozenset({
     "kill", "kill-in-turn", "restart", "slow-start", "pause", "pause-all", "pause-in-turn", "slow-disk",
-    "loss", "duplicate", "delay", "slow-link", "bandwidth", "one-way", "isolate", "halves", "bridge",
+    "loss", "duplicate", "delay", "slow-link", "bandwidth", "one-way", "isolate", "halves", "bridge", "site-isolate",
 })  # fmt: skip
 
 

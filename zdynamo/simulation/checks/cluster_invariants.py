@@ -5,6 +5,7 @@ convergence has passed.
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import pairwise
 
 from msgspec.structs import replace
 
@@ -18,12 +19,14 @@ from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.merkle import MerkleTree, leaves_of
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.tombstones import Entry, Tombstones
+from zdynamo.core.ring.layout import needs_spreading
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import KEYS_IN_PROGRESS_MAX, PASSES_MAX
 from zdynamo.keyspace import partition_of_storage_key, partition_range, split_storage_key, storage_key
+from zdynamo.protocol.internal import View
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.disk import DISK_FAILED
@@ -103,6 +106,16 @@ def all_own(simulation: Simulation) -> Iterator[Violation]:
             expected |= owning & may_wait
         if expected != owning or len(view.layout.members) != len(owning):
             yield Violation("owners-follow", f"{name} sees {len(owning)} owners instead of {len(expected)}")
+        if needs_spreading(view.layout, view.level.active):
+            yield Violation("owners-follow", f"{name} sees replicas that are not spread evenly over the zones")
+        if simulation.priorities and not _follows_priorities(view):
+            yield Violation("owners-follow", f"{name} sees owners that are not ordered by priority")
+
+
+def _follows_priorities(view: View) -> bool:
+    priorities = {member.record.id: member.record.priority for member in view.members}
+    pairs = (pair for owners in ring_of(view.layout).owners for pair in pairwise(owners))
+    return all(priorities.get(first, 0) >= priorities.get(second, 0) for first, second in pairs)
 
 
 def settled(simulation: Simulation) -> Iterator[Violation]:

@@ -21,6 +21,7 @@ from zdynamo.simulation.virtual_driver import VirtualDriver
 
 POLL_MS = 100  # Interval between connection checks. A watch always has calls in flight, so a shorter one is costly.
 DEADLINES_MS = (150, 400, 1_000)  # Of reads. They are shorter than most faults, so that reads fail.
+ROUND_TRIPS = 3  # Between sites, added to the deadline. Otherwise a read might never succeed, even without faults.
 SPANS_MS = (100, 500, 2_000)  # Durations of stalls, partitions and absences.
 LONG_SPANS_MS = (12_000, 40_000)  # Long enough for a watch to become stale, and for its subscriptions to expire.
 LONG_RATIO = 0.015
@@ -88,12 +89,13 @@ class Consumer:
         key, prefix = (None, history.key) if history.is_prefix else (history.key, None)
         self._driver = self._connect()
         self._driver.poll_ms = POLL_MS
+        farthest_ms = max(self._simulation.network.round_trips_ms.values(), default=0)
         self._watcher = Watcher(
             scope_of(key, prefix, history.bucket, None, None),
             id=random.randbytes(16),
             jitter=random.random,
             known=_known(history),
-            deadline_ms=random.choice(self._deadlines_ms),
+            deadline_ms=random.choice(self._deadlines_ms) + ROUND_TRIPS * farthest_ms,
             resync_ms=None,
         )
         self._outcomes.clear()

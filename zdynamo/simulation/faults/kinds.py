@@ -140,6 +140,8 @@ def _join(faults: FaultSchedule) -> ActiveFault:
         raise FaultSkipped
     faults.joined += 1
     name = f"j{faults.joined}"
+    if faults.simulation.network.round_trips_ms:
+        faults.simulation.inherit_site(name, faults.random.choice(names))
     faults.simulation.start(name, *names)
     return ActiveFault(name, 1_000, lambda: None)
 

@@ -5,6 +5,7 @@ from functools import partial
 from zdynamo.protocol.background import PartitionPage
 from zdynamo.simulation.faults.kinds import KINDS, bad_links
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultKind, FaultSchedule
+from zdynamo.simulation.faults.sites import LASTING_SITE_KINDS
 from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import CLIENT
 
@@ -70,4 +71,5 @@ LASTING_KINDS: dict[str, FaultKind] = {
     "slow-node": _slow_node,
     SLOW_SYNC: _slow_sync,
     POWER_CUT_ALL: _power_cut_all,
+    **LASTING_SITE_KINDS,
 }

@@ -71,8 +71,9 @@ class FaultSchedule:
         self.reversions: list[tuple[str, int]] = []  # Node name and time of each snapshot reversion.
         self.replaced_awake: list[tuple[int, int]] = []  # The intervals in which a replaced node was running.
         self.early: dict[str, tuple[int, Disk]] = {}  # Disk snapshots taken under the first layout, with their times.
-        self._kinds = kinds
-        self._losses = losses
+        self.wrote_alone: set[str] = set()  # Zones that have acknowledged a write without another zone.
+        self._kinds = list(kinds.items())  # A kind that is listed several times is more frequent.
+        self.losses = losses
         self._lanes = lanes
         self._pace = pace
         self.losing: set[str] = set()  # Nodes that an active fault causes to lose data.
@@ -84,6 +85,10 @@ class FaultSchedule:
         self._new_claims: list[str] = []  # The claims of the fault that is starting.
         self._pending: list[End] = []  # Scheduled callbacks that continue or end faults.
         self._until_ms = 0
+
+    def add_kinds(self, kinds: Mapping[str, FaultKind]) -> None:
+        """Add kinds that together become about a third of the faults."""
+        self._kinds += list(kinds.items()) * max(1, len(self._kinds) // max(1, 2 * len(kinds)))
 
     def begin(self, for_ms: int) -> None:
         """Inject faults for the next `for_ms` milliseconds."""
@@ -188,9 +193,9 @@ class FaultSchedule:
         layouts = [node.view.layout for node in nodes.values() if node.view]
         layout = max(layouts, key=lambda each: each.number, default=None)
         if layout is None or not layout.has_linearizable("creating", "active"):
-            return max(0, self._losses - len(lost))
+            return max(0, self.losses - len(lost))
         owners = min(map(len, (*ring_of(layout).owners, *ring_of(layout).changing.values())))
-        return max(0, min(self._losses, (owners - 1) // 2) - len(lost | self._awaiting_readmission(layout)))
+        return max(0, min(self.losses, (owners - 1) // 2) - len(lost | self._awaiting_readmission(layout)))
 
     def _awaiting_readmission(self, layout: Layout) -> set[str]:
         """Return the nodes that have lost their votes. A node that runs under an old layout may not know this yet."""
@@ -232,9 +237,8 @@ class FaultSchedule:
         simulation = self.simulation
         if simulation.time_ms >= self._until_ms:
             return
-        kind = self.random.choice(list(self._kinds))
         try:
-            for_ms, end_fault = self.inject(kind, self._kinds[kind])
+            for_ms, end_fault = self.inject(*self.random.choice(self._kinds))
         except FaultSkipped:
             simulation.at(simulation.time_ms + RETRY_MS, self._next)
             return

@@ -1,0 +1,47 @@
+"""Runs with sites inject the faults of a whole site, and detect a write that needlessly stays in one zone."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+from support.scenarios import cluster, owners, put
+
+from zdynamo.simulation.checks.zones import ZoneObserver
+from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.faults.sites import SITE_KINDS
+from zdynamo.simulation.runs import RUNS, RunPlan, run
+
+
+@pytest.mark.parametrize(("is_impaired", "violations"), [(False, ["two-zones"]), (True, [])])
+def test_a_write_in_one_zone_is_a_violation_unless_the_other_zone_is_impaired(is_impaired, violations):
+    """The nodes do not know their zones, so they let a near fallback complete the quorum."""
+    simulation = cluster(names=tuple("abcd"), partitions=4)
+    near, far, dead = owners(simulation, b"key")
+    simulation.zones = {name: {far: "y", dead: "z"}.get(name, "x") for name in "abcd"}
+    simulation.network.round_trips_ms = {("x", "y"): 40}
+    simulation.kill(dead)
+    simulation.run(200)
+    coverage = Counter()
+    observer = ZoneObserver(FaultSchedule(simulation, Random(1), {}, losses=1), coverage)
+    if is_impaired:
+        simulation.pause(far)
+
+    put(simulation, near, b"key", b"value")
+
+    assert [each.promise for each in observer.violations] == violations
+    assert coverage == {"writes acknowledged in one zone": 1}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", RUNS)
+def test_every_kind_of_run_survives_every_fault_of_a_site(kind):
+    injected = set()
+
+    for seed in range(1, 20):  # A few are enough.
+        result = run(RunPlan(seed=seed, kind=kind, nodes=5, seconds=10, faults=tuple(SITE_KINDS)))
+        assert (result.violations, result.coverage["runs with sites"]) == ([], 1)
+        injected.update(fault.name for fault in result.faults)
+        if injected == SITE_KINDS.keys():
+            break
+
+    assert injected == SITE_KINDS.keys()

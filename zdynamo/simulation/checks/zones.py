@@ -1,0 +1,140 @@
+"""The invariant that no write is acknowledged within one zone while another zone responds in time.
+
+The observer reads the messages that nodes send, and the disks. A replica *responds in time* if nothing impairs it, the
+coordinator or their link from the first message of the write until its acknowledgement.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from msgspec import Struct
+
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import covers, decode_record
+from zdynamo.protocol.client import Done, Modified
+from zdynamo.protocol.cluster import Dot
+from zdynamo.protocol.peer import (
+    BatchedRecord,
+    Forward,
+    Forwarded,
+    ReplicaRefused,
+    StoreHint,
+    StoreReplica,
+    StoreReplicas,
+)
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.cluster_invariants import place_of
+from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.network import DEFAULT_DELAY_MS
+from zdynamo.simulation.node import SimulatedNode
+
+AFTERMATH_MS = 600  # For this long after a fault begins or ends, its delayed messages and resets may still arrive.
+
+
+class Replication(Struct):
+    """The messages with which one node has replicated one request."""
+
+    key: bytes
+    began_ms: int
+    responsive: set[str]  # The nodes in other zones that were unimpaired at `began_ms`.
+    dots: set[Dot] = set()
+    asked: set[str] = set()  # The recipients in other zones.
+
+
+class ZoneObserver:
+    """Checks each acknowledgement of a put, a delete, or an update of a counter, set or map."""
+
+    def __init__(self, faults: FaultSchedule, coverage: Counter[str]) -> None:
+        self.violations: list[Violation] = []
+        self._faults = faults
+        self._simulation = faults.simulation
+        self._coverage = coverage
+        self._replications: dict[tuple[str, bytes], Replication] = {}  # By sender and request.
+        self._refused_ms: dict[tuple[str, str], int] = {}  # The latest refusal, by replica and coordinator.
+        faults.simulation.on_send = self._on_send
+
+    def _on_send(self, sender: str, target: str, message: object) -> None:
+        match message:
+            case StoreReplica() | StoreHint():
+                self._on_records(sender, target, [message])
+            case StoreReplicas():
+                self._on_records(sender, target, message.group)
+            case ReplicaRefused():
+                self._refused_ms[sender, target] = self._simulation.time_ms
+            case Forward():  # The sender will relay the acknowledgement of another node.
+                self._replications.pop((sender, message.message.request), None)
+            case Forwarded(_, Done() | Modified() as done) | (Done() | Modified() as done):
+                self._on_acknowledged(sender, done.request)
+
+    def _on_records(self, sender: str, target: str, sent: Iterable[StoreReplica | StoreHint | BatchedRecord]) -> None:
+        simulation = self._simulation
+        for each in sent:
+            for sibling in decode_record(each.record).siblings:
+                replication = self._replications.get((sender, sibling.request))
+                if replication is None:
+                    replication = Replication(each.key, simulation.time_ms, self._responsive(sender))
+                    self._replications[sender, sibling.request] = replication
+                replication.dots.add(sibling.dot)
+                if simulation.zone_of(target) != simulation.zone_of(sender):
+                    replication.asked.add(target)
+
+    def _on_acknowledged(self, name: str, request: bytes) -> None:
+        simulation, zone = self._simulation, self._simulation.zone_of(name)
+        if name in simulation.nodes and simulation.nodes[name].node.counters.get("writes.single_zone"):
+            self._faults.wrote_alone.add(zone)
+        replication = self._replications.pop((name, request), None)
+        if replication is None or not self._must_span_zones(name, replication.key):
+            return
+        if any(simulation.zone_of(other) != zone and self._has(other, replication) for other in simulation.disks):
+            self._coverage["writes acknowledged in two zones"] += 1
+            return
+        self._coverage["writes acknowledged in one zone"] += 1
+        since_ms = replication.began_ms - AFTERMATH_MS
+        if any(max(fault.begin_ms, fault.end_ms) >= since_ms for fault in self._faults.log):
+            return
+        ignored = replication.responsive & self._responsive(name)
+        ignored = {each for each in ignored if self._refused_ms.get((each, name), since_ms) <= since_ms}
+        if ignored := ignored & (replication.asked or ignored):
+            description = (
+                f"{name} acknowledged a write at {simulation.time_ms} ms that only zone {zone} had, "
+                f"although {', '.join(sorted(ignored))} could respond in time"
+            )
+            self.violations.append(Violation("two-zones", description, place_of(replication.key)))
+
+    def _must_span_zones(self, name: str, key: bytes) -> bool:
+        """Return True if the node's zone has fewer owners of the key than the write quorum."""
+        simulation, node = self._simulation, self._simulation.nodes.get(name)
+        if node is None or node.node.placement is None:
+            return False
+        zones = [simulation.zone_of(node.members.get(owner, "")) for owner in node.node.placement.readers_of(key)]
+        return max(1, zones.count(simulation.zone_of(name))) < min(simulation.limits.w, len(zones))
+
+    def _has(self, name: str, replication: Replication) -> bool:
+        stored = self._simulation.disks[name].store.get(replication.key)
+        clock = stored and decode_record(stored[BIRTH_BYTES:]).clock
+        return any(clock and covers(clock, dot) for dot in replication.dots)
+
+    def _responsive(self, name: str) -> set[str]:
+        """Return the unimpaired nodes in other zones that this node considers alive and able to store a copy."""
+        simulation, network, node = self._simulation, self._simulation.network, self._simulation.nodes.get(name)
+        is_disturbed = network.loss or network.delay_ms != DEFAULT_DELAY_MS or simulation.frame_filters
+        if is_disturbed or node is None or node.view is None or _is_impaired(node):
+            return set()
+        layout, slow = node.view.layout, network.slow.keys() | network.bytes_per_ms.keys()
+        ids = {member.id for member in layout.members}
+        records = (each.record for each in node.view.members if each.state == "alive")
+        alive = {record.name for record in records if record.id in ids and record.status == "member"}
+        return {
+            other.name
+            for other in simulation.nodes.values()
+            if other.name in alive
+            and simulation.zone_of(other.name) != simulation.zone_of(name)
+            and (other.view and other.view.layout.number == layout.number and not _is_impaired(other))
+            and network.connects(name, other.name)
+            and slow.isdisjoint({(name, other.name), (other.name, name)})
+        }
+
+
+def _is_impaired(node: SimulatedNode) -> bool:
+    disk = node.disk
+    return node.paused or bool(disk.sync_ms or disk.slow_ms[1]) or disk.store.disk_space != "enough"
