@@ -1,5 +1,8 @@
 """Coordinating and forwarding the writes of counter, set and map buckets."""
 
+import sys
+from collections.abc import Callable
+
 import pytest
 from msgspec.msgpack import encode
 from msgspec.structs import replace
@@ -8,6 +11,7 @@ from support.nodes import LoneNode, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.convergent import ACTORS_WARN
 from zdynamo.core.events import Effect, FromClients, LogEvent, PeerUnreachable, Tick, ViewChanged
+from zdynamo.core.records.convergent import SLOT
 from zdynamo.core.records.dots import BLOCK
 from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
 from zdynamo.core.settings import NodeLimits
@@ -223,3 +227,40 @@ def test_a_key_with_many_actors_is_logged() -> None:
     [logged] = [effect for effect in node.submit(modify(amount=1)) if isinstance(effect, LogEvent)]
 
     assert logged.fields["actors"] == ACTORS_WARN
+
+
+def lines_run(work: Callable[[], object]) -> int:
+    """Return the number of Python lines that `work` executes."""
+    lines, previous = [], sys.gettrace()
+
+    def trace(frame, event, argument):
+        lines.append(event)
+        return trace
+
+    sys.settrace(trace)
+    try:
+        work()
+    finally:
+        sys.settrace(previous)
+    return lines.count("line")
+
+
+def slots(actors: range) -> bytes:
+    """Return an encoded counter that each of the actors has incremented."""
+    dots = tuple((actor, 1, 1) for actor in actors)
+    siblings = (Sibling(dot, 1, 0, False, SLOT, encode((dot, 1)), request_id(1_000 + dot[0])[::-1]) for dot in dots)
+    return encode_record(Record(VersionVector(dots), tuple(siblings)))
+
+
+def test_the_work_of_an_increment_and_of_a_merge_is_linear_in_the_number_of_slots() -> None:
+    def work_for(count: int) -> list[int]:
+        node = node_with()
+        key = node.key(b"k", "counter")
+        evens, odds = (StoreReplica(1, 1000, 1, 0, key, slots(range(start, count, 2))) for start in (0, 1))
+        node.receive("b", evens)
+        work = [lines_run(lambda: node.receive("c", odds)), lines_run(lambda: node.submit(modify(amount=1, w=1)))]
+        assert responses(node.submit(modify(2, amount=1, w=1))) == [Modified(request_id(2), count + 2)]
+        return work
+
+    for small, medium, large in zip(*map(work_for, (20, 40, 200)), strict=True):
+        assert large - medium <= 1.1 * 8 * (medium - small)

@@ -38,7 +38,7 @@ from zdynamo.protocol.cluster import Dot
 from zdynamo.protocol.peer import DataAnswer
 from zdynamo.protocol.traces import is_sampled
 
-ACTORS_WARN = 100  # A merge takes time in proportion to the number of elements times the number of actors.
+ACTORS_WARN = 100  # Each actor adds a clock entry and, in a counter, a slot. Every update rewrites them all.
 OVERFLOW = "the increment would overflow the counter, which is a signed 64-bit integer: use a smaller amount"
 ENTRY_NAMES = {"counter": "increment IDs", "set": "members", "map": "fields"}
 

@@ -57,7 +57,7 @@ GONE_MAX = 16  # Maximum length of `Sibling.gone`. The oldest IDs are dropped fi
 NOTHING_SEEN = VersionVector()
 EMPTY = Record(NOTHING_SEEN, ())
 
-_by_dot = attrgetter("dot")
+_by_dot, _by_request = attrgetter("dot"), attrgetter("request")
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Record)
 
@@ -76,11 +76,13 @@ def decode_record(encoded: bytes) -> Record:
     """Decode a record from any source. Raises: Malformed if it is invalid or not canonical."""
     record = decode_stored(encoded)
     clock, siblings = record.clock, record.siblings
-    if len(clock.entries) > 1 or clock.cloud or len(siblings) > 1:
+    is_single = len(siblings) == 1
+    if len(clock.entries) > 1 or clock.cloud or not is_single:
         _check_canonical(record)
-    for sibling in siblings:
-        if sibling.dot not in clock.entries and not covers(clock, sibling.dot):
-            raise Malformed("a sibling that its clock has not seen")
+    if is_single and (siblings[0].dot in clock.entries or covers(clock, siblings[0].dot)):
+        return record
+    if uncovered(clock, siblings):
+        raise Malformed("a sibling that its clock has not seen")
     return record
 
 
@@ -95,6 +97,19 @@ def covers(clock: VersionVector, dot: Dot) -> bool:
         if entry >= dot:  # Entries are sorted, so no other entry can cover the dot.
             return (entry[0] == dot[0] and entry[1] == dot[1]) or dot in clock.cloud
     return dot in clock.cloud
+
+
+def uncovered(clock: VersionVector, siblings: Iterable[Sibling]) -> list[Sibling]:
+    """Return the siblings whose dots the clock lacks. They must be sorted by dot, which makes the cost linear."""
+    result, entries, cloud = [], iter(clock.entries), set(clock.cloud)
+    entry = next(entries, None)
+    for sibling in siblings:
+        dot = sibling.dot
+        while entry and entry < dot:
+            entry = next(entries, None)
+        if not (entry and entry[0] == dot[0] and entry[1] == dot[1]) and dot not in cloud:
+            result.append(sibling)
+    return result
 
 
 def join(one: VersionVector, other: VersionVector) -> VersionVector:
@@ -141,13 +156,8 @@ def merge(one: Record, other: Record) -> Record:
     if clock is mine and held == brought:
         return one
     known = {sibling.dot: sibling for sibling in brought}
-    kept = [
-        _longest(sibling, known[sibling.dot]) if sibling.dot in known else sibling
-        for sibling in held
-        if sibling.dot in known or not covers(theirs, sibling.dot)
-    ]
-    new = [sibling for sibling in brought if not covers(mine, sibling.dot)]
-    together = tuple(sorted(kept + new, key=_by_dot) if kept and new else kept or new)
+    shared = [_longest(sibling, known[sibling.dot]) for sibling in held if sibling.dot in known]
+    together = tuple(sorted(shared + uncovered(theirs, held) + uncovered(mine, brought), key=_by_dot))
     if clock is mine and together == held:
         return one
     if clock == theirs and together == brought:
@@ -220,6 +230,12 @@ def current(record: Record) -> tuple[Sibling, ...]:
 def is_later(one: Sibling, other: Sibling) -> bool:
     """Return True if the same client wrote both siblings and started `one` later. Request IDs increase."""
     return one.request > other.request and one.request[:CLIENT_BYTES] == other.request[:CLIENT_BYTES]
+
+
+def any_is_later(ones: Iterable[Sibling], others: Iterable[Sibling]) -> bool:
+    """Return True if `is_later` holds for any pair, without comparing all pairs."""
+    earliest = {other.request[:CLIENT_BYTES]: other for other in sorted(others, key=_by_request, reverse=True)}
+    return any(is_later(one, earliest.get(one.request[:CLIENT_BYTES], one)) for one in ones)
 
 
 def has_ended(sibling: Sibling, wall_ms: int) -> bool:

@@ -16,14 +16,14 @@ from zdynamo.core.records.hybrid_clock import TIME_MAX, HybridClock
 from zdynamo.core.records.record import (
     EMPTY,
     Record,
-    covers,
+    any_is_later,
     decode_record,
     decode_stored,
     digest_of,
     encode_record,
-    is_later,
     last_written,
     merge,
+    uncovered,
 )
 from zdynamo.core.records.register import RECEIPT_BYTES, register_in, stamp_of
 from zdynamo.core.replica.hints import Hints
@@ -256,11 +256,11 @@ class Replica:
 
     def _acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:
         """Acknowledge a record, and report local siblings that it does not cover but that its writer may overwrite."""
-        beyond = [sibling for sibling in merged.siblings if not covers(record.clock, sibling.dot)]
+        beyond = uncovered(record.clock, merged.siblings)
         has_future = any(self.clock.is_future(local.time) for local in beyond)
         # A retry also carries older siblings. They must not keep it from overwriting a future timestamp.
         written = (last_written(record),) if has_future else record.siblings
-        if not beyond or any(is_later(local, new) for local in beyond for new in written):
+        if not beyond or any_is_later(beyond, written):
             return ReplicaStored(request)
         siblings = tuple(SiblingSummary(each.dot, each.time, each.request, each.gone) for each in merged.siblings)
         return ReplicaStored(request, merged.clock.entries, has_future, siblings)
