@@ -7,7 +7,8 @@ from msgspec import Struct, convert
 
 from zdynamo.admin.json_values import json_value
 from zdynamo.admin.ownership import owners_before_and_after
-from zdynamo.core.records.convergent import ENTRY, FLOOR, MARKER, SLOT
+from zdynamo.core.records.convergent import ENTRY, FLOOR, SLOT
+from zdynamo.core.records.markers import MARKER
 from zdynamo.core.ring.majorities import consistency_of
 from zdynamo.protocol.client import Explained, ReplicaState, SiblingState, Topology
 from zdynamo.protocol.cluster import Consistency, Dot, NodeId

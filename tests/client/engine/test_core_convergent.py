@@ -73,3 +73,17 @@ def test_concurrent_increments_are_routed_like_puts() -> None:
 
     assert increments.targets == puts.targets
     assert len(set(puts.targets)) > 1
+
+
+def test_a_first_attempt_that_succeeds_after_a_retry_is_repeated_once_as_a_retry() -> None:
+    client = Driven()
+    client.submit(make_set_update("k", "b", add=["a"]))
+    client.await_retry()
+
+    client.respond(Modified, 0, attempt=0)
+    assert not client.outcomes
+    client.respond(Modified, 0)
+
+    assert [sent.message.attempt for sent in client.sent] == [1, 2, 3]
+    assert client.targets[2] == client.targets[0]
+    assert len(client.outcomes) == 1

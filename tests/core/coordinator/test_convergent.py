@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from support import nodes
 from support.nodes import LoneNode, request_id, responses, sent, view
 
-from zdynamo.core.coordinator.convergent import ACTORS_WARN
+from zdynamo.core.coordinator.convergent import ACTORS_WARN, RETRIED_MAX, SPREAD_MS
 from zdynamo.core.events import Effect, FromClients, LogEvent, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.convergent import SLOT
 from zdynamo.core.records.dots import BLOCK
-from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
+from zdynamo.core.records.markers import MARKER, SEALED_AT, retried_count
+from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_record, encode_record
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
     COLLECTION_BYTES_MAX,
@@ -50,6 +51,10 @@ def modify(number: int = 1, kind: str = "counter", key: bytes = b"k", **fields) 
 
 def remove(**fields) -> Modify:
     return modify(kind="set", value=encode([[], ["x"]]), **fields)
+
+
+def add(number: int = 1, **fields) -> Modify:
+    return modify(number, "set", value=encode([["x"], []]), **fields)
 
 
 def after(node: LoneNode, ms: int) -> list[Effect]:
@@ -100,6 +105,60 @@ def test_a_refused_increment_is_forwarded_to_the_next_owner() -> None:
 
     assert [to for to, _ in sent(refused, Forward)] == [owners[1]]
     assert responses(applied) == [Modified(request_id(1), 7)]
+
+
+def test_a_first_attempt_does_not_complete_an_update_that_was_forwarded_again() -> None:
+    node = node_with("bcde")
+    key, owners = foreign_key(node, "set")
+    [(_, forward)] = sent(node.submit(add(key=key)), Forward)
+    after(node, 1000)
+
+    first, retry = (node.receive(each, Forwarded(forward.request, Modified(request_id(1), 0))) for each in owners[:2])
+
+    assert (responses(first), responses(retry)) == ([], [Modified(request_id(1), 0)])
+
+
+def remembered(node: LoneNode) -> int:
+    return retried_count(decode_record(node.record(node.key(b"k", "set"))))
+
+
+def store_marker(node: LoneNode, count: int) -> None:
+    """Give the set a marker with this many retried IDs."""
+    ids = tuple(number.to_bytes(24, "big") for number in range(count))
+    marker = Sibling((7, 1, 1), node.now.wall_ms << 16, 0, True, MARKER, count.to_bytes(4, "big"), bytes(16), ids)
+    record = encode_record(Record(VersionVector((marker.dot,)), (marker,)))
+    node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k", "set"), record))
+
+
+def test_a_retry_of_an_applied_update_is_recorded() -> None:
+    node = node_with(down="bc")
+
+    results = [responses(node.submit(add(w=1, attempt=attempt))) for attempt in (1, 2)]
+
+    assert (results, remembered(node)) == ([[Modified(request_id(1), 0)]] * 2, 1)
+
+
+def test_retried_updates_are_remembered_until_all_members_have_been_reachable_for_a_while() -> None:
+    node, counts = node_with(down="c"), []
+    store_marker(node, SEALED_AT)
+
+    for number, down in enumerate(("c", "", "c", "", ""), 1):
+        node.step(ViewChanged(replace(view(down=down), number=1 + number, level=NEWEST)))
+        node.wall_ms += SPREAD_MS - 1
+        after(node, SPREAD_MS - 1)
+        node.submit(add(number, w=1))
+        counts.append(remembered(node))
+
+    assert counts == [SEALED_AT] * 4 + [0]
+
+
+def test_a_key_that_cannot_remember_another_retry_refuses_only_retries() -> None:
+    node = node_with(down="bc")
+    store_marker(node, RETRIED_MAX + 1)
+
+    [retry], [first] = (responses(node.submit(add(number, w=1, attempt=number))) for number in (2, 1))
+
+    assert ("too many retried updates" in retry.reason, type(first)) == (True, Modified)
 
 
 def test_the_duplicate_of_a_refused_forward_is_not_executed() -> None:

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from zdynamo.core.buckets.types import BY_CONFLICT
 from zdynamo.core.records import convergent
-from zdynamo.core.records.convergent import FLOOR, RETRIED_ENTRIES_MAX, Edit
+from zdynamo.core.records.convergent import FLOOR, Edit
+from zdynamo.core.records.markers import SEALED_AT, retried_count
 from zdynamo.core.records.record import EMPTY, GONE_MAX, Record, decode_record, encode_record, merge, strip_expired
 from zdynamo.errors import Malformed
 from zdynamo.protocol.cluster import DATA_TYPES, Dot
@@ -30,15 +31,19 @@ class Copy:
     """One node's copy of a key."""
 
     def __init__(self, record: Record = EMPTY) -> None:
-        self.actor, self.birth, self.record = next(numbers), 0, record
+        self.actor, self.birth, self.time, self.record = next(numbers), 0, 0, record
 
     def mint(self) -> Dot:
         counter = next(numbers)
         self.birth = self.birth or counter
         return self.actor, self.birth, counter
 
-    def apply(self, change, *arguments, request: bytes = b"", now: int = 0, **fields) -> None:
-        edit = Edit(request or new_request(), self.mint, next(numbers), now, now - SKEW_MS, **fields)
+    def edit(self, request: bytes = b"", now: int = 0, **fields) -> Edit:
+        self.time = max(now << 16, self.time + 1, *(sibling.time + 1 for sibling in self.record.siblings))
+        return Edit(request or new_request(), self.mint, self.time, now, now - SKEW_MS, **fields)
+
+    def apply(self, change, *arguments, **fields) -> None:
+        edit = self.edit(**fields)
         if not convergent.has_applied(self.record, edit.request):
             self.record = change(self.record, edit, *arguments)
 
@@ -221,29 +226,62 @@ def test_removing_entries_that_were_not_retried_does_not_evict_the_retried_ones(
     assert max(len(sibling.gone) for sibling in other.record.siblings) == GONE_MAX + 1
 
 
-def test_a_retried_update_of_many_entries_counts_as_one_remembered_request() -> None:
-    first, second, request = Copy(), Copy(), new_request()
-    members = dict.fromkeys(range(300))
+@pytest.mark.parametrize(("requests", "members"), [(3 * SEALED_AT, 1), (3, 400)])
+def test_any_number_of_retried_entries_stay_removed(requests: int, members: int) -> None:
+    isolated, other = Copy(), Copy()
+    for number in range(requests):
+        request, written = new_request(), dict.fromkeys(range(number * members, (number + 1) * members))
+        isolated.update(written, request=request)
+        other.update(written, request=request, is_retry=True)
+        other.update(removed=written)
+
+    other.receive(isolated)
+
+    assert other.value("set") == []
+
+
+def test_retried_entries_are_forgotten_once_their_twins_have_spread() -> None:
+    isolated, other, request, members = Copy(), Copy(), new_request(), dict.fromkeys(range(SEALED_AT))
+    isolated.update(members, request=request)
+    other.update(members, request=request, is_retry=True)
+    other.update(removed=members, now=100)
+    other.receive(isolated)
+
+    other.update({"early": 1}, now=200, spread_ms=100)
+    remembered = retried_count(other.record)
+    other.update({"late": 1}, now=201, spread_ms=101)
+    other.receive(isolated)
+
+    assert (remembered, retried_count(other.record)) == (SEALED_AT, 0)
+    assert other.value("set") == ["early", "late"]
+
+
+@pytest.mark.parametrize("is_removed_first", [False, True])
+def test_a_retry_that_finds_its_first_attempt_keeps_a_third_one_hidden(is_removed_first: bool) -> None:
+    first, isolated, request, members = Copy(), Copy(), new_request(), dict.fromkeys(range(2 * GONE_MAX))
     first.update(members, request=request)
-    second.update(members, request=request, is_retry=True)
-    second.apply(convergent.clear)
-    for _ in range(GONE_MAX - 1):
-        second.update(removed=["absent"], is_retry=True)
+    isolated.update(members, request=request, is_retry=True)
+    if is_removed_first:
+        first.update(removed=members)
 
-    second.receive(first)
+    first.record = convergent.note_retry(first.record, first.edit(request, is_retry=True), members)
+    assert len(first.value()) == (0 if is_removed_first else len(members))
+    first.update(removed=members)
+    first.receive(isolated)
 
-    assert second.value("set") == []
+    assert first.value() == {}
 
 
-@pytest.mark.parametrize(("members", "remembered"), [(2, 2 * GONE_MAX), (100, RETRIED_ENTRIES_MAX)])
-def test_a_marker_remembers_a_bounded_number_of_retried_entries(members: int, remembered: int) -> None:
-    copy = Copy()
-    for _ in range(GONE_MAX + 1):
-        copy.update(dict.fromkeys(range(members)), is_retry=True)
-        copy.apply(convergent.clear)
+def test_a_retry_that_yields_to_a_later_write_of_its_client_hides_its_first_attempt() -> None:
+    isolated, other, (earlier, later) = Copy(), Copy(), (new_request(b"client..") for _ in range(2))
+    isolated.update({"x": 1}, request=earlier)
+    other.update({"x": 2}, request=later)
+    other.update({"x": 1}, request=earlier, is_retry=True)
 
-    (marker,) = copy.record.siblings
-    assert len(marker.gone) == remembered + GONE_MAX
+    other.update(removed=["x"])
+    other.receive(isolated)
+
+    assert other.value() == {}
 
 
 def test_a_repeated_remove_does_not_cancel_a_later_add() -> None:

@@ -78,6 +78,7 @@ class Call(Submission[T], Generic[T], eq=False):
     timeout_ms: int = 0
     may_hedge: bool = False  # True until the call's single hedge, if it is cheap and harmless to repeat.
     hedged_to: Link | None = None  # The target of the hedge.
+    first_coordinator: Link | None = None  # The last node that received the call as a first attempt.
     first_success: Done | None = None  # Set while a write that has succeeded waits for its hedge.
     hedge_after_ms: int = 0  # The caller's delay before the hedge of a get. Zero if disabled or passed.
     backoffs: int = 0

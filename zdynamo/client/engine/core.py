@@ -50,6 +50,7 @@ from zdynamo.protocol.client import (
     Done,
     Found,
     Get,
+    Modified,
     OutcomeUnknown,
     Overloaded,
     QuorumNotMet,
@@ -259,6 +260,8 @@ class ClientCore:
             self._health.on_success(link, type(call.request), link.outstanding[call.id], now_ms)
         if (hedge := call.hedged_to) and hedge is not link and call.id in hedge.outstanding and type(answer) is Done:
             return self._await_hedge(call, hedge, answer)
+        if type(answer) is Modified and link is call.first_coordinator and call.attempts_open > 1:
+            return [self._repeat_as_retry(call, link, now_ms)]
         if call.stalled_at and (probe := self._routes.quorum_probe(call.request)):
             for overtaken in takewhile(lambda stalled: stalled is not link, call.stalled_at):
                 self._health.on_overtaken(overtaken, probe, now_ms)
@@ -275,6 +278,17 @@ class ClientCore:
         call.link, call.first_success, call.stalled_at = hedge, done, []
         self.timers.wake(call, min(call.due_ms, hedge.outstanding[call.id] + call.timeout_ms))
         return []
+
+    def _repeat_as_retry(self, call: Call[Any], link: Link, now_ms: int) -> Send:
+        """Send an update of a counter, set or map again to the node whose first attempt succeeded after a retry.
+
+        The retry may be stored much later. A key hides it after a remove only if it has recorded that there was one.
+        """
+        if call.link:
+            call.detach()
+        call.first_coordinator = None
+        self._parked.pop(call.id, None)
+        return self._send(call, link, now_ms)
 
     def _on_topology(self, link: Link, topology: Topology, call: Call[Any] | None, now_ms: int) -> list[Effect]:
         changes = self._discovery.on_topology(link, topology, now_ms)
@@ -437,6 +451,8 @@ class ClientCore:
         # Refused attempts count in a linearizable bucket. Otherwise the next owner would forward the retry back.
         is_counted = call.attempts > 1 and self._routes.is_linearizable(call.request)
         attempt = call.attempts if is_counted else call.attempts_open
+        if attempt == 1:
+            call.first_coordinator = link
         return Send(link.address, call.message(self._discovery.cluster, now_ms, self._wall_ms, attempt))
 
     def _on_unanswered(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:

@@ -5,7 +5,7 @@ must observe the elements that they replace, so they first merge a read into the
 needs no more nodes than the write, unless the request or the bucket requires owners.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 
 from msgspec import Struct
@@ -20,10 +20,12 @@ from zdynamo.core.coordinator.quorum import Quorum, quorum_of
 from zdynamo.core.events import Effect, LogEvent, Now, fields_of_key
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import convergent
-from zdynamo.core.records.convergent import Edit
+from zdynamo.core.records.convergent import Edit, Name
 from zdynamo.core.records.dots import Dots
+from zdynamo.core.records.markers import retried_count
 from zdynamo.core.records.record import EMPTY, Record, merge
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import (
     COLLECTION_BYTES_MAX,
@@ -39,6 +41,9 @@ from zdynamo.protocol.peer import DataAnswer
 from zdynamo.protocol.traces import is_sampled
 
 ACTORS_WARN = 100  # Each actor adds a clock entry and, in a counter, a slot. Every update rewrites them all.
+SPREAD_MS = 600_000  # While all members are reachable, every stored attempt reaches all owners within this time.
+RETRIED_MAX = 32_768  # A key that remembers more retried IDs refuses retries, because forgetting one is not safe.
+TOO_MANY_RETRIES = "the key remembers too many retried updates: repeat the update, and bring back any node that is down"
 OVERFLOW = "the increment would overflow the counter, which is a signed 64-bit integer: use a smaller amount"
 ENTRY_NAMES = {"counter": "increment IDs", "set": "members", "map": "fields"}
 
@@ -49,7 +54,7 @@ class Change(Struct):
     message: Modify | Delete
     entry: WriteEntry
     edit: Callable[[Record, Edit], Record]
-    new_entries: int = 0  # The number of entries that the change writes.
+    names: Collection[Name] = ()  # Of the entries that the change writes.
     expires_ms: int = 0
     birth: int = 0  # Of the dots that the change generates.
 
@@ -62,6 +67,10 @@ class ConvergentWrites(Service):
         self._reads = reads
         self._writes = writes
         self._dots = dots
+        self._reachable_since_ms = NEVER  # The monotonic time since which no member has been down.
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        self._reachable_since_ms = NEVER if placement.down else min(self._reachable_since_ms, now.monotonic_ms)
 
     def begin(
         self,
@@ -90,8 +99,8 @@ class ConvergentWrites(Service):
             change, is_blind = _change_of(message, entry)
         except Malformed as error:
             return entry.reject(Refused(message.request, str(error)))
-        if change.new_entries > self._limits.entries_max:
-            return entry.reject(self._too_many(message, change.new_entries))
+        if len(change.names) > self._limits.entries_max:
+            return entry.reject(self._too_many(message, len(change.names)))
         change.expires_ms = expiry_of(message, bucket, self._clock)
         if entry.is_retry or not is_blind:
             return self._read_first(change, bucket.r, placement, now)
@@ -130,30 +139,44 @@ class ConvergentWrites(Service):
         local = self._replica.load(entry.key)
         record = before = local.record if read is EMPTY else merge(local.record, read)
         change.birth = local.birth
-        if convergent.has_applied(before, entry.request):
-            entry.may_be_stored = True
-        elif not self._dots.can_mint(change.new_entries + len(before.clock.entries)):
-            self._counters["requests.overloaded"] += 1
-            return Overloaded(entry.request, RETRY_AFTER_MS)
-        else:
-            time = clock.next(max([sibling.time for sibling in before.siblings], default=0))
-            mint = partial(self._mint, change)
-            edit = Edit(entry.request, mint, time, clock.wall_ms, clock.safe_wall_ms, change.expires_ms, entry.is_retry)
+        is_applied = convergent.has_applied(before, entry.request)
+        entry.may_be_stored |= is_applied
+        if entry.is_retry or not is_applied:
+            if not self._dots.can_mint(len(change.names) + len(before.clock.entries)):
+                self._counters["requests.overloaded"] += 1
+                return Overloaded(entry.request, RETRY_AFTER_MS)
+            edit = self._edit_of(change, before)
             try:
-                record = change.edit(before, edit)
+                record = convergent.note_retry(before, edit, change.names) if is_applied else change.edit(before, edit)
             except OverflowError:
                 return Refused(entry.request, OVERFLOW)
+        if entry.is_retry and retried_count(record) > RETRIED_MAX:
+            return Refused(entry.request, TOO_MANY_RETRIES)
         if isinstance(message, Delete):
-            entry.changed = record is before or not entry.bucket_type.is_dead(before, clock.wall_ms)
+            entry.changed = is_applied or not entry.bucket_type.is_dead(before, clock.wall_ms)
         else:
             total = convergent.total_of(record, clock.wall_ms) if message.kind == "counter" else 0
             if total != convergent.clamp(total) and abs(total) > abs(convergent.total_of(before, clock.wall_ms)):
                 return Refused(entry.request, OVERFLOW)
-            if change.new_entries and (refusal := self._growth_refusal(message, before, record)):
+            if change.names and (refusal := self._growth_refusal(message, before, record)):
                 return refusal
             entry.response = Modified(entry.request, convergent.clamp(total))
         entry.version_vector = entry.context = record.clock
         return self._replica.stage(entry.key, change.birth, record, local)
+
+    def _edit_of(self, change: Change, record: Record) -> Edit:
+        clock = self._clock
+        has_spread = self._pending.now_ms - self._reachable_since_ms >= SPREAD_MS
+        return Edit(
+            change.entry.request,
+            partial(self._mint, change),
+            clock.next(max([sibling.time for sibling in record.siblings], default=0)),
+            clock.wall_ms,
+            clock.safe_wall_ms,
+            change.expires_ms,
+            change.entry.is_retry,
+            spread_ms=clock.safe_wall_ms - SPREAD_MS if has_spread else 0,
+        )
 
     def _mint(self, change: Change) -> Dot:
         dot = self._dots.mint(change.birth)
@@ -187,7 +210,8 @@ def _change_of(message: Modify, entry: WriteEntry) -> tuple[Change, bool]:
     if message.kind != "counter":
         written, removed = convergent.decode_changes(message.kind, message.value)
         edit = partial(convergent.update, written=written, removed=removed)
-        return Change(message, entry, edit, len(written)), message.kind == "set" and not removed
+        return Change(message, entry, edit, written), message.kind == "set" and not removed
     if message.id:
-        return Change(message, entry, partial(convergent.increment_once, amount=message.amount, id=message.id), 1), True
+        edit = partial(convergent.increment_once, amount=message.amount, id=message.id)
+        return Change(message, entry, edit, (message.id,)), True
     return Change(message, entry, partial(convergent.increment, amount=message.amount)), True

@@ -54,9 +54,9 @@ class Dispatcher(Service):
         self.on_peer_stopped, self.on_peer_restarted = self._writes.on_peer_stopped, self._writes.on_peer_restarted
         self.heal = self._reads.heal
         plain = PlainWrites(context, self._reads, self._writes)
-        convergent = ConvergentWrites(context, self._reads, self._writes, dots)
+        self._convergent = ConvergentWrites(context, self._reads, self._writes, dots)
         self._begin_write: dict[str, Callable[..., list[Effect]]] = {"plain": plain.begin}  # By kind of bucket.
-        self._begin_write |= dict.fromkeys(DATA_TYPES, convergent.begin)
+        self._begin_write |= dict.fromkeys(DATA_TYPES, self._convergent.begin)
         self._forwards = Forwards(context, self._take_over)
         self.arrivals = Arrivals()
 
@@ -109,6 +109,7 @@ class Dispatcher(Service):
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Restart the reads and writes that the new layout affects."""
+        self._convergent.on_view(placement, before, now)
         if before is None or before.layout == placement.layout:
             return []
         effects: list[Effect] = []

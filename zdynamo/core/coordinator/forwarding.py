@@ -50,6 +50,7 @@ class Forwarding(Operation):
     answer_type = Forwarded
     may_be_stored = False  # An earlier candidate may have stored the write.
     is_linearizable = False  # A second coordinator is harmless, and a failed condition is final.
+    first_coordinator: NodeId | None = None  # The last candidate that received a `Modify` as a first attempt.
     can_take_over = False  # This node coordinates the request if no candidate does.
 
     def __init__(self, origin: Origin, message: DataRequest, hops: int, deadline_at_ms: int) -> None:
@@ -66,6 +67,10 @@ class Forwarding(Operation):
         self.deadline_at_ms = deadline_at_ms
         self.due_ms = deadline_at_ms  # When to try the next candidate or fail.
         self.size = len(message.value) if isinstance(message, Put | Mutate | Modify) else 0
+
+    @property
+    def is_retry(self) -> bool:
+        return not isinstance(self.message, Get) and self.message.attempt > 1
 
 
 Coordinate = Callable[[Forwarding, Placement, Now], list[Effect]]  # Coordinates a request on this node instead.
@@ -108,6 +113,8 @@ class Forwards(Service):
         """Relay a success immediately, and a failure once no other candidate can succeed."""
         message = forwarded.answer
         self._pending.stop_waiting(operation, node)
+        if type(message) is Modified and node == operation.first_coordinator and operation.is_retry:
+            message = OutcomeUnknown(operation.request, 1, 0)  # Only a retry records that the entries may have twins.
         is_recorded = operation.is_linearizable and isinstance(message, Mutated | ConditionFailed | WrongType)
         if is_recorded or isinstance(message, Done | Modified | Found | Absent):
             self._pending.drop(operation)
@@ -170,6 +177,8 @@ class Forwards(Service):
             timeout_ms = max(timeout_ms, min(timeout_ms + far_ms, remaining_ms // 2))
         self._pending.reschedule(operation, min(operation.deadline_at_ms, now.monotonic_ms + timeout_ms))
         self._mark_as_retry(operation, now)
+        if type(operation.message) is Modify and not operation.is_retry:
+            operation.first_coordinator = node
         message = replace(operation.message, token=b"")  # This node has already authorized the request.
         forward = Forward(operation.number, remaining_ms, operation.hops + 1, message)
         return [Send(node, forward)]

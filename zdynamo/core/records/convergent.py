@@ -8,7 +8,7 @@ observed-remove set. Replication, repair and reaping therefore need no knowledge
 - A *slot* is the running total of one actor and birth, as `[slot ID, total]`. The ID is the slot's first dot.
 - A *floor* is a tombstone with the deleted part of a slot, as `[slot ID, counter of the slot's dot, total]`. It applies
   if the slot was incremented concurrently with the delete.
-- A *marker* is a tombstone that remembers the requests whose siblings were dropped, in `gone`.
+- A *marker* is a tombstone that remembers the requests whose siblings were dropped (`markers.py`).
 
 Every change adds at least one sibling, so no merge results in a record without siblings.
 """
@@ -22,16 +22,16 @@ import xxhash
 from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, encode
 
-from zdynamo.core.records.record import GONE_MAX, Record, Sibling, VersionVector, current, has_ended, is_later, join
+from zdynamo.core.records.hybrid_clock import wall_ms_of
+from zdynamo.core.records.markers import MARKER, REQUEST_BYTES, is_sealed, marker_contents
+from zdynamo.core.records.record import Record, Sibling, VersionVector, current, has_ended, is_later, join
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import NAME_BYTES_MAX
 from zdynamo.protocol.cluster import DataType, Dot
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
-ENTRY, SLOT, FLOOR, MARKER = "entry", "slot", "floor", "marker"  # The content types of the siblings.
-REQUEST_BYTES = 16
+ENTRY, SLOT, FLOOR = "entry", "slot", "floor"  # The content types of the siblings.
 SLOT_SUFFIX = b"s"  # Keeps a slot visible when a later marker remembers the marker of the same request.
-RETRIED_ENTRIES_MAX = 1_024  # The entries of retried requests that a marker remembers.
 NIL = Raw(encode(None))  # The value of a set's member.
 NAME_TYPES = (int, str, bytes)  # In the order in which a set is sorted.
 
@@ -61,6 +61,7 @@ class Edit(Struct, frozen=True):
     safe_wall_ms: int  # The elements that have expired by this time are dropped.
     expires_ms: int = 0  # For new members and fields, and for a counter that does not exist yet.
     is_retry: bool = False
+    spread_ms: int = 0  # Every attempt of the updates before this wall time has reached this node, or never will.
 
 
 def decode_changes(kind: DataType, encoded: bytes) -> tuple[dict[Name, Raw], set[Name]]:
@@ -134,7 +135,15 @@ def update(record: Record, edit: Edit, written: Mapping[Name, Raw], removed: Col
             else:
                 dropped.append(sibling)
     added = [_new_entry(edit, name, value) for name, value in written.items() if name not in later]
-    return _apply(record, edit, dropped, added, needs_marker=bool(dropped or removed or not added))
+    skipped = [_entry_id(edit, name) for name in written if name in later]
+    return _apply(record, edit, dropped, added, needs_marker=bool(dropped or removed or later), twins=skipped)
+
+
+def note_retry(record: Record, edit: Edit, names: Iterable[Name]) -> Record:
+    """Record that a request which has already written these entries was retried, so that they may have twins."""
+    present = {sibling.request for sibling in record.siblings}
+    ids = [id for name in names if (id := _entry_id(edit, name)) not in present]
+    return _apply(record, edit, [], [], needs_marker=True, twins=ids)
 
 
 def increment_once(record: Record, edit: Edit, amount: int, id: bytes) -> Record:
@@ -180,52 +189,45 @@ def clear(record: Record, edit: Edit) -> Record:
     return _apply(record, edit, dropped, floors, needs_marker=True)
 
 
-def _apply(record: Record, edit: Edit, dropped: list[Sibling], added: list[Sibling], *, needs_marker: bool) -> Record:
-    """Return the record with `added`, and without `dropped` and the siblings that are expired or hidden."""
+def _apply(
+    record: Record,
+    edit: Edit,
+    dropped: list[Sibling],
+    added: list[Sibling],
+    *,
+    needs_marker: bool,
+    twins: Iterable[bytes] = (),
+) -> Record:
+    """Return the record with `added`, and without `dropped` and the siblings that are expired, hidden or outdated.
+
+    `twins` are the IDs of further entries to hide.
+    """
     dots = {sibling.dot for sibling in dropped}
-    kept = [
-        sibling
-        for sibling in current(record)
-        if sibling.dot not in dots and not 0 < sibling.expires_ms <= edit.safe_wall_ms
-    ]
+    outdated = {each.dot for each in record.siblings if each.gone and _is_outdated(each, edit)}
+    ended = dots | outdated | {each.dot for each in record.siblings if 0 < each.expires_ms <= edit.safe_wall_ms}
+    kept = [sibling for sibling in current(record) if sibling.dot not in ended]
     if needs_marker or len(kept) + len(dropped) < len(record.siblings):
-        kept = [sibling for sibling in kept if sibling.content_type != MARKER]
-        added = [*added, _new_marker(record, edit, dots, {sibling.dot for sibling in kept})]
+        kept = [sibling for sibling in kept if sibling.content_type != MARKER or is_sealed(sibling)]
+        unlisted = outdated.union([sibling.dot for sibling in kept])
+        discarded = [sibling for sibling in record.siblings if sibling.dot not in unlisted]
+        removed = {sibling.dot for sibling in dropped if sibling.content_type == ENTRY}
+        value, gone = marker_contents(record, discarded, removed, (*twins, edit.request) if edit.is_retry else ())
+        added = [*added, Sibling(edit.mint(), edit.time, 0, True, MARKER, value, edit.request, gone)]
     return Record(join(record.clock, VersionVector((added[-1].dot,))), tuple(sorted(kept + added, key=_by_dot)))
 
 
+def _is_outdated(sibling: Sibling, edit: Edit) -> bool:
+    return is_sealed(sibling) and wall_ms_of(sibling.time) < edit.spread_ms
+
+
 def _new_entry(edit: Edit, name: Name, value: Raw) -> Sibling:
-    request = edit.request + xxhash.xxh3_64_digest(encode(name))
+    request = _entry_id(edit, name)
     gone = (request,) if edit.is_retry else ()
     return Sibling(edit.mint(), edit.time, edit.expires_ms, False, ENTRY, encode((name, value)), request, gone)
 
 
-def _new_marker(record: Record, edit: Edit, removed: set[Dot], kept: set[Dot]) -> Sibling:
-    """Return a marker that replaces the record's markers, and keeps other attempts of dropped siblings from returning.
-
-    The marker remembers the siblings of `GONE_MAX` requests that are known to have been retried, and `GONE_MAX` other
-    siblings, whose retry may still be in flight. Its value is the number of the former, which come first in `gone`.
-    """
-    retried: list[bytes] = []
-    recent: list[bytes] = []
-    for sibling in sorted(record.siblings, key=lambda each: (each.content_type != MARKER, each.time)):
-        if sibling.content_type == MARKER:
-            count = int.from_bytes(sibling.value, "big")
-            retried += sibling.gone[:count]
-            recent += (*sibling.gone[count:], sibling.request)
-        elif sibling.gone and sibling.dot not in kept:
-            retried += sibling.gone
-        elif sibling.content_type == ENTRY and sibling.dot in removed:
-            recent.append(sibling.request)
-    retried += [edit.request] * edit.is_retry
-    requests = set(_newest((id[:REQUEST_BYTES] for id in retried), GONE_MAX))
-    first = dict.fromkeys(_newest((id for id in retried if id[:REQUEST_BYTES] in requests), RETRIED_ENTRIES_MAX))
-    gone = (*first, *_newest((id for id in recent if id not in first), GONE_MAX))
-    return Sibling(edit.mint(), edit.time, 0, True, MARKER, len(first).to_bytes(2, "big"), edit.request, gone)
-
-
-def _newest(ids: Iterable[bytes], count: int) -> list[bytes]:
-    return list(dict.fromkeys(ids))[-count:]
+def _entry_id(edit: Edit, name: Name) -> bytes:
+    return edit.request + xxhash.xxh3_64_digest(encode(name))
 
 
 def _is_later(entry: Sibling, edit: Edit) -> bool:

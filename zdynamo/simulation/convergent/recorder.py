@@ -2,8 +2,8 @@
 
 from collections import defaultdict
 
-from zdynamo.core.records.convergent import REQUEST_BYTES
 from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.markers import REQUEST_BYTES
 from zdynamo.core.records.record import decode_stored
 from zdynamo.protocol.cluster import DataType, Dot
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, place_of
