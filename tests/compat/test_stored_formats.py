@@ -16,7 +16,7 @@ from zdynamo.cli.watch_state import SavedState
 from zdynamo.core.linearizable.commands import Status
 from zdynamo.core.membership.events import SavedMembership, SavedVote
 from zdynamo.core.membership.restored import BackedUpCluster
-from zdynamo.core.records import convergent, dots, markers
+from zdynamo.core.records import convergent, dots, lifetimes, markers
 from zdynamo.core.records.record import Record, Sibling, VersionVector
 from zdynamo.core.records.register import Register
 from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones, votes
@@ -113,6 +113,7 @@ def test_internal_keys_and_stored_enums_keep_their_values():
     assert TimeQueue(MemoryStore(), b"q").entry(b"\0\7\1bk", 258) == b"q\0\7\0\0\0\0\0\0\1\2\1bk"
     assert [Status[name] for name in statuses] == list(range(6))
     assert f"{convergent.ENTRY} {convergent.SLOT} {convergent.FLOOR} {markers.MARKER}" == "entry slot floor marker"
+    assert lifetimes.LIFETIMES == "lifetimes"
     assert " ".join(get_args(partitions.State)) == "settled comparing quarantining quarantined dropping restoring"
     assert " ".join(get_args(MemberStatus)) == "waiting member leaving removed"
     assert " ".join(get_args(LayoutStep)) == "rest taking leaving"

@@ -8,6 +8,7 @@ from msgspec import Struct, convert
 from zdynamo.admin.json_values import json_value
 from zdynamo.admin.ownership import owners_before_and_after
 from zdynamo.core.records.convergent import ENTRY, FLOOR, SLOT
+from zdynamo.core.records.lifetimes import LIFETIMES
 from zdynamo.core.records.markers import MARKER
 from zdynamo.core.ring.majorities import consistency_of
 from zdynamo.protocol.client import Explained, ReplicaState, SiblingState, Topology
@@ -15,7 +16,13 @@ from zdynamo.protocol.cluster import Consistency, Dot, NodeId
 
 # The readable name of each sibling in a counter, set or map bucket, by the bucket's type and the content type.
 ELEMENTS = {
-    "counter": {ENTRY: "increment", SLOT: "subtotal", FLOOR: "deleted subtotal", MARKER: "marker"},
+    "counter": {
+        ENTRY: "increment",
+        SLOT: "subtotal",
+        FLOOR: "deleted subtotal",
+        MARKER: "marker",
+        LIFETIMES: "lifetimes",
+    },
     "set": {ENTRY: "member", MARKER: "marker"},
     "map": {ENTRY: "field", MARKER: "marker"},
 }

@@ -71,6 +71,25 @@ def test_members_expire_separately_and_a_counter_as_a_whole(zdynamo_simulation: 
     assert db.counter_add("k", bucket="counter") == 1
 
 
+def test_a_counter_keeps_its_first_ttl_when_a_partitioned_owner_creates_it_again(zdynamo_simulation) -> None:
+    cluster = zdynamo_simulation
+    db, stale = cluster.client(via="a"), cluster.client(via="c")
+    cluster.isolate("c")
+    cluster.run(5_000)
+    for client, ttls_ms in ((db, (1_000, 0)), (stale, (0, 1_000))):
+        for key, ttl_ms in zip(("brief", "permanent"), ttls_ms, strict=True):
+            client.counter_add(key, bucket="counter", ttl_ms=ttl_ms, w=1)
+        cluster.run(100)
+    cluster.run(6_000)
+
+    cluster.heal()
+    cluster.wait_until_ready()
+
+    brief, permanent = (db.get(key, bucket="counter", r=3) for key in ("brief", "permanent"))
+    assert (brief.value, permanent.value, permanent.expires_ms) == (None, 2, 0)
+    assert list(db.keys(bucket="counter")) == [b"permanent"]
+
+
 @pytest.mark.zdynamo(nodes=5, buckets=BUCKETS)
 def test_a_side_without_owners_accepts_updates_that_merge_afterwards(zdynamo_simulation: SimulatedCluster) -> None:
     cluster = zdynamo_simulation

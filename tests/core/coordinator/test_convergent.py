@@ -27,7 +27,7 @@ from zdynamo.protocol.client import (
     WrongType,
 )
 from zdynamo.protocol.cluster import DATA_TYPES, Bucket, ClusterBucket
-from zdynamo.protocol.levels import NEWEST
+from zdynamo.protocol.levels import LIFETIMES_LEVEL, NEWEST
 from zdynamo.protocol.peer import (
     FetchReplica,
     Forward,
@@ -68,15 +68,47 @@ def foreign_key(node: LoneNode, bucket: str = "counter") -> tuple[bytes, tuple[s
     return next((key, nodes) for key, nodes in owners.items() if "a" not in nodes)
 
 
+def slots(actors: range) -> bytes:
+    """Return an encoded counter that each of the actors has incremented."""
+    dots = tuple((actor, 1, 1) for actor in actors)
+    siblings = (Sibling(dot, 1, 0, False, SLOT, encode((dot, 1)), request_id(1_000 + dot[0])[::-1]) for dot in dots)
+    return encode_record(Record(VersionVector(dots), tuple(siblings)))
+
+
+def store_slots(node: LoneNode, actors: range) -> None:
+    node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k", "counter"), slots(actors)))
+
+
+def test_a_node_without_a_copy_reads_before_it_creates_a_counter() -> None:
+    node = node_with()
+    [(_, fetch), _] = sent(node.submit(modify(amount=1, ttl_ms=5_000)), FetchReplica)
+
+    [(_, write), _] = sent(node.receive("b", ReplicaFetched(fetch.request, True, 0, slots(range(1)))), StoreReplica)
+
+    assert [sibling.expires_ms for sibling in decode_record(write.record).siblings] == [0, 0]
+
+
+@pytest.mark.parametrize("ttl_ms", [0, 5_000])
+def test_a_counter_has_the_released_form_below_its_feature_level(ttl_ms: int) -> None:
+    node = node_with(down="bc")
+    node.step(ViewChanged(replace(node.view, number=2, level=replace(NEWEST, active=LIFETIMES_LEVEL - 1))))
+
+    node.submit(modify(amount=1, ttl_ms=ttl_ms, w=1))
+
+    [slot] = decode_record(node.record(node.key(b"k", "counter"))).siblings
+    assert slot.expires_ms == (ttl_ms and node.wall_ms + ttl_ms)
+
+
 def test_increments_that_arrive_together_share_one_message_to_each_replica() -> None:
     node = node_with()
+    store_slots(node, range(1))
 
     effects = node.submit(*(modify(number, amount=2) for number in (1, 2, 3)))
     batches = sent(effects, StoreReplicas)
     acknowledged = node.receive("b", ReplicasAgreed(batches[0][1].request, ()))
 
     assert (len(effects), [len(batch.group) for _, batch in batches]) == (2, [3, 3])
-    assert responses(acknowledged) == [Modified(request_id(number), 2 * number) for number in (1, 2, 3)]
+    assert responses(acknowledged) == [Modified(request_id(number), 1 + 2 * number) for number in (1, 2, 3)]
     assert node.counter("modifies") == 3
 
 
@@ -236,7 +268,7 @@ def test_updates_are_refused_below_their_feature_level() -> None:
 
 
 def test_an_update_is_shed_if_it_could_exhaust_the_dots_of_one_commit() -> None:
-    node = node_with()
+    node = node_with(down="bc")
     dots = node.node.replica.quarantine._dots
     for _ in range(BLOCK * 3 // 4):
         dots.mint(0)
@@ -279,9 +311,8 @@ def test_a_forwarded_put_is_not_taken_over_once_its_bucket_has_a_data_type() -> 
 
 
 def test_a_key_with_many_actors_is_logged() -> None:
-    node, actors = node_with(), tuple((actor, 1, 1) for actor in range(ACTORS_WARN - 1))
-    record = Record(VersionVector(actors), (Sibling(actors[0], 0, 0, True, "", b"", b""),))
-    node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k", "counter"), encode_record(record)))
+    node = node_with()
+    store_slots(node, range(ACTORS_WARN - 1))
 
     [logged] = [effect for effect in node.submit(modify(amount=1)) if isinstance(effect, LogEvent)]
 
@@ -304,20 +335,12 @@ def lines_run(work: Callable[[], object]) -> int:
     return lines.count("line")
 
 
-def slots(actors: range) -> bytes:
-    """Return an encoded counter that each of the actors has incremented."""
-    dots = tuple((actor, 1, 1) for actor in actors)
-    siblings = (Sibling(dot, 1, 0, False, SLOT, encode((dot, 1)), request_id(1_000 + dot[0])[::-1]) for dot in dots)
-    return encode_record(Record(VersionVector(dots), tuple(siblings)))
-
-
 def test_the_work_of_an_increment_and_of_a_merge_is_linear_in_the_number_of_slots() -> None:
     def work_for(count: int) -> list[int]:
         node = node_with()
-        key = node.key(b"k", "counter")
-        evens, odds = (StoreReplica(1, 1000, 1, 0, key, slots(range(start, count, 2))) for start in (0, 1))
-        node.receive("b", evens)
-        work = [lines_run(lambda: node.receive("c", odds)), lines_run(lambda: node.submit(modify(amount=1, w=1)))]
+        store_slots(node, range(0, count, 2))
+        merge_lines = lines_run(lambda: store_slots(node, range(1, count, 2)))
+        work = [merge_lines, lines_run(lambda: node.submit(modify(amount=1, w=1)))]
         assert responses(node.submit(modify(2, amount=1, w=1))) == [Modified(request_id(2), count + 2)]
         return work
 

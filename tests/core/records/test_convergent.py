@@ -102,10 +102,8 @@ def write_randomly(copy: Modelled, kind: str, random: Random, now: int) -> None:
         copy.update(written, names[cut:], now=now, expires_ms=expires_ms)
         copy.note(written, names[cut:], expires_ms)
         return
-    writer, amount, id = (copy.actor, copy.birth), random.randint(-9, 9), random.choice([b"", b"", b"", b"x", b"y"])
-    live = copy.live(now)
-    own = [write for write in live if not id and type(write.name) is tuple and write.name[:2] == writer]
-    inherited = [write.expires_ms for write in own or live] or [expires_ms]
+    amount, id = random.randint(-9, 9), random.choice([b"", b"", b"", b"x", b"y"])
+    inherited = [write.expires_ms for write in copy.live(now)] or [expires_ms]
     if id:
         copy.apply(convergent.increment_once, amount, id, now=now, expires_ms=expires_ms)
     else:

@@ -9,6 +9,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.pending import Operation, answer
 from zdynamo.core.records.hybrid_clock import wall_ms_of
+from zdynamo.core.records.lifetimes import as_read
 from zdynamo.core.records.record import Record, Sibling, digest_of
 from zdynamo.core.records.register import register_in
 from zdynamo.core.ring.placement import Placement
@@ -105,7 +106,7 @@ class Explanations(Service):
             digest=digest_of(copy.encoded),
             clock=record.clock.entries,
             cloud=record.clock.cloud,
-            siblings=_register_state(record) or tuple(map(_sibling_state, record.siblings)),
+            siblings=_register_state(record) or tuple(map(_sibling_state, as_read(record).siblings)),
             waits=self._pending_reason(key, now) if partition.owned and dead else "",
             hint=",".join(self._replica.hints.targets_of(key)),
         )
@@ -137,7 +138,7 @@ def _sibling_state(sibling: Sibling) -> SiblingState:
     return SiblingState(
         sibling.dot,
         wall_ms_of(sibling.time),
-        sibling.expires_ms,
+        max(0, sibling.expires_ms),
         sibling.tombstone,
         sibling.content_type,
         len(sibling.value),

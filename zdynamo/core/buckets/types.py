@@ -4,6 +4,7 @@ A type only interprets records. Merging and Merkle hashes never depend on it, be
 settings for a while.
 """
 
+from zdynamo.core.records.lifetimes import as_read
 from zdynamo.core.records.record import Record, Sibling, current, has_ended, last_written
 from zdynamo.core.records.register import register_in, stamp_of
 from zdynamo.protocol.cluster import DATA_TYPES, Bucket, DataType
@@ -64,6 +65,9 @@ class Convergent(BucketType):
 
     def __init__(self, data_type: DataType) -> None:
         self.data_type = data_type
+
+    def candidates(self, record: Record) -> tuple[Sibling, ...]:
+        return current(as_read(record) if self.data_type == "counter" else record)
 
 
 SIBLINGS, LAST_WRITE_WINS, LINEARIZABLE = BucketType(), LastWriteWins(), Linearizable()

@@ -1,8 +1,9 @@
 """Updates and deletes in counter, set and map buckets. `records/convergent.py` defines their effect on a record.
 
-First attempts of increments and set additions change the local copy directly, and are batched like puts. Other requests
-must observe the elements that they replace, so they first merge a read into the local copy. That read is sloppy, and
-needs no more nodes than the write, unless the request or the bucket requires owners.
+First attempts of set additions, and of increments of a counter that this node stores, change the local copy directly
+and are batched like puts. Other requests must observe the elements that they replace, or the TTL of an existing
+counter, so they first merge a read into the local copy. That read is sloppy, and needs no more nodes than the write,
+unless the request or the bucket requires owners.
 """
 
 from collections.abc import Callable, Collection
@@ -23,7 +24,8 @@ from zdynamo.core.records import convergent
 from zdynamo.core.records.convergent import Edit, Name
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.markers import retried_count
-from zdynamo.core.records.record import EMPTY, Record, merge
+from zdynamo.core.records.record import Record, merge
+from zdynamo.core.replica.replica import StoredRecord
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
@@ -37,6 +39,7 @@ from zdynamo.protocol.client import (
     Refused,
 )
 from zdynamo.protocol.cluster import Dot
+from zdynamo.protocol.levels import LIFETIMES_LEVEL
 from zdynamo.protocol.peer import DataAnswer
 from zdynamo.protocol.traces import is_sampled
 
@@ -104,13 +107,19 @@ class ConvergentWrites(Service):
         change.expires_ms = expiry_of(message, bucket, self._clock)
         if entry.is_retry or not is_blind:
             return self._read_first(change, bucket.r, placement, now)
+        local = self._replica.load(key)
+        if message.kind == "counter" and not convergent.exists(local.record, self._clock.wall_ms):
+            return self._read_first(change, bucket.r, placement, now, is_optional=True)
         is_traced = message.trace and is_sampled(message.trace)
         entry.is_batchable = len(message.value) <= BATCHED_VALUE_BYTES_MAX and not is_traced
-        return self._write(change, EMPTY, None, placement, now)
+        return self._write(change, local, None, placement, now)
 
-    def _read_first(self, change: Change, r: int, placement: Placement, now: Now) -> list[Effect]:
+    def _read_first(
+        self, change: Change, r: int, placement: Placement, now: Now, *, is_optional: bool = False
+    ) -> list[Effect]:
+        """Read, and then write. If `is_optional`, the change is correct without the read, which needs no owners."""
         write = change.entry
-        is_strict = write.quorum.primary or self._buckets.of(change.message.bucket).pr
+        is_strict = not is_optional and (write.quorum.primary or self._buckets.of(change.message.bucket).pr)
         read = read_before(write, Quorum(r, r if is_strict else 0), partial(self._on_read, change))
         read.needed_min = 0 if is_strict else min(r, write.quorum.needed)
         return self._reads.begin(read, placement, now)
@@ -121,23 +130,22 @@ class ConvergentWrites(Service):
             return entry.reject(Refused(entry.request, STALE_READ, retry=True))
         if isinstance(change.message, Delete) and not read.record.siblings and not entry.is_retry:
             return answer(entry.origin, Done(entry.request, b"", changed=False))
-        return self._write(change, read.record, read.reaping_round, placement, now)
+        return self._write(change, self._replica.load(entry.key), read, placement, now)
 
     def _write(
-        self, change: Change, read: Record, reaping_round: int | None, placement: Placement, now: Now
+        self, change: Change, local: StoredRecord, read: ReadResult | None, placement: Placement, now: Now
     ) -> list[Effect]:
-        entry = change.entry
-        effects = self._writes.replicate(entry, partial(self._stage, change, read), placement, now, reaping_round)
+        entry, before = change.entry, merge(local.record, read.record) if read else local.record
+        stage = partial(self._stage, change, local, before, placement.level)
+        effects = self._writes.replicate(entry, stage, placement, now, read.reaping_round if read else None)
         if len(entry.version_vector.entries) >= ACTORS_WARN:
             fields = fields_of_key(entry.key) | {"actors": len(entry.version_vector.entries), "bytes": entry.size}
             effects.append(LogEvent("record.large", fields, "warning"))
         return effects
 
-    def _stage(self, change: Change, read: Record) -> bytes | DataAnswer:
-        """Apply a change to the local copy, unless an earlier attempt is there. Return the encoded record."""
-        entry, message, clock = change.entry, change.message, self._clock
-        local = self._replica.load(entry.key)
-        record = before = local.record if read is EMPTY else merge(local.record, read)
+    def _stage(self, change: Change, local: StoredRecord, before: Record, level: int) -> bytes | DataAnswer:
+        """Apply a change to `before`, unless an earlier attempt is there. Stage and return the encoded record."""
+        entry, message, clock, record = change.entry, change.message, self._clock, before
         change.birth = local.birth
         is_applied = convergent.has_applied(before, entry.request)
         entry.may_be_stored |= is_applied
@@ -145,7 +153,7 @@ class ConvergentWrites(Service):
             if not self._dots.can_mint(len(change.names) + len(before.clock.entries)):
                 self._counters["requests.overloaded"] += 1
                 return Overloaded(entry.request, RETRY_AFTER_MS)
-            edit = self._edit_of(change, before)
+            edit = self._edit_of(change, before, level)
             try:
                 record = convergent.note_retry(before, edit, change.names) if is_applied else change.edit(before, edit)
             except OverflowError:
@@ -164,7 +172,7 @@ class ConvergentWrites(Service):
         entry.version_vector = entry.context = record.clock
         return self._replica.stage(entry.key, change.birth, record, local)
 
-    def _edit_of(self, change: Change, record: Record) -> Edit:
+    def _edit_of(self, change: Change, record: Record, level: int) -> Edit:
         clock = self._clock
         has_spread = self._pending.now_ms - self._reachable_since_ms >= SPREAD_MS
         return Edit(
@@ -176,6 +184,7 @@ class ConvergentWrites(Service):
             change.expires_ms,
             change.entry.is_retry,
             spread_ms=clock.safe_wall_ms - SPREAD_MS if has_spread else 0,
+            has_lifetimes=level >= LIFETIMES_LEVEL,
         )
 
     def _mint(self, change: Change) -> Dot:

@@ -463,7 +463,7 @@ def response_for(request: bytes, key: bytes, record: Record, bucket_type: Bucket
 
 def _computed(request: bytes, key: bytes, record: Record, kind: DataType, live: list[Sibling], wall_ms: int) -> Found:
     """Return a counter, set or map as one value, whose context also changes when an element expires."""
-    expiries = [sibling.expires_ms for sibling in live if sibling.expires_ms]
+    expiries = [sibling.expires_ms for sibling in live if sibling.expires_ms > 0]
     written_ms = wall_ms_of(max([sibling.time for sibling in record.siblings]))
     expires_ms = max(expiries) if len(expiries) == len(live) else 0
     value = SiblingValue(MSGPACK, encode_value(kind, record, wall_ms), written_ms, expires_ms)

@@ -9,6 +9,7 @@ observed-remove set. Replication, repair and reaping therefore need no knowledge
 - A *floor* is a tombstone with the deleted part of a slot, as `[slot ID, counter of the slot's dot, total]`. It applies
   if the slot was incremented concurrently with the delete.
 - A *marker* is a tombstone that remembers the requests whose siblings were dropped (`markers.py`).
+- A counter with a TTL has a tombstone with its *lifetimes*, which settle the expiry (`lifetimes.py`).
 
 Every change adds at least one sibling, so no merge results in a record without siblings.
 """
@@ -23,6 +24,7 @@ from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, encode
 
 from zdynamo.core.records.hybrid_clock import wall_ms_of
+from zdynamo.core.records.lifetimes import LIFETIMES, as_read, encode_lifetimes, end_of
 from zdynamo.core.records.markers import MARKER, REQUEST_BYTES, is_sealed, marker_contents
 from zdynamo.core.records.record import Record, Sibling, VersionVector, current, has_ended, is_later, join
 from zdynamo.errors import Malformed
@@ -31,7 +33,8 @@ from zdynamo.protocol.cluster import DataType, Dot
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
 ENTRY, SLOT, FLOOR = "entry", "slot", "floor"  # The content types of the siblings.
-SLOT_SUFFIX = b"s"  # Keeps a slot visible when a later marker remembers the marker of the same request.
+# These keep a sibling visible when a later marker remembers the marker of the same request.
+SLOT_SUFFIX, LIFETIMES_SUFFIX = b"s", b"l"
 NIL = Raw(encode(None))  # The value of a set's member.
 NAME_TYPES = (int, str, bytes)  # In the order in which a set is sorted.
 
@@ -62,6 +65,7 @@ class Edit(Struct, frozen=True):
     expires_ms: int = 0  # For new members and fields, and for a counter that does not exist yet.
     is_retry: bool = False
     spread_ms: int = 0  # Every attempt of the updates before this wall time has reached this node, or never will.
+    has_lifetimes: bool = False  # The feature level allows a new counter to record its start.
 
 
 def decode_changes(kind: DataType, encoded: bytes) -> tuple[dict[Name, Raw], set[Name]]:
@@ -115,6 +119,10 @@ def size_of(record: Record, wall_ms: int) -> tuple[int, int]:
     return len(sizes), sum(sizes.values())
 
 
+def exists(record: Record, wall_ms: int) -> bool:
+    return bool(_live(record, wall_ms))
+
+
 def has_applied(record: Record, request: bytes) -> bool:
     """Return True if the record is known to include an attempt of the request."""
     for sibling in record.siblings:
@@ -148,25 +156,27 @@ def note_retry(record: Record, edit: Edit, names: Iterable[Name]) -> Record:
 
 def increment_once(record: Record, edit: Edit, amount: int, id: bytes) -> Record:
     """Add an amount to a counter as an entry, which replaces earlier increments with the same ID."""
-    edit = msgspec.structs.replace(edit, expires_ms=_counter_expiry(_live(record, edit.wall_ms), edit))
-    return update(record, edit, {id: Raw(encode(amount))}, ())
+    record, expires_ms = _ensure_counter(record, edit, _live(record, edit.wall_ms))
+    return update(record, msgspec.structs.replace(edit, expires_ms=expires_ms), {id: Raw(encode(amount))}, ())
 
 
 def increment(record: Record, edit: Edit, amount: int) -> Record:
     """Add an amount to the slot of the edit's actor and birth. Raises: OverflowError if its total exceeds 64 bits."""
-    dot, live = edit.mint(), _live(record, edit.wall_ms)
+    live = _live(record, edit.wall_ms)
+    record, expires_ms = _ensure_counter(record, edit, live)
+    dot = edit.mint()
+    own = {sibling.dot for sibling in live if sibling.dot[:2] == dot[:2]}
     dropped, slot, total = [], dot, amount
-    for sibling, id, before in _parse(live, SLOT):
-        if id[:2] == dot[:2]:
+    for sibling, id, before in _parse([each for each in record.siblings if each.dot in own], SLOT):
+        if end_of(sibling.expires_ms) >= end_of(expires_ms):  # An extended slot would outlive its floors.
             dropped, slot, total = [sibling], id, before + amount
     if total != clamp(total):
         raise OverflowError(total)
-    expires_ms = _counter_expiry(dropped or live, edit)
     request = edit.request + SLOT_SUFFIX
     added = Sibling(dot, edit.time, expires_ms, False, SLOT, encode((slot, total)), request)
-    if len(record.siblings) > len(live):  # Only its writer knows that no later total of a deleted slot exists.
+    if floors := _parse(record.siblings, FLOOR):  # Only its writer knows that no later total of a deleted slot exists.
         slots = {id for _, id, _ in _parse(record.siblings, SLOT)}
-        dropped += [each for each, id, *_ in _parse(record.siblings, FLOOR) if id[:2] == dot[:2] and id not in slots]
+        dropped += [each for each, id, *_ in floors if id[:2] == dot[:2] and id not in slots]
     return _apply(record, edit, dropped, [added], needs_marker=False)
 
 
@@ -175,10 +185,11 @@ def clear(record: Record, edit: Edit) -> Record:
     dropped = [
         sibling
         for sibling in record.siblings
-        if not sibling.tombstone and not (sibling.content_type == ENTRY and _is_later(sibling, edit))
+        if (not sibling.tombstone or sibling.content_type == LIFETIMES)
+        and not (sibling.content_type == ENTRY and _is_later(sibling, edit))
     ]
     floors = [
-        Sibling(edit.mint(), edit.time, each.expires_ms, True, FLOOR, encode((slot, each.dot[2], total)), b"")
+        Sibling(edit.mint(), edit.time, max(0, each.expires_ms), True, FLOOR, encode((slot, each.dot[2], total)), b"")
         for each, slot, total in _parse(dropped, SLOT)
     ]
     slots = {slot for _, slot, _ in _parse(dropped, SLOT)}
@@ -187,6 +198,21 @@ def clear(record: Record, edit: Edit) -> Record:
         if slot in slots or counter < newest[slot][0]:
             dropped.append(sibling)
     return _apply(record, edit, dropped, floors, needs_marker=True)
+
+
+def _ensure_counter(record: Record, edit: Edit, live: list[Sibling]) -> tuple[Record, int]:
+    """Start a lifetime if the counter has no `live` element. Return the record, and the expiry for a new element."""
+    if live:
+        expiries = {sibling.expires_ms for sibling in live}
+        return record, max(expiries, key=lambda expires_ms: (end_of(expires_ms), expires_ms))
+    if not edit.has_lifetimes:
+        return record, edit.expires_ms
+    if not edit.expires_ms:
+        return record, -edit.wall_ms
+    value = encode_lifetimes(record, edit.wall_ms, edit.expires_ms)
+    added = Sibling(edit.mint(), edit.time, 0, True, LIFETIMES, value, edit.request + LIFETIMES_SUFFIX)
+    dropped = [sibling for sibling in record.siblings if sibling.content_type == LIFETIMES]
+    return _apply(record, edit, dropped, [added], needs_marker=False), edit.expires_ms
 
 
 def _apply(
@@ -204,7 +230,8 @@ def _apply(
     """
     dots = {sibling.dot for sibling in dropped}
     outdated = {each.dot for each in record.siblings if each.gone and _is_outdated(each, edit)}
-    ended = dots | outdated | {each.dot for each in record.siblings if 0 < each.expires_ms <= edit.safe_wall_ms}
+    expired = {each.dot for each in as_read(record).siblings if 0 < each.expires_ms <= edit.safe_wall_ms}
+    ended = dots | outdated | expired
     kept = [sibling for sibling in current(record) if sibling.dot not in ended]
     if needs_marker or len(kept) + len(dropped) < len(record.siblings):
         kept = [sibling for sibling in kept if sibling.content_type != MARKER or is_sealed(sibling)]
@@ -234,13 +261,8 @@ def _is_later(entry: Sibling, edit: Edit) -> bool:
     return is_later(entry, msgspec.structs.replace(entry, request=edit.request))
 
 
-def _counter_expiry(live: list[Sibling], edit: Edit) -> int:
-    expiries = [sibling.expires_ms for sibling in live] or [edit.expires_ms]
-    return 0 if 0 in expiries else max(expiries)
-
-
 def _live(record: Record, wall_ms: int) -> list[Sibling]:
-    return [sibling for sibling in current(record) if not has_ended(sibling, wall_ms)]
+    return [sibling for sibling in current(as_read(record)) if not has_ended(sibling, wall_ms)]
 
 
 def _entries(live: list[Sibling]) -> dict[Name, Raw]:

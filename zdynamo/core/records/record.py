@@ -30,7 +30,7 @@ class Sibling(Struct, array_like=True, frozen=True, gc=False):
 
     dot: Dot
     time: int  # Hybrid logical time: wall milliseconds << 16 | logical counter.
-    expires_ms: int  # Wall time. If zero, the value never expires.
+    expires_ms: int  # Wall time. If zero, or negative (`lifetimes.py`), the value never expires.
     tombstone: bool
     content_type: str
     value: bytes

@@ -292,6 +292,6 @@ class Replica:
         if self.observer:
             self.observer.on_changed(key, local, record)
         for sibling in record.siblings + local.siblings:
-            if sibling.tombstone or sibling.expires_ms or has_ttl:
+            if sibling.tombstone or sibling.expires_ms > 0 or has_ttl:
                 self.tombstones.replace(key, local, record)
                 break

@@ -87,6 +87,8 @@ class Stripper:
         work.bytes += len(copy.encoded)
         if stamp_of(copy.record):  # Only consensus may change a register.
             return
+        if replica.buckets.type_of_key(key).data_type == "counter":  # An earlier creation may still extend it.
+            return
         record = strip_expired(copy.record, cutoff_ms)
         if record != copy.record:
             size = len(replica.stage(key, copy.birth, record, copy))
