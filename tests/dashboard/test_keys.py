@@ -511,7 +511,11 @@ def test_the_form_follows_the_type_of_the_bucket_before_any_key_exists(page: Pag
     expect(answer).to_contain_text("The value is not valid JSON")
     update(page, "Put field", value="31")
     expect(answer.locator("pre")).to_have_text('{ "age": 31 }')
+    update(page, "Put field", field=r'"two\nlines"')
+    expect(answer.locator("pre")).to_have_text(r'{ "age": 31, "two\nlines": 31 }')
     update(page, "Remove field")
+    expect(answer.locator("pre")).to_have_text('{ "age": 31 }')
+    update(page, "Remove field", field="age")
     expect(answer).to_contain_text("There is no value")
 
     page.get_by_label("Bucket").fill("default")

@@ -3,7 +3,7 @@
 import base64
 import json
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
@@ -30,6 +30,30 @@ def member_of(given: JsonMember) -> str | int | bytes:
     return given.base64 if isinstance(given, BinaryMember) else given
 
 
+def members_shown_as(
+    names: Sequence[str | int | bytes], added: Iterable[str | int | bytes], stored: "Value | None" = None
+) -> list[str | int | bytes]:
+    """Return `names`, and the bytes members that `json_value` shows as one of them, unless the update adds those.
+
+    With `stored`, return only the bytes members that the set has, which keeps a large update within the size limit.
+    """
+    alike = {name.encode() for name in names if isinstance(name, str)}.difference(added, names)
+    if stored is not None:
+        alike &= {each for value in stored.siblings if type(value) is list for each in value if type(each) is bytes}
+    return [*names, *sorted(alike)]
+
+
+def exact_members(value: Any) -> Any:
+    """Return a set's members with all bytes as `{"base64": ...}`, so that none looks like text. Keep other values."""
+    if not isinstance(value, list):
+        return value
+    return [_as_base64(member) if isinstance(member, bytes) else member for member in value]
+
+
+def _as_base64(value: bytes) -> dict[str, str]:
+    return {"base64": base64.b64encode(value).decode()}
+
+
 def json_value(value: Any) -> Any:
     """Convert a value to data that JSON can represent.
 
@@ -44,7 +68,7 @@ def json_value(value: Any) -> Any:
         try:
             return value.decode()
         except UnicodeDecodeError:
-            return {"base64": base64.b64encode(value).decode()}
+            return _as_base64(value)
     if isinstance(value, dict):
         names = [json_text(json_value(key) if isinstance(key, bytes) else key) for key in value]
         if len(set(names)) < len(names):
@@ -64,22 +88,22 @@ def json_text(value: object) -> str:
     return value if isinstance(value, str) else json.dumps(json_value(value))
 
 
-def value_fields(found: "Value", warn: Warn | None = None) -> dict[str, Any]:
+def value_fields(found: "Value", warn: Warn | None = None, *, exact: bool = False) -> dict[str, Any]:
     """Return the JSON fields `value`, `siblings` and `expires_ms` of a read, omitting those that do not apply."""
     merged = merged_siblings(found, warn) if found.exists else []
-    fields = {"value": json_value(merged[0])} if len(merged) == 1 else {}
+    fields = {"value": json_value(exact_members(merged[0]) if exact else merged[0])} if len(merged) == 1 else {}
     fields |= {"siblings": json_value(found.siblings)} if len(found.siblings) > 1 else {}
     return fields | ({"expires_ms": found.expires_ms} if found.expires_ms else {})
 
 
-def event_fields(event: "WatchEvent", warn: Warn | None = None) -> dict[str, Any]:
+def event_fields(event: "WatchEvent", warn: Warn | None = None, *, exact: bool = False) -> dict[str, Any]:
     """Return the JSON fields of a watch event. A put whose value cannot be decoded has `error` instead of the value."""
     if event.key is None:
         return {"error": str(event.error)} if event.error else {}
     fields = {"key": json_value(event.key)}
     try:
         if found := event.found:
-            fields |= {**value_fields(found, warn), "context": encode_context(found.context)}
+            fields |= {**value_fields(found, warn, exact=exact), "context": encode_context(found.context)}
     except Malformed as error:
         fields["error"] = str(error)
     except RecursionError:

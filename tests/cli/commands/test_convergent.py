@@ -63,6 +63,28 @@ def test_counter_prints_the_total_and_counts_an_id_once(cluster):
     assert json.loads(printed[3]) == {"key": "total", "written": True, "value": 8}
 
 
+def test_every_printed_member_and_field_can_be_removed(cluster, db):
+    db.set_update("shown", add=[7, "bob", b"anna", b"bob", b"\xff"], bucket="sets")
+    db.map_update("shown", {"a\0b": 1}, bucket="maps")
+
+    for command, bucket, flag, *more in (("set", "sets", "--remove", "--as-json"), ("map", "maps", "--remove-json")):
+        names = json.loads(cluster.run("get", "shown", f"--bucket={bucket}").stdout)
+        cluster.run(command, "shown", f"--bucket={bucket}", *more, *(f"{flag}={json.dumps(name)}" for name in names))
+
+        assert names and not db.get("shown", bucket=bucket)
+
+
+def test_exact_tells_bytes_from_text(cluster, db):
+    db.set_update("alike", add=["bob", b"bob"], bucket="sets")
+    reads = [["get"], ["get", "--json"], ["watch", "--count=1"]]
+
+    printed = [cluster.run(*read, "alike", "--bucket=sets", "--exact").stdout for read in reads]
+    cluster.run("set", "alike", "--bucket=sets", "--remove=bob", "--exact")
+
+    assert all('["bob", {"base64": "Ym9i"}]' in each for each in printed)
+    assert db.get("alike", bucket="sets").value == [b"bob"]
+
+
 def test_set_adds_and_removes_text_integers_and_bytes(cluster, db):
     first = cluster.run("set", "cart", "--bucket=sets", "--add=milk", "--add=7", "--add=\udcff", "--ttl=1h")
     members = ["--add=7", '--add={"base64": "YQ=="}', '--remove="milk"']

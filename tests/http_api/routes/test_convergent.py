@@ -45,6 +45,38 @@ def test_a_set_is_updated_read_as_json_and_deleted(http: Http) -> None:
     assert (http.ask("DELETE", cart).status, http.get(cart).status) == (204, 404)
 
 
+def test_a_member_is_removed_by_the_text_that_it_is_shown_as(http: Http) -> None:
+    names, anna, bob = path("sets", "names"), {"base64": "YW5uYQ=="}, {"base64": "Ym9i"}
+    http.ask("PATCH", names, {"add": [anna, "bob", bob]})
+    shown = http.get(names).json
+
+    replaced = http.ask("PATCH", names, {"add": [bob], "remove": shown})
+
+    assert (shown, replaced.status, http.get(f"{names}?exact=1").json) == (["bob", "anna", "bob"], 204, [bob])
+
+
+def test_the_exact_form_tells_bytes_from_text_in_every_response(http: Http) -> None:
+    alike, members = path("sets", "alike"), ["bob", {"base64": "Ym9i"}]
+    http.ask("PATCH", alike, {"add": members})
+
+    bulk = http.ask("POST", "/v1/buckets/sets/keys?exact=1", {"operations": [{"op": "get", "key": "alike"}]})
+    events = http.get("/v1/buckets/sets/watch/alike?exact=1&limit=2")
+    http.ask("PATCH", f"{alike}?exact=1", {"remove": ["bob"]})
+
+    assert bulk.json["answers"][0]["value"] == members
+    assert b'"value":["bob",{"base64":"Ym9i"}]' in events.body
+    assert http.get(f"{alike}?exact=1").json == members[1:]
+
+
+def test_a_remove_near_the_size_limit_also_removes_bytes(http: Http) -> None:
+    large = path("sets", "large")
+    http.ask("PATCH", large, {"add": [{"base64": "Ym9i"}]})
+
+    removed = http.ask("PATCH", large, {"remove": ["bob", *(f"{number:1000}" for number in range(600))]})
+
+    assert (removed.status, http.get(large).status) == (204, 404)
+
+
 def test_an_update_of_a_map_changes_its_etag(http: Http) -> None:
     user = path("maps", "user")
     http.ask("PATCH", user, {"put": {"name": {"first": "Anna"}, "age": 31, "phone": None}})

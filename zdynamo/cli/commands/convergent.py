@@ -3,13 +3,14 @@
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Annotated
+from functools import partial
+from typing import Annotated, Any
 
 import msgspec
 import typer
 from typer import Option
 
-from zdynamo.admin.json_values import JsonMember, member_of
+from zdynamo.admin.json_values import JsonMember, member_of, members_shown_as
 from zdynamo.cli.commands.kv import PW, KeyArgument, W, json_key, text_or_bytes
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -28,7 +29,7 @@ from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of, raw_outcome
 from zdynamo.console import WrongUsage, show_json
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.protocol.client import Modified, Modify
+from zdynamo.protocol.client import COLLECTION_BYTES_MAX, Modified, Modify
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
 SAFE_TO_REPEAT = f"{WRITE_PENDING}, and the command is safe to repeat"
@@ -95,11 +96,12 @@ def update_set(
     pw: PW = 0,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
+    exact: Annotated[bool, Option("--exact", help="Do not remove the bytes that are shown as a removed text.")] = False,
 ) -> None:
     """Add and remove members of a set.
 
     The bucket must have been created with --conflict set. If an add and a remove of one member are concurrent, the add
-    wins. To store a value under a key, use `put`.
+    wins. To remove a member as `get` prints it, pass --as-json. To store a value under a key, use `put`.
 
     Example: zdynamo set cart --add milk --add tea --remove eggs --bucket carts
     """
@@ -109,10 +111,13 @@ def update_set(
         )
     added = [_parse_member(text, "--add", is_json=are_json) for text in add or ()]
     removed = [_parse_member(text, "--remove", is_json=are_json) for text in remove or ()]
+    build = partial(make_set_update, os.fsencode(key), bucket, add=added, ttl_ms=parse_ttl_ms(ttl), w=w, pw=pw)
     with _checking_update():
-        request = make_set_update(
-            os.fsencode(key), bucket, add=added, remove=removed, ttl_ms=parse_ttl_ms(ttl), w=w, pw=pw
-        )
+        request = build(remove=removed if exact else members_shown_as(removed, added))
+    if len(request.value) > COLLECTION_BYTES_MAX and not exact:
+        with connect(nodes, timeout_ms) as client:
+            stored = client.get(request.key, bucket=bucket)
+        request = build(remove=members_shown_as(removed, added, stored))
     _modify(request, nodes, timeout_ms, as_json=as_json)
 
 
@@ -132,6 +137,10 @@ def update_map(
     pw: PW = 0,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
+    remove_json: Annotated[
+        list[str] | None,
+        Option("--remove-json", metavar="FIELD", help="A field to remove, as the JSON string that `get` prints."),
+    ] = None,
 ) -> None:
     """Write and remove fields of a map.
 
@@ -141,12 +150,13 @@ def update_map(
 
     Example: zdynamo map anna --put age=31 --as-json --bucket profiles
     """
-    if not (put or remove):
+    removed: list[Any] = [*(remove or ()), *(parse_json(text, "--remove-json") for text in remove_json or ())]
+    if not (put or removed):
         raise typer.BadParameter("pass at least one of these", param_hint="--put, --remove")
     fields = dict(_parse_field(text, is_json=are_json) for text in put or ())
     with _checking_update():
         request = make_map_update(
-            os.fsencode(key), bucket, fields=fields, remove=remove or (), ttl_ms=parse_ttl_ms(ttl), w=w, pw=pw
+            os.fsencode(key), bucket, fields=fields, remove=removed, ttl_ms=parse_ttl_ms(ttl), w=w, pw=pw
         )
     _modify(request, nodes, timeout_ms, as_json=as_json)
 

@@ -7,7 +7,7 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from zdynamo.admin.json_values import decode_context, json_value, merged_siblings, version_fields
+from zdynamo.admin.json_values import decode_context, exact_members, json_value, merged_siblings, version_fields
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -47,6 +47,9 @@ IfVersion = Annotated[
         metavar="N",
         help="Proceed only if the key has this version, or with 0 if it has no value. Needs a linearizable bucket.",
     ),
+]
+Exact = Annotated[
+    bool, typer.Option("--exact", help='Show every bytes member of a set as {"base64": ...}, even if it is text.')
 ]
 R = Annotated[int, typer.Option("-r", min=0, metavar="N", help="The read quorum, or 0 for the default.")]
 W = Annotated[int, typer.Option("-w", min=0, metavar="N", help="The write quorum, or 0 for the default.")]
@@ -131,6 +134,7 @@ def get(
     pr: PR = 0,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
+    exact: Exact = False,
 ) -> None:
     """Print the value of a key.
 
@@ -153,11 +157,11 @@ def get(
         from zdynamo.cli.commands import many_keys
 
         if key == FROM_INPUT:
-            many_keys.get_lines(client, bucket=bucket, r=r, pr=pr)
+            many_keys.get_lines(client, exact=exact, bucket=bucket, r=r, pr=pr)
             return
         found = client.get(os.fsencode(key), bucket=bucket, r=r, pr=pr)
     if as_json:
-        show_json({"key": json_key(key), **many_keys.result_document(found)})
+        show_json({"key": json_key(key), **many_keys.result_document(found, exact=exact)})
     elif not found.exists:
         note(f"{key} was not found in bucket {bucket}")
     if not found.exists:
@@ -166,7 +170,7 @@ def get(
         return
     siblings = merged_siblings(found, note)
     if len(siblings) == 1:
-        show_value(siblings[0])
+        show_value(exact_members(siblings[0]) if exact else siblings[0])
         return
     note(
         f"{key} has {len(siblings)} siblings from concurrent writes: to resolve them, read their context with "

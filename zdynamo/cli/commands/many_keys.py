@@ -36,14 +36,14 @@ BATCH_KEYS = 1_000
 LINE_BYTES_MAX = 16 * 2**20  # Far above the longest key: a list may also consist of the lines of a dump.
 
 
-def get_lines(client: "Client", **options: Any) -> None:
+def get_lines(client: "Client", *, exact: bool, **options: Any) -> None:
     """Get each key listed on standard input, and print the results as JSON Lines."""
     absent = failed = 0
     for page in _pages(options["bucket"]):
         for key, found in client.get_many(page, **options).items():
             line: dict[str, object] = {"key": json_value(key)}
             try:
-                line |= result_document(found)
+                line |= result_document(found, exact=exact)
             except ZdynamoError as error:
                 line |= {"error": str(error)}
             failed += "error" in line
@@ -53,11 +53,11 @@ def get_lines(client: "Client", **options: Any) -> None:
         raise typer.Exit(FAILED if failed else NOT_FOUND)
 
 
-def result_document(found: Value | ZdynamoError) -> dict[str, object]:
+def result_document(found: Value | ZdynamoError, *, exact: bool) -> dict[str, object]:
     """Return the JSON fields for the result of a get. If `found` is an error, raise it."""
     if isinstance(found, ZdynamoError):
         raise found
-    return {"found": found.exists, **value_fields(found, note), **version_fields(found.context)}
+    return {"found": found.exists, **value_fields(found, note, exact=exact), **version_fields(found.context)}
 
 
 def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from zdynamo.admin.json_values import event_fields
 from zdynamo.backup.jsonl import escape_for_terminal
-from zdynamo.cli.commands.kv import PR, R
+from zdynamo.cli.commands.kv import PR, Exact, R
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -69,6 +69,7 @@ def watch(
         str | None,
         typer.Option("--exec", metavar="COMMAND", help="Run a shell command for each change, with its line as input."),
     ] = None,
+    exact: Exact = False,
 ) -> None:
     """Print the state of a key or prefix, and then its changes.
 
@@ -105,7 +106,9 @@ def watch(
         try:
             with closing(consumer):
                 events = _events(opened, consumer, time.monotonic() + duration_ms / 1000)
-                printed = _deliver(events, consumer, state, count, changes_only=changes_only, as_json=as_json)
+                printed = _deliver(
+                    events, consumer, state, count, changes_only=changes_only, as_json=as_json, exact=exact
+                )
                 consumer.finish()
         except BrokenPipeError:
             discard_output()
@@ -136,6 +139,7 @@ def _deliver(
     *,
     changes_only: bool,
     as_json: bool,
+    exact: bool,
 ) -> int:
     """Pass events to the consumer until they end or `count` is reached. Return the number of puts and deletes."""
     printed, is_hidden = 0, changes_only
@@ -153,7 +157,7 @@ def _deliver(
             contents[event.key] = revision.content
         is_renewal = revision is not None and revision.content == previous
         if not is_hidden and (as_json or not is_renewal):
-            consumer.send(_format_event(event, as_json=as_json))
+            consumer.send(_format_event(event, as_json=as_json, exact=exact))
             printed += 1
         consumer.record(event.key, revision)
         if printed == count:
@@ -169,8 +173,8 @@ def _revision_of(event: "WatchEvent") -> Revision | None:
     return Revision(event.version, f"{digest_of_result(without_expiry):016x}")
 
 
-def _format_event(event: "WatchEvent", *, as_json: bool) -> bytes:
-    fields = event_fields(event, note)
+def _format_event(event: "WatchEvent", *, as_json: bool, exact: bool = False) -> bytes:
+    fields = event_fields(event, note, exact=exact)
     if as_json:
         return json.dumps({"type": event.type, **fields}).encode() + b"\n"
     return escape_for_terminal(_format_change(event.type, fields).encode())

@@ -12,7 +12,7 @@ from typing import Any
 import msgpack
 import msgspec
 
-from zdynamo.admin.json_values import json_value
+from zdynamo.admin.json_values import exact_members, json_value
 from zdynamo.client.values import BIGGER, MSGPACK, OCTETS, REDIS_SET, TEXT, check_nesting, decode_value, encode_value
 from zdynamo.errors import Malformed
 from zdynamo.http.framework.documents import (
@@ -108,13 +108,13 @@ def _decode(kind: str, stored: bytes) -> Any:
         raise Malformed(f"the stored value is not {JSON}: {error}") from None
 
 
-def json_of(sibling: SiblingValue) -> Any:
+def json_of(sibling: SiblingValue, *, exact: bool = False) -> Any:
     """Decode a stored value into JSON-compatible data. Raises: Malformed, Problem."""
     data = data_of(sibling)
     if sibling.content_type == JSON or isinstance(data, str):
         return data
     try:
-        return json_value(data)
+        return json_value(exact_members(data) if exact else data)
     except RecursionError:
         raise Malformed("the stored value is nested too deeply to be shown as JSON") from None
 

@@ -56,6 +56,7 @@ TTL = Query(
     "Time to live in milliseconds. If 0, the value never expires. Defaults to the bucket's TTL.",
     most=TTL_MS_MAX,
 )
+EXACT = Query("exact", 'If 1, a bytes member of a set is always `{"base64": ...}`, and never looks like text.', most=1)
 TIMEOUT = Query("timeout_ms", "The request timeout in milliseconds.", least=1, most=TIMEOUT_MS_MAX)
 
 

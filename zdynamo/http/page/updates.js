@@ -24,8 +24,8 @@ const FORMS = {
   map: {
     inputs: () => [textInput("Field", "field"), textInput("Value", "value"), formatChoice()],
     buttons: {
-      "Put field": ({ field, value, format }) => `{"put": {${JSON.stringify(field.value)}: ${jsonText(value, format)}}}`,
-      "Remove field": ({ field }) => `{"remove": [${JSON.stringify(field.value)}]}`,
+      "Put field": ({ field, value, format }) => `{"put": {${fieldName(field, format)}: ${jsonText(value, format)}}}`,
+      "Remove field": ({ field, format }) => `{"remove": [${fieldName(field, format)}]}`,
     },
   },
 };
@@ -87,6 +87,11 @@ export class UpdateForm {
     this.#form.replaceChildren(...inputs(), html("div.buttons", {},
       ...Object.keys(buttons).map((label, index) => html(index ? "button" : "button.primary", { type: "submit" }, label))));
   }
+}
+
+/** Return a field name as JSON. In that format, a quoted name is read as it is shown, so it can have line breaks. */
+function fieldName(input, format) {
+  return input.value.startsWith('"') ? jsonText(input, format) : JSON.stringify(input.value);
 }
 
 /** Return an input's content as one JSON value. Throws RequestError. */

@@ -12,12 +12,11 @@ from zdynamo.admin.json_values import version_fields
 from zdynamo.client.api.validation import make_delete, make_get, make_put
 from zdynamo.client.base import DEADLINE_MS
 from zdynamo.client.engine.outcomes import NOT_STARTED, Outcome, answer_of
-from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import ZdynamoError
 from zdynamo.http.app_state import SMALL_BYTES_MAX
 from zdynamo.http.framework.media import json_of, stored_json
 from zdynamo.http.framework.operation import Answer, Body, operation
-from zdynamo.http.framework.parameters import PR, PW, TIMEOUT, TTL, R, W
+from zdynamo.http.framework.parameters import EXACT, PR, PW, TIMEOUT, TTL, R, W
 from zdynamo.http.framework.problems import Problem, malformed, not_found, problem_of
 from zdynamo.http.framework.request import Request, parse_context
 from zdynamo.http.framework.responses import JSON, stream_if_large
@@ -68,7 +67,7 @@ class BulkAnswer(Struct):
     "POST",
     "/v1/buckets/{bucket}/keys",
     {200: Answer("The result of each operation.", {JSON: BulkAnswer})},
-    query=(R, PR, W, PW, TTL, TIMEOUT),
+    query=(R, PR, W, PW, TTL, TIMEOUT, EXACT),
     body=Body("One operation per key.", BulkRequest, (JSON,), EXAMPLE),
 )
 async def bulk(request: Request) -> Response:
@@ -93,14 +92,13 @@ async def _encode_answers(
     request: Request, keys: list[str], written: dict[str, Outcome], reads: AsyncGenerator[Outcome | Problem, None]
 ) -> AsyncGenerator[bytes, None]:
     """Yield a `BulkAnswer` as JSON, one key at a time."""
-    bucket = request.bucket
     async with aclosing(reads):
         yield b'{"answers":['
         for position, key in enumerate(keys):
             outcome = written[key] if key in written else await anext(reads)
             if position:
                 yield b","
-            yield msgspec.json.encode(_answer(request.client, bucket, key, outcome, is_write=key in written))
+            yield msgspec.json.encode(_answer(request, key, outcome, is_write=key in written))
         yield b"]}\n"
 
 
@@ -150,7 +148,7 @@ def _request(operation: KeyOperation, bucket: str, query: dict[str, Any], where:
     return make_put(key, stored_json(value), bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms)
 
 
-def _answer(client: LoopClient, bucket: str, key: str, outcome: Outcome | Problem, *, is_write: bool) -> KeyAnswer:
+def _answer(request: Request, key: str, outcome: Outcome | Problem, *, is_write: bool) -> KeyAnswer:
     try:
         if isinstance(outcome, Problem):
             raise outcome
@@ -159,10 +157,10 @@ def _answer(client: LoopClient, bucket: str, key: str, outcome: Outcome | Proble
         if isinstance(outcome, Done):
             return KeyAnswer(key, 204, **version_fields(outcome.context))
         found = answer_of(outcome, Found)
-        fields, value = version_fields(found.context), merge_siblings(client, bucket, found.siblings)
+        fields, value = version_fields(found.context), merge_siblings(request.client, request.bucket, found.siblings)
         if value is None:
             return KeyAnswer(key, 300, **fields, siblings=[sibling_document(sibling) for sibling in found.siblings])
-        return KeyAnswer(key, 200, **fields, value=json_of(value))
+        return KeyAnswer(key, 200, **fields, value=json_of(value, exact=bool(request.query.get("exact"))))
     except (Problem, ZdynamoError) as error:
         problem = error if isinstance(error, Problem) else problem_of(error, is_write=is_write)
         return KeyAnswer(key, problem.status, error=problem.error)

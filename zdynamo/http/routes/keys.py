@@ -6,15 +6,16 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from starlette.responses import Response
 
 from zdynamo.admin.explanations import KeyExplanation, explanation
-from zdynamo.admin.json_values import JsonMember, member_of
+from zdynamo.admin.json_values import JsonMember, member_of, members_shown_as
 from zdynamo.client.api.buckets import buckets_of
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
 from zdynamo.client.api.linearizable import EXPIRES_MS_MAX, make_compare_and_delete, make_compare_and_set
 from zdynamo.client.api.validation import make_delete, make_explain, make_get, make_touch
 from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.values import Value, value_of
 from zdynamo.http.framework.media import is_document, stored_body, stored_json
 from zdynamo.http.framework.operation import Answer, Body, Header, operation
-from zdynamo.http.framework.parameters import PR, PW, TIMEOUT, TTL, Query, R, W
+from zdynamo.http.framework.parameters import EXACT, PR, PW, TIMEOUT, TTL, Query, R, W
 from zdynamo.http.framework.problems import CONTEXT, EXPIRES, VERSION, context_headers, malformed, not_found
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
@@ -94,7 +95,7 @@ class Touched(Struct):
         404: Answer("The key has no value. The context includes its tombstone, if any.", {}, CONTEXT_HEADERS),
         **READ_ANSWERS,
     },
-    query=(R, PR, TIMEOUT),
+    query=(R, PR, TIMEOUT, EXACT),
     headers=(ACCEPT, *READ_HEADERS),
 )
 async def get(request: Request) -> Response:
@@ -109,7 +110,7 @@ async def get(request: Request) -> Response:
     accept = ",".join(request.header_list("accept"))
     if value is None:
         return choices_response(found, accept)
-    return evaluate_read(request, found, value_response(value, found, accept))
+    return evaluate_read(request, found, value_response(value, found, accept, exact=bool(query.get("exact"))))
 
 
 @operation(
@@ -149,17 +150,20 @@ async def put(request: Request) -> Response:
     "PATCH",
     PATH,
     {200: Answer("The counter's total.", {JSON: Total}), 204: Answer("The set or map was updated."), **WRONG_TYPE},
-    query=(W, PW, TTL, TIMEOUT),
+    query=(W, PW, TTL, TIMEOUT, EXACT),
     body=Body("The update, for the bucket's type.", KeyUpdate, (JSON,), {"add": ["milk"], "remove": ["eggs"]}),
 )
 async def modify(request: Request) -> Response:
-    """Update a counter, set or map."""
+    """Update a counter, set or map. Without `exact`, removing text also removes the bytes that are shown as it."""
     update = await request.json(KeyUpdate, UPDATE_BYTES_MAX)
     if (count := sum(len(each or ()) for each in (update.add, update.put, update.remove))) > COLLECTION_BYTES_MAX:
         raise malformed(f"the update has {count} elements: split it into updates of {COLLECTION_BYTES_MAX} bytes")
     data_type = await _data_type_of(update, request)
     try:
         message = await request.convert(_make_modify, update, data_type, request)
+        if data_type == "set" and update.remove and len(message.value) > COLLECTION_BYTES_MAX:
+            stored = value_of(await request.client.ask(make_get(request.key, request.bucket), request.remaining_ms()))
+            message = await request.convert(_make_modify, update, data_type, request, stored)
     except (TypeError, ValueError) as error:
         raise malformed(str(error)) from None
     modified = answer_of(await request.client.ask(message, request.remaining_ms()), Modified)
@@ -228,15 +232,18 @@ async def _data_type_of(update: KeyUpdate, request: Request) -> str:
     return "map" if any(info.name == request.bucket and info.conflict == "map" for info in buckets) else "set"
 
 
-def _make_modify(update: KeyUpdate, data_type: str, request: Request) -> Modify:
+def _make_modify(update: KeyUpdate, data_type: str, request: Request, stored: Value | None = None) -> Modify:
     key, bucket = request.key, request.bucket
     options: dict[str, Any] = {name: request.query.get(name) for name in ("ttl_ms", "w", "pw")}
     if data_type == "counter":
         return make_counter_add(key, bucket, amount=update.increment or 0, id=update.id or None, **options)
     removed: list[Any] = list(map(member_of, update.remove or ()))
-    if data_type == "set":
-        return make_set_update(key, bucket, add=map(member_of, update.add or ()), remove=removed, **options)
-    return make_map_update(key, bucket, fields=update.put or {}, remove=removed, **options)
+    if data_type == "map":
+        return make_map_update(key, bucket, fields=update.put or {}, remove=removed, **options)
+    added = list(map(member_of, update.add or ()))
+    if not request.query.get("exact"):
+        removed = members_shown_as(removed, added, stored)
+    return make_set_update(key, bucket, add=added, remove=removed, **options)
 
 
 async def _write_if_version(request: Request, message: Mutate) -> Response:

@@ -50,7 +50,7 @@ def merge_siblings(client: LoopClient, bucket: str, siblings: tuple[SiblingValue
     return SiblingValue(content_type, stored, max(sibling.written_ms for sibling in siblings), ends_ms(siblings))
 
 
-def value_response(value: SiblingValue, found: Found, accept: str) -> Response:
+def value_response(value: SiblingValue, found: Found, accept: str, *, exact: bool = False) -> Response:
     """Return a 200 with the stored bytes of the value, or with JSON if the client cannot accept those.
 
     A counter, set or map has no bytes that a client stored, so it is JSON unless the client prefers MessagePack.
@@ -62,7 +62,7 @@ def value_response(value: SiblingValue, found: Found, accept: str) -> Response:
     if value.expires_ms:
         headers[EXPIRES] = str(value.expires_ms)
     if is_converted:
-        return JsonResponse(json_of(value), 200, {**headers, STORED_TYPE: value.content_type})
+        return JsonResponse(json_of(value, exact=exact), 200, {**headers, STORED_TYPE: value.content_type})
     return Response(value.value, 200, {**headers, "content-type": response_type(value.content_type)})
 
 

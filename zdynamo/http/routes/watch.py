@@ -23,7 +23,7 @@ from zdynamo.http.app_state import AppState
 from zdynamo.http.framework.csrf import check_origin
 from zdynamo.http.framework.media import check_complexity
 from zdynamo.http.framework.operation import Answer, Header, operation
-from zdynamo.http.framework.parameters import PR, Query, R
+from zdynamo.http.framework.parameters import EXACT, PR, Query, R
 from zdynamo.http.framework.problems import Problem, interrupted, problem_of
 from zdynamo.http.framework.request import Request
 from zdynamo.http.routes.events import EVENTS, EVENTS_MAX, HEADERS
@@ -41,13 +41,13 @@ ANSWERS = {
 }
 
 
-@operation("GET", "/v1/buckets/{bucket}/watch/{key}", ANSWERS, query=(R, PR, LIMIT), headers=(LAST_EVENT_ID,))
+@operation("GET", "/v1/buckets/{bucket}/watch/{key}", ANSWERS, query=(R, PR, LIMIT, EXACT), headers=(LAST_EVENT_ID,))
 async def watch_key(request: Request) -> Response:
     """Stream the state of a key, and then its changes, as server-sent events."""
     return await _respond(request, key=request.key)
 
 
-@operation("GET", "/v1/buckets/{bucket}/watch", ANSWERS, query=(PREFIX, R, PR, LIMIT), headers=(LAST_EVENT_ID,))
+@operation("GET", "/v1/buckets/{bucket}/watch", ANSWERS, query=(PREFIX, R, PR, LIMIT, EXACT), headers=(LAST_EVENT_ID,))
 async def watch_prefix(request: Request) -> Response:
     """Stream the state of the keys with a prefix, and then their changes, as server-sent events."""
     return await _respond(request, prefix=request.required(PREFIX))
@@ -60,7 +60,7 @@ async def _respond(request: Request, key: bytes | None = None, prefix: bytes | N
     open_watch = partial(
         request.client.watch, key, prefix=prefix, bucket=request.bucket, r=query.get("r"), pr=query.get("pr")
     )
-    stream = WatchStream(request.state, open_watch)
+    stream = WatchStream(request.state, open_watch, exact=bool(query.get("exact")))
     try:
         first = await stream.next_event()  # Awaited before the response starts, so that a refusal can set the status.
     except BaseException:
@@ -75,10 +75,11 @@ async def _respond(request: Request, key: bytes | None = None, prefix: bytes | N
 class WatchStream:
     """One client's watch. Invariant: `_digest` is the XOR of the values of `_hashes`."""
 
-    def __init__(self, state: AppState, open_watch: Callable[[], AsyncWatch]) -> None:
+    def __init__(self, state: AppState, open_watch: Callable[[], AsyncWatch], *, exact: bool = False) -> None:
         """Open the watch. The caller must call `close`. Raises: Problem, Refused."""
         self._streams = state.watch_streams
         self._open_watch = open_watch
+        self._exact = exact
         self._hashes: dict[bytes, int] = {}  # A hash of each key and its version.
         self._digest = 0
         self._keep_alive_at = time.monotonic() + self._streams.keep_alive_s
@@ -113,7 +114,7 @@ class WatchStream:
             elif event.key is not None:
                 self._record(event.key, event.version)
                 if not is_comparing:
-                    yield _encode(event.type, _fields(event), self._id)
+                    yield _encode(event.type, _fields(event, exact=self._exact), self._id)
             elif is_comparing and event.type == "synced" and self._id != last_id:
                 is_comparing = False
                 self._discard_state()
@@ -181,14 +182,14 @@ class _WatchResponse(StreamingResponse):
             yield _encode("error", {"error": problem_of(error).error})
 
 
-def _fields(event: WatchEvent) -> dict[str, Any]:
+def _fields(event: WatchEvent, *, exact: bool) -> dict[str, Any]:
     """Return the data of a put or delete. A value that is too complex to decode is replaced by an error message."""
     try:
         for sibling in event.response.siblings if isinstance(event.response, Found) else ():
             check_complexity(sibling)
     except Problem as problem:
         return {"key": json_value(event.key), "error": str(problem), "version": event.version}
-    return event_fields(event)
+    return event_fields(event, exact=exact)
 
 
 def _encode(name: str, data: dict[str, Any], event_id: str = "") -> bytes:
