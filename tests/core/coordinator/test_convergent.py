@@ -178,10 +178,25 @@ def test_retried_updates_are_remembered_until_all_members_have_been_reachable_fo
         node.step(ViewChanged(replace(view(down=down), number=1 + number, level=NEWEST)))
         node.wall_ms += SPREAD_MS - 1
         after(node, SPREAD_MS - 1)
+        node.confirm_clock()
         node.submit(add(number, w=1))
         counts.append(remembered(node))
 
     assert counts == [SEALED_AT] * 4 + [0]
+
+
+@pytest.mark.parametrize(("is_confirmed", "siblings"), [(False, ["entry"] * 2), (True, ["entry", "marker"])])
+def test_an_expired_member_is_dropped_only_by_a_clock_that_peers_have_confirmed(is_confirmed, siblings) -> None:
+    node = node_with()
+    node.submit(add(ttl_ms=1_000, w=1))
+    node.wall_ms += 5_000
+    after(node, 5_000)
+    if is_confirmed:
+        node.confirm_clock()
+
+    node.submit(modify(2, "set", value=encode([["y"], []]), w=1))
+
+    assert [each.content_type for each in decode_record(node.record(node.key(b"k", "set"))).siblings] == siblings
 
 
 def test_a_key_that_cannot_remember_another_retry_refuses_only_retries() -> None:

@@ -174,16 +174,17 @@ class ConvergentWrites(Service):
 
     def _edit_of(self, change: Change, record: Record, level: int) -> Edit:
         clock = self._clock
+        safe_wall_ms = clock.safe_wall_ms if clock.is_trusted else 0  # Dropping an element cannot be undone.
         has_spread = self._pending.now_ms - self._reachable_since_ms >= SPREAD_MS
         return Edit(
             change.entry.request,
             partial(self._mint, change),
             clock.next(max([sibling.time for sibling in record.siblings], default=0)),
             clock.wall_ms,
-            clock.safe_wall_ms,
+            safe_wall_ms,
             change.expires_ms,
             change.entry.is_retry,
-            spread_ms=clock.safe_wall_ms - SPREAD_MS if has_spread else 0,
+            spread_ms=safe_wall_ms - SPREAD_MS if has_spread else 0,
             has_lifetimes=level >= LIFETIMES_LEVEL,
         )
 
