@@ -39,7 +39,7 @@ def remove(at_ms: int, *observed: Update, **fields: Any) -> Update:
 def checker(kind: DataType, value: Any, *updates: Update, at_ms: int = 10_000, **fields: Any) -> TypeChecker:
     reading = Reading(client="r", value=value, begin_ms=at_ms, end_ms=at_ms + 10, **{"is_final": True} | fields)
     history = TypedHistory(place=("bucket", b"key"), kind=kind, updates=list(updates), readings=[reading])
-    return TypeChecker(history, lambda _: TOLERANCE_MS)
+    return TypeChecker(history, lambda _: 0, TOLERANCE_MS)
 
 
 def violated(kind: DataType, value: Any, *updates: Update, **fields: Any) -> list[str]:
@@ -96,6 +96,13 @@ def test_an_increment_may_inherit_the_expiry_of_its_counter() -> None:
     assert violated("counter", None, update(0, written={"a": 1}), update(50, written={"b": 4}, ttl_ms=100)) != []
 
 
+@pytest.mark.parametrize(("first_ttl_ms", "later_ttl_ms", "total"), [(3_000, 0, None), (0, 3_000, 5)])
+def test_the_first_increment_decides_the_expiry_of_later_ones(first_ttl_ms: int, later_ttl_ms: int, total) -> None:
+    history = update(0, written={"a": 1}, ttl_ms=first_ttl_ms), update(50, written={"b": 4}, ttl_ms=later_ttl_ms)
+
+    assert [each for each in (None, 1, 4, 5) if not violated("counter", each, *history)] == [total]
+
+
 def test_a_remove_cancels_only_the_adds_that_it_observed() -> None:
     first = add(0)
 
@@ -122,6 +129,12 @@ def test_an_attempt_that_the_remove_did_not_observe_may_survive() -> None:
     first = retried(add(0))
 
     assert verdicts(first, remove(50, first)) == EITHER
+
+
+def test_a_strict_remove_cancels_every_attempt_of_an_acknowledged_strict_add() -> None:
+    first = retried(add(0, strict=True))
+
+    assert verdicts(first, remove(50, first, strict=True)) == ABSENT
 
 
 def test_the_late_attempt_of_a_delete_that_found_nothing_may_be_lost() -> None:

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from zdynamo.core.records.record import CLIENT_BYTES, VersionVector, covers
 from zdynamo.protocol.cluster import DataType, Dot
+from zdynamo.protocol.levels import LIFETIMES_LEVEL, NEWEST_LEVEL
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key, OperationOutcome
 
@@ -27,6 +28,7 @@ class Attempt(Struct, frozen=True):
     at_ms: int
     dot: Dot
     clock: VersionVector  # The clock of the resulting record, which covers every attempt that this one observed.
+    level: int = NEWEST_LEVEL  # The feature level of the coordinator.
 
 
 class Update(Struct, kw_only=True, eq=False):
@@ -97,13 +99,14 @@ class TypedHistory(Struct, kw_only=True):
 class TypeChecker:
     """Checks the readings of one key, and records the obligations that it verified."""
 
-    def __init__(self, history: TypedHistory, tolerance_ms: Callable[[float], int]) -> None:
-        """`tolerance_ms` returns how far the clock errors until a given time may shift an expiry or a timestamp."""
+    def __init__(self, history: TypedHistory, clock_error_ms: Callable[[float], int], skew_ms: int) -> None:
+        """`clock_error_ms` returns how far the clock faults until a given time may shift an expiry or a timestamp."""
         self.kept: set[Update] = set()  # The writes that some reading had to show.
         self.removed: set[Update] = set()  # The writes that some reading had to omit because of a later update.
         self.expired: set[Update] = set()
         self._history = history
-        self._tolerance_ms = tolerance_ms
+        self._clock_error_ms = clock_error_ms
+        self._skew_ms = skew_ms
         self._updates = [update for update in history.updates if update.outcome != "nothing"]
         self._writes: dict[str, list[Update]] = {}  # by element name
         for update in self._updates:
@@ -169,7 +172,9 @@ class TypeChecker:
             write
             for write in writes
             if any(removal.may_have_observed(write) for removal in removals)
-            or any(each.ttl_ms and each.begin_ms + each.ttl_ms <= by_ms for each in self._expiry_sources(write))
+            or any(
+                each.ttl_ms and each.begin_ms + each.ttl_ms <= by_ms for each in self._expiry_sources(write, reading)
+            )
         }
         while replaced := {old for old in writes if old not in ended and any(_may_replace(new, old) for new in ended)}:
             ended |= replaced
@@ -185,20 +190,39 @@ class TypeChecker:
                     return f"was observed by {update}"
                 if self._must_observe(name, update, write):
                     return f"was acknowledged before the strict {update}"
-        expires_ms = max(_last_ms(each) + each.ttl_ms if each.ttl_ms else inf for each in self._expiry_sources(write))
+        sources = self._expiry_sources(write, reading)
+        expires_ms = max(_last_ms(each) + each.ttl_ms if each.ttl_ms else inf for each in sources)
         return _EXPIRED if expires_ms + self._tolerance_ms(reading.end_ms) < reading.begin_ms else ""
 
     def _must_observe(self, name: str, update: Update, write: Update) -> bool:
-        """Return True if the update had to read the write from a quorum. A second attempt may surface later."""
+        """Return True if the update had to read the write from a quorum, and to hide its other attempts."""
         reads_first = update.removes(name) or self._history.kind == "map"
-        is_earlier = write.outcome == "ok" and write.end_ms < update.begin_ms and len(write.attempts) == 1
+        is_earlier = write.outcome == "ok" and write.end_ms < update.begin_ms
         return reads_first and is_earlier and update.strict and update.vouched and write.strict
 
-    def _expiry_sources(self, write: Update) -> list[Update]:
+    def _expiry_sources(self, write: Update, reading: Reading) -> list[Update]:
         """Return the updates that may determine a write's expiry. An increment inherits the expiry of its counter."""
         if self._history.kind != "counter":
             return [write]
+        if creation := self._only_creation(reading):
+            return [creation]
         return [each for each in self._updates if each.written and each.begin_ms <= _last_ms(write)]
+
+    def _only_creation(self, reading: Reading) -> Update | None:
+        """Return the first increment of a counter if every later one certainly fell within its lifetime."""
+        first, *later = self._updates
+        later = [each for each in later if each.begin_ms <= reading.end_ms]
+        if not reading.must_reflect(first) or any(each.is_delete for each in (first, *later)):
+            return None
+        after_ms = _last_ms(first) + self._clock_error_ms(reading.end_ms)
+        before_ms = min(each.begin_ms + (each.ttl_ms or inf) for each in (first, *later))
+        before_ms -= self._tolerance_ms(reading.end_ms)
+        attempts = [attempt for each in later for attempt in each.attempts]
+        is_recorded = all(attempt.level >= LIFETIMES_LEVEL for attempt in (*first.attempts, *attempts))
+        return first if is_recorded and all(after_ms < each.at_ms < before_ms for each in attempts) else None
+
+    def _tolerance_ms(self, until_ms: int) -> int:
+        return self._clock_error_ms(until_ms) + self._skew_ms
 
     def _violation(self, invariant: str, description: str) -> Violation:
         return Violation(invariant, description, self._history.place)

@@ -14,17 +14,16 @@ from zdynamo.simulation.simulator import Simulation
 
 KINDS: dict[str, DataType] = {"counters": "counter", "sets": "set", "maps": "map"}  # by bucket
 KEYS = (b"a/hot", b"a/brief", b"b/kept")
+BURST = "sets", b"c/burst"  # Receives many concurrent adds, which a fault makes the client retry together.
+SHORT_COUNTERS = tuple(("counters", b"c/%d" % number) for number in range(3))  # Used only within one TTL.
 
 
 class TypeRecorder:
     """The history of every typed key."""
 
     def __init__(self, simulation: Simulation) -> None:
-        self.histories: dict[Key, TypedHistory] = {
-            (bucket, key): TypedHistory(place=(bucket, key), kind=kind)
-            for bucket, kind in KINDS.items()
-            for key in KEYS
-        }
+        places = (*((bucket, key) for bucket in KINDS for key in KEYS), BURST, *SHORT_COUNTERS)
+        self.histories = {place: TypedHistory(place=place, kind=KINDS[place[0]]) for place in places}
         self.attempts: defaultdict[bytes, list[Attempt]] = defaultdict(list)  # by request
         self._simulation = simulation
         self._dots: set[Dot] = set()
@@ -33,15 +32,17 @@ class TypeRecorder:
         """Return True if a key of a store belongs to a counter, set or map."""
         return key < RECORDS_END and place_of(key) in self.histories
 
-    def on_staged(self, key: bytes, stored: bytes) -> None:
+    def on_staged(self, name: str, key: bytes, stored: bytes) -> None:
         """Record an attempt when its dots first appear, which is in the record that its coordinator computed."""
         if not self.is_typed(key):
             return
         record = decode_stored(stored[BIRTH_BYTES:])
         new = [sibling for sibling in record.siblings if sibling.dot not in self._dots]
         self._dots.update(sibling.dot for sibling in new)
+        node = self._simulation.nodes.get(name)
+        level = node.node.placement.level if node and node.node.placement else 0
         for request, dot in {sibling.request[:REQUEST_BYTES]: sibling.dot for sibling in new}.items():
-            self.attempts[request].append(Attempt(self._simulation.time_ms, dot, record.clock))
+            self.attempts[request].append(Attempt(self._simulation.time_ms, dot, record.clock, level))
 
     def rewind(self, began_ms: int, ended_ms: int) -> None:
         """Keep only the updates that a backup made in this interval may contain, and forget all readings.

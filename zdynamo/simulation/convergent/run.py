@@ -6,16 +6,17 @@ from random import Random
 
 from msgspec.structs import replace
 
-from zdynamo.client.api.update import Steps
+from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.values import Value
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.settings import NodeLimits
-from zdynamo.keyspace import storage_key
+from zdynamo.keyspace import partition_of, storage_key
+from zdynamo.protocol.client import ClientAnswer, Done
 from zdynamo.protocol.peer import PeerMessage, StoreReplica, StoreReplicas
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.acknowledgements import CommitLog
 from zdynamo.simulation.checks.client_invariants import Violation
-from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry, place_of, records
+from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry, owners_by_partition, place_of, records
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.checks.trace import Versions, format_trace
@@ -23,7 +24,7 @@ from zdynamo.simulation.checks.type_invariants import TypeChecker, TypedHistory
 from zdynamo.simulation.checks.watch_invariants import WatchHistory, converged
 from zdynamo.simulation.clients import connect
 from zdynamo.simulation.convergent.consumer import Consumer
-from zdynamo.simulation.convergent.recorder import KEYS, KINDS, TypeRecorder
+from zdynamo.simulation.convergent.recorder import BURST, KEYS, KINDS, SHORT_COUNTERS, TypeRecorder
 from zdynamo.simulation.convergent.workload import (
     LINEARIZABLE,
     PLAIN_BUCKETS,
@@ -54,6 +55,10 @@ LOSS_RATIOS = (0, 0.3)  # Of messages during the second workload.
 LATE_REAPING_MS = 3_600_000  # Reaping notifies watches, which could hide missed changes. These runs reap last.
 LAGGING_RATIOS = (0, 0.2, 0.4)  # The share of replicated writes that arrive late, which makes updates concurrent.
 LAG_MS = (20, 500)
+BURST_ADDS = (24, 48)
+STRAGGLE_MS = (500, 2_000)
+SHORT_TTL_MS = 3_000  # Longer than the increments of a short counter take.
+PARTITIONS = ("isolate", "halves", "bridge", "one-way")
 REPLICATION = (StoreReplica, StoreReplicas)
 CAUGHT_UP_MS = 15_000  # The time that a watch has to catch up with a converged cluster.
 IDLE_MS = 300  # A watch that has caught up starts no read for this long.
@@ -96,8 +101,10 @@ class ConvergentRun(Run):
         self._versions = Versions(versions_of, simulation.partitions) if versions_of else None
         self._values: dict[Key, Value] = {}  # The results of the last final reads.
         self._cluster = ""
+        self._short_counters_end_ms = 0
+        self._straggler = "", 0  # A node, and the time until which its frames are held back.
         simulation.buckets = bucket_sections(limits, is_strict=random.random() < STRICT_RATIO)
-        simulation.on_answer = self._commits.on_answer
+        simulation.on_answer = self._on_answer
 
     def exercise(self) -> bool:
         return self.work() and self.work_again() and self.empty()
@@ -122,6 +129,9 @@ class ConvergentRun(Run):
         for number, bucket in enumerate((*PLAIN_BUCKETS, random.choice(list(KINDS)))):
             simulation.at(simulation.time_ms + random.choice((0, 0, for_ms // 2)), self._watch, number, bucket, end_ms)
         self._begin_faults(for_ms)
+        simulation.at(simulation.time_ms + random.randrange(for_ms), self._burst)
+        for place in SHORT_COUNTERS:
+            self._scripts.start(self._use_short_counter(place, end_ms - random.randrange(for_ms // 2)), self._driver)
         self._write("c", for_ms, think_ms=random.choice((300, 500)))
         self.faults.end_all()
         return not self.violations and self._converge()
@@ -134,7 +144,8 @@ class ConvergentRun(Run):
         self.simulation.network.loss = self._random.choice(LOSS_RATIOS) if "loss" in self.plan.faults else 0
         self._write("d", AGAIN_MS, think_ms=200)
         self.simulation.network.heal()
-        self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)
+        ttl_ms = max(*TTLS_MS, self._short_counters_end_ms - self.simulation.time_ms)
+        self.simulation.run(ttl_ms + self.simulation.limits.clock_skew_ms)
         return not self.violations and self._converge()
 
     def empty(self) -> bool:
@@ -208,11 +219,46 @@ class ConvergentRun(Run):
         self._run_for(for_ms)
         simulation.frame_filters.remove(lag_ms)
 
+    def _burst(self) -> None:
+        """Add many members at once and then remove them, often while the frames of one owner arrive late."""
+        simulation, random = self.simulation, self._random
+        if "delay" in self.plan.faults:
+            owners = owners_by_partition(simulation)[partition_of(BURST[0].encode(), BURST[1], simulation.partitions)]
+            self._straggler = (
+                random.choice(sorted(owners) or self.names),
+                simulation.time_ms + random.randint(*STRAGGLE_MS),
+            )
+        session, added = self._session("burst", is_careful=True), list[str]()
+        for _ in range(random.randint(*BURST_ADDS)):
+            self._scripts.start(session.add_member(BURST, added), self._driver)
+        self._scripts.start(session.remove_members(BURST, added), random.choice(self._writers))
+
+    def _use_short_counter(self, place: Key, latest_ms: int) -> Steps:
+        """Create a counter with a TTL, and increment it without one through each node, or the other way round.
+
+        Wait for a partition until `latest_ms`, so that some nodes miss the creation.
+        """
+        simulation, random, session = self.simulation, self._random, self._session(place[1].decode(), is_careful=True)
+        while simulation.time_ms < latest_ms and not self._is_partitioned():
+            yield Pause(random.randint(1, self.poll_ms))
+        first_ttl_ms, later_ttl_ms = random.choice(((SHORT_TTL_MS, 0), (SHORT_TTL_MS, 0), (0, SHORT_TTL_MS)))
+        yield from session.increment_via(random.choice(self.names), place, first_ttl_ms, w=None)
+        self._short_counters_end_ms = simulation.time_ms + SHORT_TTL_MS
+        yield Pause(random.randint(1, self.poll_ms))
+        for name in self.names:
+            w = random.choice((1, 1, None))  # An isolated node accepts w=1.
+            self._scripts.start(session.increment_via(name, place, later_ttl_ms, w=w), self._driver)
+
+    def _is_partitioned(self) -> bool:
+        return any(fault.end_ms < 0 and fault.name in PARTITIONS for fault in self.faults.log)
+
     def _converge(self) -> bool:
         audits = [self._scripts.finished, self._consumers_recovered, *CONVERGED]
         return self._until(audits, CONVERGENCE_MS) and self._watches_catch_up()
 
     def _lag_ms(self, ratio: float, sender: str, messages: list[PeerMessage]) -> int:
+        if sender == self._straggler[0] and self.simulation.time_ms < self._straggler[1]:
+            return self._straggler[1] - self.simulation.time_ms
         is_eligible = any(type(each) in REPLICATION for each in messages)
         return self._random.randint(*LAG_MS) if is_eligible and self._random.random() < ratio else 0
 
@@ -257,7 +303,7 @@ class ConvergentRun(Run):
                 update.vouched = is_vouched(place, update.begin_ms, update.end_ms)
             for reading in history.readings:
                 reading.strict &= is_vouched(place, reading.begin_ms, reading.end_ms)
-            yield TypeChecker(history, lambda ms: clock_errors_ms(ms) + self.simulation.limits.clock_skew_ms)
+            yield TypeChecker(history, clock_errors_ms, self.simulation.limits.clock_skew_ms)
 
     def _check_restored(self) -> Iterator[Violation]:
         for checker in self._checkers():
@@ -301,13 +347,17 @@ class ConvergentRun(Run):
         new_client = partial(connect, simulation, random, self._cluster, is_faulty=True)
         return Consumer(simulation, random, new_client, history)
 
-    def _session(self, name: str) -> Session:
-        return Session(name, self.simulation, self.recorder, self._fork())
+    def _session(self, name: str, *, is_careful: bool = False) -> Session:
+        return Session(name, self.simulation, self.recorder, self._fork(), is_careful=is_careful)
 
     def _make_disk(self, name: str) -> Disk:
         disk = super()._make_disk(name)
-        disk.store.on_staged = self.recorder.on_staged
+        disk.store.on_staged = partial(self.recorder.on_staged, name)
         return disk
+
+    def _on_answer(self, answer: ClientAnswer) -> None:
+        if not isinstance(answer, Done) or answer.changed:  # One attempt of a delete may find and store nothing.
+            self._commits.on_answer(answer)
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         typed = {key: stored for key, stored in staged.items() if self.recorder.is_typed(key)}

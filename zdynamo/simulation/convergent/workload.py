@@ -22,6 +22,7 @@ from zdynamo.simulation.convergent.recorder import KEYS, KINDS, TypeRecorder
 from zdynamo.simulation.eventual.workload import LATEST, OPEN
 from zdynamo.simulation.scripts import RETRY_MS, call, until_answered
 from zdynamo.simulation.simulator import Simulation
+from zdynamo.simulation.virtual_driver import address_of
 
 HOT, BRIEF, KEPT = KEYS  # KEPT is not deleted under faults in the typed buckets.
 LINEARIZABLE = "exact"
@@ -32,6 +33,7 @@ SHARED_NAMES = ("x", "y", "z")  # Contended members and fields. Each other name 
 TTLS_MS = (50, 300, 700)
 TTL_RATIOS = dict.fromkeys(PLAIN_KEYS, 0.25) | {BRIEF: 0.75, KEPT: 0}
 DEADLINES_MS = (150, 400, 1_000)
+LONG_DEADLINE_MS = 2_500
 
 
 def bucket_sections(limits: NodeLimits, *, is_strict: bool) -> tuple[Section, ...]:
@@ -47,16 +49,20 @@ def bucket_sections(limits: NodeLimits, *, is_strict: bool) -> tuple[Section, ..
 class Session:
     """A simulated user that performs one action at a time."""
 
-    def __init__(self, name: str, simulation: Simulation, recorder: TypeRecorder, random: Random) -> None:
+    def __init__(
+        self, name: str, simulation: Simulation, recorder: TypeRecorder, random: Random, *, is_careful: bool = False
+    ) -> None:
+        """A careful session uses strict quorums, and deadlines that leave time for retries."""
         self._name = name
         self._simulation = simulation
         self._recorder = recorder
         self._random = random
         self._numbers = count(1)
+        self._deadlines_ms = (LONG_DEADLINE_MS,) if is_careful else DEADLINES_MS
         limits = simulation.limits
         buckets = (each.settings for each in simulation.buckets if isinstance(each, ClusterBucket))
         self._has_strict_buckets = any(bucket.pw for bucket in buckets)
-        self._is_strict = random.random() < 0.5  # A delete has no such option.
+        self._is_strict = is_careful or random.random() < 0.5  # A delete has no such option.
         self._pr = limits.r if self._is_strict else None
         self._pw = limits.w if self._is_strict else None
         self._actions: dict[Callable[[], Steps], int] = {
@@ -94,6 +100,25 @@ class Session:
         removed = tuple(found.value) if history.kind != "counter" and self._random.random() < 0.7 else ()
         while (yield from self._update(history, removed=removed, is_delete=not removed)) != "ok":
             yield Pause(RETRY_MS)
+
+    def add_member(self, place: Key, added: list[str]) -> Steps:
+        """Add a new member to a set, and append it to `added` once that is acknowledged."""
+        name = self._unique()
+        if (yield from self._update(self._recorder.histories[place], {name: None}, ttl_ms=0)) == "ok":
+            added.append(name)
+
+    def remove_members(self, place: Key, added: list[str]) -> Steps:
+        """Wait for the adds that are in flight, and remove the acknowledged members."""
+        history = self._recorder.histories[place]
+        while any(not update.outcome for update in history.updates):
+            yield Pause(RETRY_MS / 4)
+        if added:
+            yield from self._update(history, removed=tuple(added))
+
+    def increment_via(self, name: str, place: Key, ttl_ms: int, *, w: int | None) -> Steps:
+        """Increment a counter through one node."""
+        history, has_id = self._recorder.histories[place], self._random.random() < 0.3
+        yield from self._update(history, self._next_increment(history), has_id=has_id, ttl_ms=ttl_ms, w=w, via=name)
 
     def _increment(self) -> Steps:
         history = self._typed_key("counters")
@@ -156,32 +181,40 @@ class Session:
         *,
         is_delete: bool = False,
         has_id: bool = False,
+        ttl_ms: int | None = None,
+        w: int | None = None,
+        via: str = "",
     ) -> Generator[Call[Any], Outcome, OperationOutcome]:
-        """Perform and record one call, and return its outcome."""
+        """Perform and record one call, and return its outcome. By default, the TTL is random."""
+        if ttl_ms is None:
+            ttl_ms = self._ttl_ms(history.place[1], is_counter=history.kind == "counter") if written else 0
         update = Update(
             client=self._name,
             written=written or {},
             removed=removed,
             is_delete=is_delete,
-            ttl_ms=self._ttl_ms(history.place[1], is_counter=history.kind == "counter") if written else 0,
+            ttl_ms=ttl_ms,
             strict=self._has_strict_buckets or (self._is_strict and not is_delete),
             begin_ms=self._simulation.time_ms,
         )
         history.updates.append(update)
-        submitted = self._call(self._request(history, update, has_id))
+        submitted = self._call(self._request(history, update, has_id, w))
+        submitted.only_at = via and address_of(via)
         outcome = yield submitted
         update.request, update.attempts = submitted.id, self._recorder.attempts[submitted.id]
         update.end_ms, update.outcome = self._simulation.time_ms, _classify(outcome)
+        if w and update.outcome == "ok":  # A fault may destroy the only replica.
+            update.outcome = "unknown"
         update.found_nothing = isinstance(outcome, Done) and not outcome.changed
         if isinstance(outcome, Modified) and history.kind == "counter":
             self._record_reading(history, outcome.total, update.begin_ms)
         return update.outcome
 
-    def _request(self, history: TypedHistory, update: Update, has_id: bool) -> DataRequest:
+    def _request(self, history: TypedHistory, update: Update, has_id: bool, w: int | None) -> DataRequest:
         bucket, key = history.place
         if update.is_delete:
             return make_delete(key, bucket)
-        options: dict[str, Any] = {"ttl_ms": update.ttl_ms or None, "pw": self._pw}
+        options: dict[str, Any] = {"ttl_ms": update.ttl_ms or None, "w": w, "pw": None if w else self._pw}
         if history.kind == "set":
             return make_set_update(key, bucket, add=list(update.written), remove=update.removed, **options)
         if history.kind == "map":
@@ -203,7 +236,7 @@ class Session:
         return self._random.choice(TTLS_MS) if expires else 0
 
     def _call(self, request: DataRequest) -> Call[Any]:
-        return call(request, self._random.choice(DEADLINES_MS))
+        return call(request, self._random.choice(self._deadlines_ms))
 
     def _unique(self) -> str:
         return f"{self._name}-{next(self._numbers)}"
