@@ -1,22 +1,31 @@
 #!/usr/bin/env python3
-"""Run the same load on zdynamo and, if installed, on Redis or Valkey and etcd.
+"""Run the same load on zdynamo, on an earlier release and, if installed, on Redis or Valkey and etcd.
 
 Install these systems from your distribution or from conda-forge. Each runs with three nodes, 10,000 keys and 100-byte
 values. Compare configurations with the same durability:
 
-    in memory at two nodes                             zdynamo, memory    Redis, WAIT 1
-    on disk (fsync) at two nodes                       zdynamo, fsync     etcd, fsync
+    in memory at two nodes              zdynamo, memory    Redis, WAIT 1
+    on disk (fsync) at two nodes        zdynamo, fsync     etcd, fsync        --baseline
 
-A row is OP[-DRIVER]:IN_FLIGHT. OP is put, get or mixed (half of each). By default, one minimal client pipelines the
-requests. The driver "connections" uses one independent client per request in flight. The driver "async" uses zdynamo's
-AsyncClient with one task per request, and is compared with the other systems' minimal client.
+A row is OP[-DRIVER][+FEATURE]:IN_FLIGHT. OP is put, get or mixed (half of each). By default, one minimal client
+pipelines the requests. The other drivers are:
 
-Each round starts every system in turn, in alternating order. All figures are medians over the rounds. A ratio divides
-zdynamo's throughput by a baseline's in the same round. The client shares the CPUs with the nodes, so the table includes
-its CPU time. Data is stored under TMPDIR, which must be on a disk for fsync to have a realistic cost.
+    connections      one independent client per request in flight
+    async, blocking  AsyncClient with one task per request, or Client; etcd uses aetcd
+    linearizable     one minimal client and a linearizable bucket (on disk only)
+    redis, http      one gateway, with one connection per request; etcd uses gRPC or JSON (on disk only)
+
+The features are context and ttl (arguments of each put), token (a cluster key) and watch (of another key). They are
+measured on disk only, and only on zdynamo.
+
+The compared clusters run together, and each round measures them in turn, in alternating order. A ratio is the median,
+over the rounds, of zdynamo's throughput divided by the other system's, and is printed with the rates of that median
+round. Other figures are medians over all rounds. CPU time is that of nodes + gateway + client, which share the machine.
+Data is stored under TMPDIR, which must be on a disk for fsync to have a realistic cost.
 
     tools/peers.py
-    tools/peers.py --etcd etcd ~/etcd/bin/etcd --systems fsync etcd --rows get:1 put-connections:64 --json
+    tools/peers.py --baseline 0.3 --systems fsync etcd --rounds 7 --peer-rounds 3
+    tools/peers.py --baseline ../main --systems fsync --rows get:1 put-async+ttl:64 --json
 """
 
 import argparse
@@ -25,32 +34,46 @@ import re
 import sys
 import sysconfig
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing
 from functools import partial
 from itertools import product
 from pathlib import Path
 from shutil import which
-from statistics import median
+from statistics import median, median_low
 from typing import Annotated
 
 from benchmarks.systems.etcd import etcd
 from benchmarks.systems.ours import zdynamo
 from benchmarks.systems.redis import redis
-from benchmarks.systems.system import NAMES, VALUE_BYTES, Sample, System, SystemFailed, Workload, version_of
-from harness.measurement import Rounds, Seconds, alternate
+from benchmarks.systems.remote import RemoteSystem, release_version
+from benchmarks.systems.system import FEATURES, Sample, System, Workload, version_of
+from benchmarks.systems.worker import Start
+from harness.measurement import Rounds, Seconds
+from harness.output import show_rows, track
+from harness.releases import COMMITS, build_release
 from harness.runner import run_tool
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo import __version__
-from zdynamo.console import WrongUsage, note, show_table
+from zdynamo.console import WrongUsage, note
 
 IN_FLIGHT_MAX = 256  # More would require several connections to etcd.
-LEVELS = (1, 64, 256)
-EXTRA_ROWS = ("mixed:64", "put-connections:64", "get-connections:64", "put-async:64", "get-async:64")
+SECONDS = 2.0  # Shorter rounds are dominated by noise.
+DRIVERS = ("", "-connections", "-async", "-linearizable", "-redis", "-http")
+ROWS = (
+    *(f"{op}{driver}:1" for driver in ("", "-blocking") for op in ("put", "get")),
+    "put:256",
+    *(f"{op}{driver}:64" for driver in DRIVERS for op in ("put", "get")),
+    *(f"put-async+{feature}:64" for feature in FEATURES["async"]),
+)
 SYSTEMS = ("memory", "redis", "fsync", "etcd")
+MEMORY, FSYNC, BASELINE = "zdynamo, memory", "zdynamo, fsync", "zdynamo, baseline"
 
 Executables = Annotated[Sequence[str], "one executable per version", {"action": "extend", "metavar": "PATH"}]
+Baseline = Annotated[str, f"also measure a release ({', '.join(COMMITS)}), or another checkout that has a .venv"]
+PeerRounds = Annotated[int, "number of rounds for the comparisons with etcd and Redis (default: all)"]
 
 
 class Peer(Struct):
@@ -59,12 +82,12 @@ class Peer(Struct):
     title: str
     programs: tuple[str, ...]  # Alternative executable names.
     start: Callable[[str], AbstractContextManager[System]]
-    counterpart: str  # The title of the zdynamo configuration with the same durability.
+    durability: str
 
 
 PEERS = {
-    "redis": Peer("Redis, WAIT 1", ("redis-server", "valkey-server"), redis, "zdynamo, memory"),
-    "etcd": Peer("etcd, fsync", ("etcd",), etcd, "zdynamo, fsync"),
+    "redis": Peer("Redis, WAIT 1", ("redis-server", "valkey-server"), redis, MEMORY),
+    "etcd": Peer("etcd, fsync", ("etcd",), etcd, FSYNC),
 }
 
 
@@ -72,8 +95,19 @@ class Installation(Struct):
     """A system that is available for measurement."""
 
     version: str
-    start: Callable[[], AbstractContextManager[System]]
-    counterpart: str = ""  # Empty for zdynamo.
+    durability: str  # MEMORY or FSYNC, which is also the title of the system that it is compared with.
+    rounds: int
+    start_peer: Start | None = None  # None for zdynamo.
+    python: str = sys.executable
+
+    def can_measure(self, workload: Workload) -> bool:
+        if self.durability == MEMORY:
+            return not workload.feature and workload.driver not in ("linearizable", "redis", "http")
+        return not (self.start_peer and workload.feature)
+
+    def start(self, workloads: list[Workload]) -> RemoteSystem:
+        ours = partial(zdynamo, workloads, fsync=self.durability == FSYNC)
+        return RemoteSystem(self.python, self.start_peer or ours)
 
 
 class Row(Struct):
@@ -83,10 +117,20 @@ class Row(Struct):
     in_flight: int
     system: str
     ops_s: float
-    client_us: float  # Client CPU time per operation.
+    client_us: float  # CPU times are per operation.
     errors: int
     p99_ms: float
-    ratios: dict[str, float]  # Throughput relative to each baseline with the same durability.
+    ratios: dict[str, float]  # Throughput relative to each other system with the same durability.
+    nodes_us: float = 0.0
+    gateway_us: float = 0.0
+    round_rates: dict[str, list[tuple[int, int]]] = {}  # For each ratio, both systems' rates in every round.
+
+    @property
+    def label(self) -> str:
+        return f"{self.op}:{self.in_flight}"
+
+    def cpu_text(self) -> str:
+        return " + ".join(f"{us:,.0f}" for us in (self.nodes_us, self.gateway_us, self.client_us) if us)
 
 
 class Comparison(Struct):
@@ -96,113 +140,54 @@ class Comparison(Struct):
     versions: dict[str, str]
     rounds: int
     seconds: float
+    peer_rounds: int = 0  # If zero, etcd and Redis ran in all rounds.
 
     @property
     def holds(self) -> bool:
         return bool(self.results) and all(row.ops_s and not row.errors for row in self.results)
 
+    def compared_systems(self) -> list[str]:
+        return list(dict.fromkeys(name for row in self.results for name in row.ratios))
 
-def present(
-    paths: Mapping[str, Sequence[str] | None], systems: Sequence[str] = SYSTEMS
-) -> Iterator[tuple[str, Installation]]:
-    """Yield each available system with its title, and report missing systems. `paths` overrides PATH."""
-    for name in systems:
-        if name not in PEERS:
-            yield f"zdynamo, {name}", Installation(__version__, partial(zdynamo, fsync=name == "fsync"))
-            continue
-        peer = PEERS[name]
-        programs = paths.get(name) or [next(filter(which, peer.programs), name)]
-        for program in programs:
-            if found := which(program):
-                version = version_of(found)
-                title = peer.title.replace(",", f" {version},") if len(programs) > 1 else peer.title
-                yield title, Installation(version, partial(peer.start, str(Path(found).absolute())), peer.counterpart)
-            else:
-                note(f"{program} was not found: install it, or pass --{name} PATH")
+    def pairs_with(self, name: str) -> list[tuple[Row, Row]]:
+        """Return zdynamo's and the named system's row for each workload, with the rates that give the ratio."""
+        theirs = {row.label: row for row in self.results if row.system == name}
+        pairs = []
+        for own in self.results:
+            if name in own.ratios and (other := theirs.get(own.label)):
+                own_ops_s, other_ops_s = median_round(own.round_rates.get(name, [(own.ops_s, other.ops_s)]))
+                pairs.append((replace(own, ops_s=own_ops_s), replace(other, ops_s=other_ops_s)))
+        return pairs
 
 
 def parse_row(text: str) -> Workload:
-    """Parse a row such as `put:64` or `get-async:1`. Raises: ArgumentTypeError."""
-    match = re.fullmatch(r"(put|get|mixed)(?:-(connections|async))?:(\d+)", text)
-    if not match or not 0 < int(match[3]) <= IN_FLIGHT_MAX:
-        raise argparse.ArgumentTypeError(f"invalid row {text!r}: use OP[-DRIVER]:N with N from 1 to {IN_FLIGHT_MAX}")
-    return Workload(match[1], int(match[3]), match[2] or "")
-
-
-def workloads_at(levels: Sequence[int] | None = None) -> list[Workload]:
-    """Return puts and gets at the given concurrency levels, or by default the complete set of rows."""
-    plain = [Workload(op, level) for op, level in product(("put", "get"), levels or LEVELS)]
-    return plain if levels else [*plain, *map(parse_row, EXTRA_ROWS)]
-
-
-def measure(systems: dict[str, Installation], workloads: list[Workload], seconds: float, rounds: int) -> Comparison:
-    """Measure every workload on every system. Raises: ClusterFailed, SystemFailed."""
-    samples: defaultdict[tuple[Workload, str], list[Sample]] = defaultdict(list)
-    for_baselines = [_for_baseline(workload) for workload in workloads]
-
-    def measure_system(title: str) -> None:
-        with systems[title].start() as system:
-            if len(system.read_back(NAMES[-1])) != VALUE_BYTES:
-                raise SystemFailed(f"{title} did not return a value that it had stored")
-            for workload in dict.fromkeys(for_baselines if systems[title].counterpart else workloads):
-                samples[workload, title].append(system.measure(workload, seconds))
-
-    alternate(rounds, {title: partial(measure_system, title) for title in systems})
-    rows = []
-    for workload, title in product(dict.fromkeys(workloads + for_baselines), systems):
-        baselines = [name for name, other in systems.items() if other.counterpart == title]
-        if own := samples[workload, title]:
-            others = {name: samples[_for_baseline(workload), name] for name in baselines}
-            rows.append(summarize(workload, title, own, others))
-    versions = {title: installation.version for title, installation in systems.items()}
-    return Comparison(rows, versions | {"Python": _python_version()}, rounds, seconds)
-
-
-def _for_baseline(workload: Workload) -> Workload:
-    return Workload(workload.op, workload.in_flight) if workload.driver == "async" else workload
-
-
-def _python_version() -> str:
-    is_optimized = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
-    return platform.python_version() + (" (--enable-optimizations)" if is_optimized else "")
-
-
-def summarize(workload: Workload, title: str, samples: list[Sample], baselines: dict[str, list[Sample]]) -> Row:
-    """Reduce one sample per round to medians. A baseline that failed a whole round has no ratio."""
-    return Row(
-        workload.name,
-        workload.in_flight,
-        title,
-        ops_s=round(median(sample.ops_s for sample in samples)),
-        client_us=round(median(sample.client_us for sample in samples), 1),
-        errors=sum(sample.errors for sample in samples),
-        p99_ms=round(median(sample.p99_ms for sample in samples), 2),
-        ratios={
-            name: round(median(own.ops_s / other.ops_s for own, other in zip(samples, others, strict=True)), 3)
-            for name, others in baselines.items()
-            if all(other.ops_s for other in others)
-        },
-    )
-
-
-def show(comparison: Comparison) -> None:
-    columns = ("OP", "IN FLIGHT", "SYSTEM", "OPS/S", "P99 MS", "CLIENT US/OP", "ERRORS", "RATIO")
-    cells = []
-    for row in comparison.results:
-        ratios = " ".join(f"{ratio:.2f}" for ratio in row.ratios.values())
-        cells.append(
-            (row.op, row.in_flight, row.system, f"{row.ops_s:,}", row.p99_ms, row.client_us, row.errors, ratios)
-        )
-    show_table(columns, cells, right=("IN FLIGHT", *columns[3:]))
-    note("; ".join(f"{title}: {version}" for title, version in comparison.versions.items()))
+    """Parse a row such as `put:64` or `put-async+ttl:1`. Raises: ArgumentTypeError."""
+    match = re.fullmatch(r"(put|get|mixed)(?:-(\w+))?(?:\+(\w+))?:(\d+)", text)
+    if not match or not 0 < int(match[4]) <= IN_FLIGHT_MAX:
+        remedy = f"use OP[-DRIVER][+FEATURE]:N with N from 1 to {IN_FLIGHT_MAX}"
+    elif (row := Workload(match[1], int(match[4]), match[2] or "", match[3] or "")).driver not in FEATURES:
+        remedy = f"the drivers are {', '.join(filter(None, FEATURES))}"
+    elif row.feature and row.feature not in FEATURES[row.driver]:
+        remedy = f"this driver has the features {', '.join(FEATURES[row.driver])}"
+    elif row.feature in ("context", "ttl") and row.op == "get":
+        remedy = f"{row.feature} is an argument of put"
+    elif row.driver == "linearizable" and row.op == "mixed":
+        remedy = "use put or get with this driver"
+    elif row.driver == "blocking" and row.in_flight > 1:
+        remedy = "a blocking client has one request in flight"
+    else:
+        return row
+    raise argparse.ArgumentTypeError(f"invalid row {text!r}: {remedy}")
 
 
 class Options(Struct):
     in_flight: Annotated[Sequence[int], "measure only put:N and get:N"] = ()
     rows: Annotated[Sequence[Workload], "measure only these rows", {"type": parse_row}] = ()
     systems: Annotated[Sequence[str], "memory and fsync are zdynamo", {"choices": SYSTEMS}] = SYSTEMS
-    seconds: Seconds = 0.8
+    baseline: Baseline = ""
+    seconds: Seconds = SECONDS
     rounds: Rounds = 5
+    peer_rounds: PeerRounds = 0
     redis: Executables = ()
     etcd: Executables = ()
 
@@ -212,8 +197,144 @@ def run(options: Options) -> Comparison:
         raise WrongUsage("pass either --rows or --in-flight, not both")
     if any(level > IN_FLIGHT_MAX for level in options.in_flight):
         raise WrongUsage(f"--in-flight must be from 1 to {IN_FLIGHT_MAX}")
-    systems = dict(present({"redis": options.redis, "etcd": options.etcd}, options.systems))
-    return measure(systems, list(options.rows) or workloads_at(options.in_flight), options.seconds, options.rounds)
+    if options.baseline and "fsync" not in options.systems:
+        raise WrongUsage("--baseline is compared on disk: add fsync to --systems")
+    if options.peer_rounds > options.rounds:
+        raise WrongUsage("--peer-rounds must not exceed --rounds")
+    plain = [Workload(op, level) for op, level in product(("put", "get"), options.in_flight)]
+    workloads = list(dict.fromkeys(options.rows or plain or map(parse_row, ROWS)))
+    systems = dict(present(options))
+    versions = {title: system.version for title, system in systems.items()} | {"Python": _python_version()}
+    rows = measure(systems, workloads, options.seconds)
+    return Comparison(rows, versions, options.rounds, options.seconds, options.peer_rounds)
+
+
+def present(options: Options) -> Iterator[tuple[str, Installation]]:
+    """Yield each available system with its title, and report missing systems. Raises: WrongUsage."""
+    peer_rounds = options.peer_rounds or options.rounds
+    if options.baseline:
+        python = _find_python(options.baseline)
+        yield BASELINE, Installation(release_version(python), FSYNC, options.rounds, python=python)
+    for name in filter(options.systems.__contains__, SYSTEMS):
+        if name not in PEERS:
+            title, rounds = (FSYNC, options.rounds) if name == "fsync" else (MEMORY, peer_rounds)
+            yield title, Installation(__version__, title, rounds)
+            continue
+        peer = PEERS[name]
+        programs = getattr(options, name) or [next(filter(which, peer.programs), name)]
+        for program in programs:
+            if found := which(program):
+                version, start = version_of(found), partial(peer.start, str(Path(found).absolute()))
+                title = peer.title.replace(",", f" {version},") if len(programs) > 1 else peer.title
+                yield title, Installation(version, peer.durability, peer_rounds, start)
+            else:
+                note(f"{program} was not found: install it, or pass --{name} PATH")
+
+
+def _find_python(baseline: str) -> str:
+    """Return the interpreter of a release, which is built on first use, or of a checkout. Raises: WrongUsage."""
+    if baseline in COMMITS:
+        try:
+            return str(build_release(baseline).python)
+        except RuntimeError as error:
+            raise WrongUsage(str(error)) from None
+    if (python := Path(baseline).absolute() / ".venv" / "bin" / "python").exists():
+        return str(python)
+    raise WrongUsage(f"--baseline is {baseline!r}: pass a release ({', '.join(COMMITS)}) or a checkout with a .venv")
+
+
+def measure(systems: dict[str, Installation], workloads: list[Workload], seconds: float) -> list[Row]:
+    """Measure every workload on every system that supports it. Raises: SystemFailed."""
+    samples: dict[tuple[Workload, str], list[Sample]] = {}
+    for durability, has_key in product((MEMORY, FSYNC), (False, True)):  # Idle clusters would take CPU time.
+        group = {title: system for title, system in systems.items() if system.durability == durability}
+        samples |= _alternate(group, [each for each in workloads if (each.feature == "token") == has_key], seconds)
+    rows = []
+    for workload, title in filter(samples.__contains__, product(workloads, systems)):
+        compared = [name for name, other in systems.items() if other.durability == title != name]
+        others = {name: samples[workload, name] for name in compared if (workload, name) in samples}
+        rows.append(summarize(workload, title, samples[workload, title], others))
+    return rows
+
+
+def _alternate(
+    systems: dict[str, Installation], workloads: list[Workload], seconds: float
+) -> dict[tuple[Workload, str], list[Sample]]:
+    """Start each system once, and measure each workload on the systems in turn, reversing the order every round."""
+    supported = {title: list(filter(system.can_measure, workloads)) for title, system in systems.items()}
+    titles = [title for title in systems if supported[title]]
+    schedule = [
+        (workload, title)
+        for number in range(max((systems[title].rounds for title in titles), default=0))
+        for workload, title in product(workloads, titles[::-1] if number % 2 else titles)
+        if number < systems[title].rounds and workload in supported[title]
+    ]
+    samples = defaultdict(list)
+    with ExitStack() as stack:
+        running = {title: stack.enter_context(closing(systems[title].start(supported[title]))) for title in titles}
+        for system in running.values():
+            system.wait_ready()
+        for workload, title in track(schedule, "measuring") if schedule else ():
+            samples[workload, title].append(running[title].measure(workload, seconds))
+    return samples
+
+
+def _python_version() -> str:
+    is_optimized = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    return platform.python_version() + (" (--enable-optimizations)" if is_optimized else "")
+
+
+def summarize(workload: Workload, title: str, samples: list[Sample], others: dict[str, list[Sample]]) -> Row:
+    """Reduce one sample per round to medians. Another system that failed a whole round has no ratio."""
+    round_rates = {
+        name: [(round(own.ops_s), round(other.ops_s)) for own, other in zip(samples, theirs, strict=False)]
+        for name, theirs in others.items()
+        if all(round(other.ops_s) for other in theirs)
+    }
+    return Row(
+        workload.name,
+        workload.in_flight,
+        title,
+        ops_s=round(median(sample.ops_s for sample in samples)),
+        client_us=round(median(sample.client_us for sample in samples), 1),
+        errors=sum(sample.errors for sample in samples),
+        p99_ms=round(median(sample.p99_ms for sample in samples), 2),
+        ratios={name: round(_ratio(median_round(rates)), 4) for name, rates in round_rates.items()},
+        nodes_us=round(median(sample.nodes_us for sample in samples), 1),
+        gateway_us=round(median(sample.gateway_us for sample in samples), 1),
+        round_rates=round_rates,
+    )
+
+
+def median_round(rounds: Sequence[tuple[float, float]]) -> tuple[float, float]:
+    """Return the two rates whose ratio is the median, or the lower median of an even number of rounds."""
+    return median_low((_ratio(rates), rates) for rates in rounds)[1]
+
+
+def _ratio(rates: tuple[float, float]) -> float:
+    return rates[0] / rates[1]
+
+
+def show(comparison: Comparison) -> None:
+    shown = set()
+    for name in comparison.compared_systems():
+        pairs = comparison.pairs_with(name)
+        print(f"{pairs[0][0].system} compared with {name} {comparison.versions[name]}")
+        columns = ("ROW", "OPS/S", "OTHER", "RATIO", "RANGE", "P99 MS", "OTHER", "CPU US/OP", "OTHER", "ERRORS")
+        show_rows(columns, [_pair_cells(own, other) for own, other in pairs])
+        shown |= {(row.label, row.system) for pair in pairs for row in pair}
+    if alone := [row for row in comparison.results if (row.label, row.system) not in shown]:
+        cells = [(row.label, row.system, row.ops_s, row.p99_ms, row.cpu_text(), row.errors) for row in alone]
+        show_rows(("ROW", "SYSTEM", "OPS/S", "P99 MS", "CPU US/OP", "ERRORS"), cells)
+    note("; ".join(f"{title}: {version}" for title, version in comparison.versions.items()))
+
+
+def _pair_cells(own: Row, other: Row) -> Sequence[object]:
+    ratios = list(map(_ratio, own.round_rates[other.system]))
+    return (
+        own.label, own.ops_s, other.ops_s, f"{own.ratios[other.system]:.2f}", f"{min(ratios):.2f}-{max(ratios):.2f}",
+        own.p99_ms, other.p99_ms, own.cpu_text(), other.cpu_text(), own.errors + other.errors,
+    )  # fmt: skip
 
 
 if __name__ == "__main__":

@@ -1,29 +1,53 @@
 """The comparison with Redis and etcd."""
 
+from argparse import ArgumentTypeError
+
 import peers
 import pytest
-from benchmarks.systems import grpc, redis
+from benchmarks.systems import grpc, http, redis
 from benchmarks.systems.system import VALUE, Sample, Workload
 
 
 @pytest.mark.slow
-def test_missing_baselines_are_reported_and_zdynamo_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
-    systems = dict(peers.present({"redis": ["/nowhere"], "etcd": ["/nowhere"]}))
+def test_missing_peers_are_reported_and_zdynamo_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
     ops = ["put", "get-connections", "mixed-async"]
+    rows = [peers.parse_row(f"{op}:4") for op in ops]
 
-    measured = peers.measure(systems, [peers.parse_row(f"{op}:4") for op in ops], seconds=0.2, rounds=1)
+    measured = peers.run(peers.Options(rows=rows, seconds=0.2, rounds=1, redis=["/nowhere"], etcd=["/nowhere"]))
 
     assert measured.holds
-    assert [(row.op, row.system) for row in measured.results if row.p99_ms] == [
+    assert [(row.op, row.system) for row in measured.results if row.p99_ms and row.nodes_us] == [
         (op, system) for op in ops for system in ("zdynamo, memory", "zdynamo, fsync")
     ]
     assert "/nowhere was not found: install it, or pass --etcd PATH" in capsys.readouterr().err
 
 
-def test_a_ratio_is_the_median_of_the_ratios_within_each_round() -> None:
-    ours, theirs = ([Sample(ops_s, 1, 1, 0) for ops_s in rounds] for rounds in ([10, 20, 90], [5, 40, 30]))
+def test_the_printed_rates_are_those_of_the_round_with_the_median_ratio() -> None:
+    ours, theirs = ([Sample(ops_s, 1, 1, 0) for ops_s in rounds] for rounds in ([10, 20, 90, 70], [5, 40, 30]))
+    workload = Workload("put", 1)
+    rows = [peers.summarize(workload, "zdynamo", ours, {"etcd": theirs}), peers.summarize(workload, "etcd", theirs, {})]
 
-    assert peers.summarize(Workload("put", 1), "zdynamo", ours, {"etcd": theirs}).ratios == {"etcd": 2}
+    ((own, other),) = peers.Comparison(rows, {}, rounds=4, seconds=2.0, peer_rounds=3).pairs_with("etcd")
+
+    assert (own.ops_s, other.ops_s, own.ratios) == (10, 5, {"etcd": 2})
+
+
+@pytest.mark.parametrize("text", ["put", "put:0", "put-grpc:1", "put+ttl:1", "get-async+ttl:1", "put-blocking:2"])
+def test_a_row_that_cannot_be_measured_is_refused(text: str) -> None:
+    with pytest.raises(ArgumentTypeError, match="invalid row"):
+        peers.parse_row(text)
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        b"HTTP/1.1 204 No Content\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nvalue",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nvalue\r\n0\r\nTrailer: x\r\n\r\n",
+    ],
+)
+def test_an_http_response_is_complete_only_with_its_last_byte(response: bytes) -> None:
+    assert [size for size in range(len(response) + 1) if http.is_complete(response[:size])] == [len(response)]
 
 
 def test_a_put_to_redis_counts_once_it_is_replicated() -> None:

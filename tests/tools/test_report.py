@@ -11,8 +11,8 @@ from zdynamo.console import WrongUsage
 @pytest.fixture
 def peers_json(tmp_path):
     rows = [
-        peers.Row("put", 64, "etcd, fsync", 2000, 1.0, 0, 7.0, {}),
-        peers.Row("put-async", 64, "zdynamo, fsync", 1000, 1.0, 3, 9.5, {"etcd, fsync": 0.5}),
+        peers.Row("put-async", 64, "etcd, fsync", 2000, 1.0, 0, 7.0, {}, nodes_us=90),
+        peers.Row("put-async", 64, "zdynamo, fsync", 1000, 1.0, 3, 9.5, {"etcd, fsync": 0.5}, nodes_us=120),
     ]
     path = tmp_path / "peers.json"
     path.write_bytes(msgspec.json.encode(peers.Comparison(rows, {"etcd, fsync": "3.4"}, rounds=5, seconds=2.0)))
@@ -27,7 +27,7 @@ def test_page_is_rendered_from_saved_results_including_their_errors(tmp_path, pe
     result = report.run(report.Options(render=True, folder=tmp_path))
 
     assert "| Workload | zdynamo | etcd 3.4 | Ratio |" in page.read_text()
-    assert "| put-async:64 | 1,000 (9.5), 3 errors | 2,000 (7) | 0.50 |" in page.read_text()
+    assert "| put-async:64 | 1,000 (9.5), 3 errors | 2,000 (7) | 0.50 | 120 + 1 | 90 + 1 |" in page.read_text()
     assert not result.holds
 
 

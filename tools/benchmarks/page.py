@@ -8,7 +8,7 @@ from textwrap import fill
 from harness.output import draw_lines, format_cell
 from msgspec import Struct
 from msgspec.structs import astuple
-from peers import Comparison
+from peers import BASELINE, FSYNC, MEMORY, Comparison, Row
 
 from benchmarks.consensus import linearizable as consensus
 from benchmarks.failures.availability import SETTLING_SECONDS, FailureTable
@@ -57,10 +57,15 @@ one lease."""
 SITES_REFILL = """After the node in C lost its disk, its replacement copied all 256 partitions and could vote again
 {seconds:g} s after its process started. The cluster had about {keys:,} keys in an ordinary bucket, and as many
 in a linearizable one."""
-PEERS = """`tools/peers.py` runs the systems in alternating rounds. Cells show operations per second, with p99 latency
-in milliseconds in parentheses. Each ratio is the median of zdynamo's throughput divided by the other system's: below 1,
-zdynamo is slower. `put:64` means 64 concurrent puts from one minimal pipelining client, and `mixed` is half gets.
-`connections` uses independent clients. `async` compares `AsyncClient` with the other system's minimal client."""
+PEERS = """`tools/peers.py` alternates between running clusters. A ratio is the median, over the rounds, of
+zdynamo's throughput divided by the other system's: below 1, zdynamo is slower. The rates are the operations per second
+in that median round. The p99 latency in milliseconds, in parentheses, and the CPU time per operation in microseconds
+are medians over all rounds. CPU time is that of the nodes, plus the gateway if there is one, plus the client."""
+PEERS_ROWS = """`put:64` means 64 concurrent puts from one minimal pipelining client, and `connections` uses independent
+clients. `async` is `AsyncClient` and `blocking` is `Client`; both are compared with etcd's Python client aetcd, and
+with a minimal Redis client. `linearizable` uses a linearizable bucket. `redis` and `http` use one gateway with one
+connection per request, and are compared with etcd's gRPC and JSON interfaces. `+context` and `+ttl` add that argument
+to each put, `+token` uses a cluster key, and `+watch` keeps a watch open on another key."""
 LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in flight from one minimal client. Increments
 use {in_flight} connections, and a compare-and-swap loop on etcd. The write gap is the longest interval between
 acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts). Ratios
@@ -82,9 +87,10 @@ requests per second by those of `AsyncClient` on the same bucket. Redis {version
 IDLE_CONNECTIONS = """{connections:,} idle connections add {zdynamo} MiB of resident memory to a gateway, and {redis}
 MiB to Redis (`tools/bench.py idle-connections`, one run)."""
 DURABILITY = {
-    "zdynamo, fsync": "**On disk.** A put completes after fsync on two nodes. Only etcd's reads are linearizable.",
-    "zdynamo, memory": "**In memory.** A put completes on two nodes. Redis reads one node, and zdynamo reads two.",
+    FSYNC: "**On disk.** A put completes after fsync on two nodes. etcd's reads are linearizable in every row.",
+    MEMORY: "**In memory.** A put completes on two nodes. Redis reads one node, and zdynamo reads two.",
 }
+EARLIER_RELEASE = "**Earlier release.** Each release uses its own nodes, gateways and clients, with fsync."
 # Title, name of the varied parameter, and description.
 TABLES = {
     "counters": ("Counters", "Keys", "Operations per second, in memory, concurrency 64. Increments have no ID."),
@@ -198,24 +204,22 @@ def _sites(result: SiteLatencies) -> Iterator[str]:
 
 
 def _comparison(comparison: Comparison) -> Iterator[str]:
-    yield from ("## Comparison with etcd and Redis", PEERS)
-    cells = {
-        (row.op, row.in_flight, row.system): f"{row.ops_s:,.0f} ({format_cell(row.p99_ms)})"
-        + (f", {row.errors} errors" if row.errors else "")
-        for row in comparison.results
-    }
-    for system, description in DURABILITY.items():
-        results = [row for row in comparison.results if row.system == system]
-        baselines = list(dict.fromkeys(name for row in results for name in row.ratios))
-        header = ["Workload", "zdynamo"]
-        rows = [[f"{row.op}:{row.in_flight}", cells[row.op, row.in_flight, system]] for row in results]
-        for name in baselines:
-            header += [f"{name.split()[0].rstrip(',')} {comparison.versions[name]}", "Ratio"]
-            for line, row in zip(rows, results, strict=True):
-                ratio = f"{row.ratios[name]:.2f}" if name in row.ratios else "-"
-                line.extend([cells[row.op.removesuffix("-async"), row.in_flight, name], ratio])
-        if rows:
-            yield from (description, _table(header, rows))
+    yield from ("## Comparison with etcd and Redis", PEERS, PEERS_ROWS)
+    for name in sorted(comparison.compared_systems(), key=BASELINE.__eq__):
+        pairs = comparison.pairs_with(name)
+        other = f"{name.split()[0].rstrip(',')} {comparison.versions[name]}"
+        rows = (
+            [own.label, _rate(own), _rate(theirs), f"{own.ratios[name]:.2f}", own.cpu_text(), theirs.cpu_text()]
+            for own, theirs in pairs
+        )
+        yield EARLIER_RELEASE if name == BASELINE else DURABILITY[pairs[0][0].system]
+        yield _table(["Workload", "zdynamo", other, "Ratio", "CPU, zdynamo", f"CPU, {other}"], rows)
+    if comparison.peer_rounds:
+        yield f"The comparisons with etcd and Redis use only {comparison.peer_rounds} of the rounds."
+
+
+def _rate(row: Row) -> str:
+    return f"{row.ops_s:,.0f} ({format_cell(row.p99_ms)})" + (f", {row.errors} errors" if row.errors else "")
 
 
 def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:

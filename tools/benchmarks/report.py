@@ -4,7 +4,7 @@ Each section is saved in generated/benchmarks.json as soon as it is measured, an
 Sections that are not measured keep their saved figures.
 
     tools/bench.py report
-    tools/bench.py report --only peers --rounds 5 --etcd etcd ~/etcd/bin/etcd
+    tools/bench.py report --only peers --rounds 7 --peer-rounds 3 --seconds 2 --baseline 0.3
     tools/bench.py report --only failover redis --seconds 2
     tools/bench.py report --only availability --rounds 1  as root; a round takes about five minutes
     tools/bench.py report --render                        measure nothing
@@ -69,6 +69,8 @@ class Options(Struct):
     peers_json: Annotated[Path | None, "take the peers section from this output of tools/peers.py --json"] = None
     seconds: Seconds = 1.0
     rounds: Rounds = 3
+    peer_rounds: peers.PeerRounds = 0
+    baseline: peers.Baseline = ""
     redis: peers.Executables = ()
     etcd: peers.Executables = ()
     folder: Annotated[Path, "output directory"] = Path(__file__).parents[2] / "docs" / "reference"
@@ -164,7 +166,10 @@ def measure_section(name: str, options: Options) -> Section:
     if name != "peers":
         measure = {each.__name__: each for each in (counters, engines, workloads, nodes, sizes, bare)}[name]
         return Section(environment, options.rounds, options.seconds, measure(options))
-    settings = peers.Options(seconds=options.seconds, rounds=options.rounds, redis=options.redis, etcd=options.etcd)
+    settings = peers.Options(
+        baseline=options.baseline, seconds=max(options.seconds, peers.SECONDS), rounds=options.rounds,
+        peer_rounds=options.peer_rounds, redis=options.redis, etcd=options.etcd,
+    )  # fmt: skip
     comparison = _read_json(options.peers_json, peers.Comparison) if options.peers_json else peers.run(settings)
     return Section(environment, comparison.rounds, comparison.seconds, comparison=comparison)
 

@@ -20,7 +20,7 @@ from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import ClientRequest, Done, Found, Get, Mutate, Mutated, Put
 from zdynamo.protocol.codec import decode_answers, encode
 
-BUCKET = "bench"
+BUCKET = "linearizable"
 SUCCESS = (Done, Found, Mutated)
 
 

@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
-from itertools import product
+from itertools import cycle, product
 from pathlib import Path
 from shutil import which
 from statistics import median
@@ -44,10 +44,11 @@ from benchmarks.redis_gateway.servers import (
     running_gateway,
     running_redis,
 )
-from benchmarks.systems.ours import run_tasks
-from benchmarks.systems.system import KEYS, VALUE, VALUE_BYTES, SystemFailed, Workload, version_of
+from benchmarks.systems.ours import calls_of
+from benchmarks.systems.system import KEYS, VALUE, VALUE_BYTES, SystemFailed, Workload, run_calls, version_of
 from zdynamo.client import AsyncClient
 from zdynamo.devtools.local_cluster import HOST
+from zdynamo.errors import RequestError
 
 COMMANDS = {"GET": "get", "SET": "put"}  # The client's operation for each command.
 GATEWAY, NATIVE = "Gateway", "AsyncClient"
@@ -170,9 +171,9 @@ def measure_client(
     client, workload = AsyncClient(addresses), Workload(COMMANDS[command], options.connections)
 
     def load(seconds: float) -> tuple[float, int]:
-        sequence = random.choices(keys, k=SEQUENCE_LENGTH)
+        call = calls_of(client, workload, cycle(random.choices(keys, k=SEQUENCE_LENGTH)), BUCKET)
         started = time.perf_counter()
-        latencies, errors = asyncio.run(run_tasks(client, workload, seconds, sequence, BUCKET))
+        latencies, errors = asyncio.run(run_calls(call, RequestError, workload.in_flight, seconds))
         if errors:
             raise SystemFailed(f"{errors} {workload.op} requests of AsyncClient failed")
         return len(latencies) / (time.perf_counter() - started), len(latencies)

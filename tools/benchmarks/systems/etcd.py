@@ -1,14 +1,28 @@
 """A three-member etcd cluster. Puts wait for fsync on two members, gets are linearizable, and both go to the leader."""
 
+import asyncio
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
+from itertools import cycle
 from urllib.request import ProxyHandler, build_opener
 
 from benchmarks.systems.grpc import Calls, head_of, message_of
-from benchmarks.systems.system import NAMES, VALUE, Baseline, Connection, Server, free_node_ports, running
+from benchmarks.systems.http import Http, request_of
+from benchmarks.systems.system import (
+    NAMES,
+    VALUE,
+    Connection,
+    Generator,
+    Load,
+    Server,
+    Workload,
+    free_node_ports,
+    run_calls,
+    running,
+)
 from zdynamo.devtools.local_cluster import HOST
 
 PUTS = [message_of(name.encode(), VALUE) for name in NAMES]
@@ -44,9 +58,53 @@ class Etcd(Connection):
             self._calls.outgoing.clear()
 
 
+class EtcdSystem:
+    """Implements `System`. Python clients are compared with aetcd, and the HTTP gateway with etcd's JSON gateway."""
+
+    def __init__(self, members: dict[int, Server]) -> None:
+        """Write every key once. Raises: SystemFailed."""
+        self.pids = [server.process.pid for server in members.values()]
+        self._follower, _, self._leader = followers_and_leader(members)
+        self._grpc = Generator(partial(Etcd, self._leader), PUTS, GETS)
+        self._grpc.fill()
+        puts = [request_of("POST", "/v3/kv/put", _json_of(key=name.encode(), value=VALUE)) for name in NAMES]
+        gets = [request_of("POST", "/v3/kv/range", _json_of(key=name.encode())) for name in NAMES]
+        self._http = Generator(partial(Http, self._leader), puts, gets)
+        self._runner = asyncio.Runner()  # The gRPC library supports only one event loop per process.
+
+    def connect(self, workload: Workload) -> AbstractContextManager[Load]:
+        if workload.driver in ("async", "blocking"):
+            return self._connect_aetcd(workload)
+        return (self._http if workload.driver == "http" else self._grpc).connect(workload)
+
+    def read_back(self, name: str) -> bytes:
+        return read_back(self._follower, name)
+
+    @contextmanager
+    def _connect_aetcd(self, workload: Workload) -> Iterator[Load]:
+        import aetcd  # Importing the gRPC library would slow down every other tool that uses this module.
+
+        client = aetcd.Client(HOST, self._leader, options={"grpc.enable_http_proxy": 0})
+        keys, ops = cycle(name.encode() for name in NAMES), workload.ops
+        run = partial(
+            run_calls,
+            lambda: client.put(next(keys), VALUE) if next(ops) == "put" else client.get(next(keys)),
+            aetcd.ClientError,
+            workload.in_flight,
+        )
+        self._runner.run(client.connect())
+        try:
+            yield lambda seconds: self._runner.run(run(seconds))
+        finally:
+            self._runner.run(client.close())
+
+
 def read_back(port: int, name: str) -> bytes:
-    request = json.dumps({"key": b64encode(name.encode()).decode()}).encode()
-    return b64decode(json.loads(_fetch(HOST, port, "v3/kv/range", request))["kvs"][0]["value"])
+    return b64decode(json.loads(_fetch(HOST, port, "v3/kv/range", _json_of(key=name.encode())))["kvs"][0]["value"])
+
+
+def _json_of(**fields: bytes) -> bytes:
+    return json.dumps({name: b64encode(value).decode() for name, value in fields.items()}).encode()
 
 
 def _fetch(host: str, port: int, path: str, body: bytes | None = None) -> str:
@@ -76,11 +134,10 @@ def followers_and_leader(ports: Iterable[int]) -> list[int]:
 
 
 @contextmanager
-def etcd(program: str) -> Iterator[Baseline]:
+def etcd(program: str) -> Iterator[EtcdSystem]:
     """Start and fill an etcd cluster. Raises: ClusterFailed, SystemFailed."""
     with running_members(program) as members:
-        other, _, leader = followers_and_leader(members)
-        yield Baseline(partial(Etcd, leader), partial(read_back, other), PUTS, GETS)
+        yield EtcdSystem(members)
 
 
 @contextmanager

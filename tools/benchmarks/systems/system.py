@@ -1,5 +1,6 @@
 """The workload, measurement loop and process management shared by the compared systems."""
 
+import asyncio
 import os
 import re
 import selectors
@@ -7,9 +8,10 @@ import socket
 import subprocess
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from functools import partial
+from itertools import cycle
 from math import inf
 from pathlib import Path
 from typing import Protocol
@@ -25,9 +27,18 @@ NAMES = [f"key-{number:07}" for number in range(KEYS)]
 VALUE_BYTES = 100
 VALUE = os.urandom(VALUE_BYTES // 2).hex().encode()  # Hex avoids the line breaks that delimit Redis replies.
 FILL_IN_FLIGHT = 256
-WARM_UP_SECONDS = 0.05
+WARM_UP_SECONDS = 0.1
 TIMEOUT_SECONDS = 10.0
 RECEIVE_BYTES = 2**16
+FEATURES = {  # The drivers, and the features that each can add to its requests.
+    "": ("token", "watch"),
+    "connections": ("token", "watch"),
+    "async": ("context", "ttl", "token", "watch"),
+    "blocking": ("context", "ttl", "token", "watch"),
+    "linearizable": ("watch",),
+    "redis": ("ttl", "token", "watch"),
+    "http": ("token", "watch"),
+}
 
 
 class SystemFailed(ZdynamoError):
@@ -39,24 +50,33 @@ class Workload(Struct, frozen=True):
 
     op: str  # "put", "get" or "mixed".
     in_flight: int
-    driver: str = ""  # "connections", "async", or empty for one pipelining client.
+    driver: str = ""  # A key of FEATURES.
+    feature: str = ""  # One of the driver's FEATURES, or empty.
 
     @property
     def name(self) -> str:
-        return f"{self.op}-{self.driver}" if self.driver else self.op
+        return self.op + (self.driver and f"-{self.driver}") + (self.feature and f"+{self.feature}")
 
     @property
     def clients(self) -> int:
-        return self.in_flight if self.driver == "connections" else 1
+        return self.in_flight if self.driver in ("connections", "redis", "http") else 1
+
+    @property
+    def ops(self) -> Iterator[str]:
+        """The endless sequence of operations."""
+        return cycle(["put", "get"] if self.op == "mixed" else [self.op])
 
 
 class Sample(Struct):
-    """The result of one measurement."""
+    """The result of one measurement. CPU times are per request."""
 
     ops_s: float  # Successful requests per second.
     p99_ms: float
-    client_us: float  # Client CPU time per request.
+    client_us: float
     errors: int
+    requests: int = 0
+    nodes_us: float = 0.0
+    gateway_us: float = 0.0
 
 
 # Runs a workload for some seconds. Returns the latencies of the successful requests and the number of errors.
@@ -66,21 +86,45 @@ Load = Callable[[float], tuple[list[float], int]]
 class System(Protocol):
     """A running system that stores all benchmark keys."""
 
-    def measure(self, workload: Workload, seconds: float) -> Sample:
-        """Open new connections and measure the workload."""
+    pids: list[int]  # The nodes. Their child processes are gateways.
+
+    def connect(self, workload: Workload) -> AbstractContextManager[Load]:
+        """Open new connections for the workload."""
 
     def read_back(self, name: str, /) -> bytes:
         """Read a key independently of the benchmark connections."""
 
 
-def sample(load: Load, seconds: float) -> Sample:
+def sample(load: Load, seconds: float, on_start: Callable[[], None] = lambda: None) -> Sample:
     """Warm up the connections, then time one run of `load`, including the wait for its last responses."""
     load(WARM_UP_SECONDS)
+    on_start()
     started, cpu_started = time.perf_counter(), time.process_time()
     latencies, errors = load(seconds)
     elapsed, cpu = time.perf_counter() - started, time.process_time() - cpu_started
     p99 = sorted(latencies)[int(len(latencies) * 0.99)] if latencies else 0.0
-    return Sample(len(latencies) / elapsed, 1e3 * p99, 1e6 * cpu / (len(latencies) + errors), errors)
+    requests = len(latencies) + errors
+    return Sample(len(latencies) / elapsed, 1e3 * p99, 1e6 * cpu / requests, errors, requests)
+
+
+async def run_calls(
+    call: Callable[[], Awaitable[object]], failure: type[Exception], in_flight: int, seconds: float
+) -> tuple[list[float], int]:
+    """Repeat `call` in one task per request in flight. Return the latencies and the number of errors."""
+    latencies: list[float] = []
+    end = time.perf_counter() + seconds
+
+    async def run_task() -> int:
+        errors = 0
+        while (started := time.perf_counter()) < end:
+            try:
+                await call()
+                latencies.append(time.perf_counter() - started)
+            except failure:
+                errors += 1
+        return errors
+
+    return latencies, sum(await asyncio.gather(*(run_task() for _ in range(in_flight))))
 
 
 class Connection(ABC):
@@ -103,29 +147,27 @@ class Connection(ABC):
         """Return the send times of the requests that have now succeeded, and the number that have failed."""
 
 
-class Baseline:
-    """A closed-loop load generator for a system that zdynamo is compared with, such as Redis or etcd."""
+class Generator:
+    """A closed-loop load generator that sends pre-encoded requests over TCP connections."""
 
-    def __init__(
-        self,
-        connect: Callable[[], Connection],
-        read_back: Callable[[str], bytes],
-        puts: list[bytes],
-        gets: list[bytes],
-    ) -> None:
-        """Write every key once. `puts` and `gets` have one request per key. Raises: SystemFailed."""
+    def __init__(self, connect: Callable[[], Connection], puts: list[bytes], gets: list[bytes]) -> None:
+        """`puts` and `gets` have one request per key."""
         self._connect = connect
-        self.read_back = read_back
         mixed = [(gets if index % 2 else puts)[index] for index in range(KEYS)]
         self._requests = {"put": puts * 2, "get": gets * 2, "mixed": mixed * 2}  # Doubled so that slices wrap around.
-        with closing(connect()) as connection:
+        self._next = 0  # Each run continues with the next key, so that short runs also use all keys.
+
+    def fill(self) -> None:
+        """Write every key once. Raises: SystemFailed."""
+        with closing(self._connect()) as connection:
             if self._run([connection], Workload("put", FILL_IN_FLIGHT), inf, KEYS)[1]:
                 raise SystemFailed(f"{type(connection).__name__} failed to store the initial keys")
 
-    def measure(self, workload: Workload, seconds: float) -> Sample:
+    @contextmanager
+    def connect(self, workload: Workload) -> Iterator[Load]:
         with ExitStack() as stack:
             connections = [stack.enter_context(closing(self._connect())) for _ in range(workload.clients)]
-            return sample(partial(self._run, connections, workload), seconds)
+            yield partial(self._run, connections, workload)
 
     def _run(
         self, connections: list[Connection], workload: Workload, seconds: float, total: float = inf
@@ -141,7 +183,8 @@ class Baseline:
             while (is_sending := (now := time.perf_counter()) < end and sent < total) or len(latencies) + errors < sent:
                 while is_sending and idle:
                     connection, count = idle.popitem()
-                    connection.send(requests[sent % KEYS : sent % KEYS + count], now)
+                    connection.send(requests[self._next : self._next + count], now)
+                    self._next = (self._next + count) % KEYS
                     sent += count
                 for connection, received in receive(selector):
                     now = time.perf_counter()
@@ -157,7 +200,7 @@ def receive(selector: selectors.BaseSelector) -> Iterator[tuple[Connection, byte
     """Wait for data, and yield each readable connection with its bytes. Raises: SystemFailed."""
     ready = selector.select(TIMEOUT_SECONDS)
     if not ready:
-        raise SystemFailed(f"a baseline system did not respond within {TIMEOUT_SECONDS:.0f} s")
+        raise SystemFailed(f"a server did not respond within {TIMEOUT_SECONDS:.0f} s")
     for key, _ in ready:
         received = key.data.socket.recv(RECEIVE_BYTES)
         if not received:
