@@ -118,11 +118,12 @@ class Command(Consumer):
         with tempfile.TemporaryFile() as file:  # Unlike a pipe, it has the whole line even if this process is killed.
             file.write(line)
             file.seek(0)
-            process = subprocess.Popen(self._command, shell=True, stdin=file)
-        try:
-            code = process.wait()
-        finally:
-            process.wait()  # After a signal too, so that the next run does not overlap this command.
+            try:
+                code = subprocess.Popen(self._command, shell=True, stdin=file).wait()
+            except KeyboardInterrupt:  # The next run must not overlap this command, which is the only child process.
+                with suppress(ChildProcessError):
+                    os.wait()
+                raise
         if code:
             ending = f"exited with code {code}" if code > 0 else f"was ended by signal {-code}"
             remedy = "; the next run repeats its event" if self._state else ""

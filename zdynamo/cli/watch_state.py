@@ -3,7 +3,7 @@
 import json
 import os
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 
 import msgspec
 from msgspec import Struct
@@ -23,10 +23,15 @@ class Revision(NamedTuple):
     """The delivered state of a key."""
 
     version: str
-    content: str = ""  # Like the version, but unaffected by expiry times. Release 0.3 did not save it.
+    content: str  # The version that the value would have without a TTL.
 
     def __str__(self) -> str:
-        return "/".join(filter(None, self))
+        return self.version if self.content == self.version else f"{self.version}/{self.content}"
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        version, _, content = text.partition("/")
+        return cls(version, content or version)
 
 
 class SavedState(Struct, forbid_unknown_fields=True):
@@ -102,7 +107,7 @@ class StateFile:
         saved = msgspec.json.decode(text, type=SavedState)
         if saved.selection != self._empty.selection:
             raise WrongUsage(f"{self._name} is the state of {saved.selection}, not {self._empty.selection}: {REMEDY}")
-        known = {decode_key(key): Revision(*text.split("/", 1)) for key, text in saved.known}
+        known = {decode_key(key): Revision.parse(text) for key, text in saved.known}
         if not all(map(self._is_watched, known)):
             raise ValueError(f"a listed key is outside {saved.selection}")
         return known

@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stdout, suppress
 from pathlib import Path
@@ -128,16 +129,38 @@ def test_only_the_lines_that_the_reader_has_taken_are_saved(tmp_path: Path, conn
         reader = Reader(StateFile(tmp_path / "state", "default", None, b""), wait_s=0)
         for key in (b"kept", b"deleted"):
             reader.send(key)
-            reader.record(key, Revision("1"))
+            reader.record(key, Revision.parse("1"))
             os.read(reading, 100)
         reader.send(b"delete deleted")
         reader.record(b"deleted", None)
-        reader.record(b"hidden", Revision("1"))
+        reader.record(b"hidden", Revision.parse("1"))
         reader.save()
         os.close(reading)
         reader.save()
 
     assert StateFile(tmp_path / "state", "default", None, b"").known == {b"kept": "1", b"deleted": "1"}
+
+
+def test_a_line_waits_until_the_reader_has_taken_the_previous_one(tmp_path: Path) -> None:
+    (reading, writing), taken = os.pipe(), []
+    late_reader = threading.Timer(0.02, lambda: taken.append(os.read(reading, 100)))
+    with os.fdopen(reading, "rb"), os.fdopen(writing, "w") as output, redirect_stdout(output):
+        reader = Reader(StateFile(tmp_path / "state", "default", None, b""), wait_s=WITHIN_S)
+        reader.send(b"first")
+        late_reader.start()
+        reader.send(b"second")
+        late_reader.join()
+
+    assert taken == [b"first"]
+
+
+@pytest.mark.slow
+def test_a_signal_lets_the_running_command_finish(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
+    command = f"kill -TERM $PPID; sleep 0.5; touch {tmp_path}/finished"
+    with synced_watch(cluster, "signalled", "--exec", command) as process:
+        db.put("signalled", 1)
+
+        assert (process.wait(WITHIN_S), (tmp_path / "finished").exists()) == (0, True)
 
 
 @pytest.mark.slow
@@ -166,17 +189,17 @@ def test_a_change_that_could_not_be_sent_is_not_saved(cluster: IpcCluster, db: C
     assert StateFile(tmp_path / "state", "default", b"unsent", None).known == {}
 
 
-@pytest.mark.slow
+@pytest.mark.starts_process
 def test_an_event_is_repeated_until_its_command_succeeds(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
     arguments = ("exec", "--state", str(tmp_path / "state"))
     db.put("exec", "$(false)")
 
-    failed = cluster.run("watch", *arguments, "--exec", "exit 7")
+    failed = cluster.run("watch", *arguments, "--exec", "exit 7", "--count", "1")
+    assert (failed.returncode, "exited with code 7" in failed.stderr) == (1, True)
     lines_of(cluster, 1, *arguments, "--exec", f"cat >> {tmp_path}/log")
     db.delete("exec")
     lines_of(cluster, 1, *arguments, "--json", "--exec", f"cat >> {tmp_path}/log")
 
-    assert (failed.returncode, "exited with code 7" in failed.stderr) == (1, True)
     put, delete = (tmp_path / "log").read_text().splitlines()
     assert (put, json.loads(delete)["type"]) == ('put exec "$(false)"', "delete")
 
@@ -224,7 +247,7 @@ def test_bad_arguments_get_one_line(cluster: IpcCluster, arguments: tuple[str, .
 @pytest.fixture
 def saved(tmp_path: Path) -> Path:
     state = StateFile(tmp_path / "state", "default", None, b"a")
-    state.record(b"a\xff", Revision("v1"))
+    state.record(b"a\xff", Revision.parse("v1"))
     state.save()
     return tmp_path / "state"
 

@@ -69,7 +69,7 @@ def test_the_simple_api_refuses_a_condition_in_its_body(http, field):
     [("PATCH", KEY, UPDATE_BYTES_MAX), ("PUT", "/v1/buckets/b", 2**16), ("PATCH", "/v1/buckets/b", 2**16)],
 )
 def test_a_route_refuses_a_body_above_its_own_limit_without_reading_it(http, method, path, size):
-    declared = http.ask(method, path, [], {"content-length": str(size + 1)})
+    declared = http.ask(method, path, b"", {"content-length": str(size + 1)})
     chunked = http.ask(method, path, [bytes(size), b" ", b"never read"])
 
     assert declared.status_and_code == chunked.status_and_code == (413, "too_large")

@@ -11,7 +11,7 @@ from support.redis_peers import in_event_loop
 
 from zdynamo.client import Client
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import Topology
+from zdynamo.protocol.client import Topology, WriteRequest
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.redis.database import scan as scans
 from zdynamo.redis.database.keyspace import PAGE_KEYS
@@ -72,6 +72,7 @@ async def scan_all(relay: Relay, callers: Iterable[Caller], options: str, each=l
         pages.append(page)
         costs.append(sum(getattr(request, "partition", 0) == 0 for request in requests) - 1)  # Less the topology.
         assert int(cursor) < 2**53
+        assert not any(isinstance(request, WriteRequest) for request in requests)  # A read-only token suffices.
         if cursor == b"0":
             return [key for page in pages for key in page], max(map(len, pages)), max(costs)
         each(page)
