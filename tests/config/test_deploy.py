@@ -41,12 +41,21 @@ def merged(document: dict[str, Any]) -> dict[str, str]:
 # systemd
 
 
-@pytest.fixture(scope="module")
-def unit() -> configparser.ConfigParser:
+def read_unit(text: str) -> configparser.ConfigParser:
     parser = configparser.ConfigParser(strict=True, interpolation=None)
     parser.optionxform = str  # type: ignore[assignment,method-assign]
-    parser.read_string((DEPLOY / "zdynamo.service").read_text())
+    parser.read_string(text)
     return parser
+
+
+def instance(host: str, port: int) -> configparser.ConfigParser:
+    """Return the template unit as systemd expands it for one instance."""
+    return read_unit((DEPLOY / "zdynamo@.service").read_text().replace("%H", host).replace("%i", str(port)))
+
+
+@pytest.fixture(scope="module")
+def unit() -> configparser.ConfigParser:
+    return read_unit((DEPLOY / "zdynamo.service").read_text())
 
 
 def test_the_unit_stores_data_in_a_writable_directory(unit: configparser.ConfigParser) -> None:
@@ -83,6 +92,27 @@ def test_the_backup_unit_writes_to_a_writable_directory() -> None:
 
 def test_the_unit_does_not_restart_a_node_with_invalid_settings(unit):
     assert int(unit["Service"]["RestartPreventExitStatus"]) == USAGE
+
+
+def test_instances_of_the_template_share_a_zone_but_no_name_port_or_directory():
+    start = typer.main.get_command(app).get_command(None, "start")
+    for port in (7400, 7410):
+        service = instance("db1.example.com", port)["Service"]
+        _, command, *arguments = shlex.split(service["ExecStart"])
+
+        flags = start.make_context(command, arguments).params
+
+        assert (flags["name"], flags["zone"], flags["port"]) == (f"db1.example.com-{port}", "db1.example.com", port)
+        assert str(flags["data"]) == f"/var/lib/{service['StateDirectory']}" == f"/var/lib/zdynamo-{port}"
+
+
+def test_the_template_has_the_limits_and_the_sandbox_of_the_unit(unit):
+    single, template = (
+        {(section, *setting) for section in each.sections() for setting in each.items(section)}
+        for each in (unit, instance("db1", 7400))
+    )
+
+    assert {name for _, name, _ in single ^ template} == {"Description", "ExecStart", "StateDirectory", "MemoryMax"}
 
 
 # Docker
