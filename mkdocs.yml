@@ -93,6 +93,7 @@ nav:
   - Operations:
       - operations/deploy.md
       - operations/scale-and-replace.md
+      - operations/sites.md
       - operations/upgrade.md
       - operations/backup.md
       - operations/security.md
