@@ -220,3 +220,24 @@ def test_a_long_history_with_unknown_writes_is_decided(actions: list[str]) -> No
     assert finding.verdict == "violation"
     assert wrong in finding.operations
     assert len(finding.operations) < 12
+
+
+@pytest.mark.parametrize(("expires_at", "is_valid"), [(15, True), (None, True), (10, False)])
+def test_a_put_that_keeps_the_expiry_must_not_undo_a_concurrent_touch(expires_at, is_valid) -> None:
+    rewrite = put(4, 7, "b", 6, keeps_expiry=True)
+    touch = replace(RENEWAL, if_version=None, version=None, result=1)
+
+    findings = check([LEASE, touch, rewrite, replace(get(8, 9, "b", 6), expires_at=expires_at)])
+
+    assert (findings == []) == is_valid
+
+
+def test_a_put_that_keeps_the_expiry_may_follow_the_expiry() -> None:
+    assert check([LEASE, put(12, 13, "b", keeps_expiry=True), get(30, 31, "b")]) == []
+
+
+@pytest.mark.parametrize(("since", "called", "is_valid"), [(1, 6, False), (2, 6, True), (1, 3, True)])
+def test_a_watch_must_not_miss_a_value_that_was_deleted_again(since, called, is_valid) -> None:
+    history = [put(2, 3, "a"), call("delete", 4, 5), put(called, 7, "b", if_version=0, unchanged_since=since)]
+
+    assert (check(history) == []) == is_valid

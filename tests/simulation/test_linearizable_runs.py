@@ -6,10 +6,12 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from zdynamo.core.linearizable.proposer import UNTRUSTED_CLOCK
 from zdynamo.core.records.register import Register, decode_register, encode_register
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.linearizable import Accept
 from zdynamo.simulation.checks.linearizability import check
+from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule
 from zdynamo.simulation.faults.votes import VOTE_KINDS
@@ -44,6 +46,17 @@ def test_every_kind_of_fault_happens(kind: str) -> None:
     result = run(plan(1, kind, nodes=4))
 
     assert (result.violations, {fault.name for fault in result.faults}) == ([], {kind})
+
+
+@pytest.mark.slow
+def test_a_minority_with_wrong_clocks_refuses_expiring_keys() -> None:
+    runs = [LinearizableRun(plan(seed, MINORITY_CLOCKS, seconds=1, nodes=5)) for seed in range(1, 9)]
+
+    for each in runs:
+        assert each.form() and each.exercise()
+        assert list(each.check()) == []
+
+    assert any(UNTRUSTED_CLOCK in str(call.outcome) for each in runs for call in each.workload.recorder.calls)
 
 
 @pytest.mark.parametrize("faults", [(), ("halves",)], ids=["no faults", "partitions"])

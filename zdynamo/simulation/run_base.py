@@ -27,6 +27,7 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.checks.zones import ZoneObserver
 from zdynamo.simulation.disk import Disk, SimulatedStore
+from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS, minority_clocks
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
@@ -36,7 +37,7 @@ from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 from zdynamo.simulation.upgrades import SimulatedUpgrade
 
 SHORT_KINDS = KINDS | VOTE_KINDS  # The faults during the workload.
-ALL_KINDS = SHORT_KINDS | SITE_KINDS | LASTING_KINDS
+ALL_KINDS = SHORT_KINDS | SITE_KINDS | {MINORITY_CLOCKS: minority_clocks} | LASTING_KINDS
 SITE_FAULTS = {*SITE_KINDS, *LASTING_SITE_KINDS}
 SITES_RATIO = 0.35  # The share of runs with sites, if the plan has both site faults and others.
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.

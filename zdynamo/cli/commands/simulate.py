@@ -31,6 +31,7 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
     "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
     "stall-accept, vote-and-lose-disk, blackout, lost-majority, site-outage, site-isolate, site-loss, reprioritize, "
+    "minority-clocks, "
     "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all, "
     "long-site-outage, long-site-isolate"
 )
@@ -181,6 +182,7 @@ def _export(result: "RunResult", directory: Path | None) -> None:
 
 
 def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
+    from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS
     from zdynamo.simulation.faults.votes import LOST_MAJORITY, VOTE_KINDS
     from zdynamo.simulation.run_base import ALL_KINDS
 
@@ -194,7 +196,8 @@ def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
             raise typer.BadParameter(
                 f"unknown fault {name!r}: use none, or any of {', '.join(ALL_KINDS)}", param_hint="--faults"
             )
-        if (name in VOTE_KINDS and consistency == "eventual") or (name, consistency) == (LOST_MAJORITY, "convergent"):
+        is_linearizable_only = name in (LOST_MAJORITY, MINORITY_CLOCKS) and consistency in ("eventual", "convergent")
+        if is_linearizable_only or (name in VOTE_KINDS and consistency == "eventual"):
             problem = f"the fault {name} does not apply to {consistency} runs: use --consistency linearizable"
             raise typer.BadParameter(problem, param_hint="--faults")
     return tuple(dict.fromkeys(names))

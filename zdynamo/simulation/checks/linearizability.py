@@ -10,7 +10,7 @@ Example:
         print(finding)
 """
 
-from bisect import insort
+from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -88,7 +88,7 @@ def _check_key(operations: Sequence[Operation], budget_steps: int) -> Finding | 
     key = operations[0].key
     answered = [each for each in operations if each.outcome not in {"unknown", "not_applied"}]
     answered.sort(key=lambda each: each.called)
-    if conflict := _version_conflict(answered):
+    if conflict := _version_conflict(answered) or _missed_write(answered):
         return Finding(key, "violation", conflict[0], _in_call_order(conflict[1:]))
     unknown = [each for each in operations if each.outcome == "unknown" and each.action != "get"]
     search = _Search(answered, unknown)
@@ -110,6 +110,7 @@ def _suffixes(answered: Sequence[Operation], unknown: Sequence[Operation], befor
         each
         for each in answered
         if each.returned < before and each.outcome == "ok" and each.action in {"get", "put", "increment"}
+        if not each.keeps_expiry
     ]
     for anchor in (anchors[-distance] for distance in SUFFIX_DISTANCES if distance <= len(anchors)):
         first = replace(anchor, if_version=None)
@@ -150,6 +151,18 @@ def _version_conflict(answered: Sequence[Operation]) -> tuple[str, Operation, Op
             and (other := readers.setdefault(operation.version, operation)).result != operation.result
         ):
             return "one version has two values", other, operation
+    return None
+
+
+def _missed_write(answered: Sequence[Operation]) -> tuple[str, Operation, Operation] | None:
+    """Return a write, and a put that succeeded afterwards although it required an unchanged key, if any."""
+    writes = [each for each in answered if each.creates_version]
+    for put in writes:
+        if put.unchanged_since is not None:
+            start = bisect_right(writes, put.unchanged_since, key=lambda each: each.called)
+            for write in writes[start : bisect_left(writes, put.called, key=lambda each: each.called)]:
+                if write.returned < put.called:
+                    return "a watch missed a write", write, put
     return None
 
 
@@ -288,9 +301,10 @@ def describe(operation: Operation) -> str:
         values = ((name, getattr(operation, name)) for name in names)
         return [f"{name}={_shorten(repr(value))}" for name, value in values if value is not None]
 
-    arguments = ", ".join(shown("value", "if_version", "expires_after", "expires_by"))
+    arguments = ", ".join(shown("value", "if_version", "expires_after", "expires_by", "unchanged_since"))
+    arguments += ", keeps_expiry" * operation.keeps_expiry
     is_absent = operation.action == "get" and operation.outcome == "ok" and operation.result is None
-    answer = " ".join(["absent" if is_absent else operation.outcome, *shown("result", "version")])
+    answer = " ".join(["absent" if is_absent else operation.outcome, *shown("result", "version", "expires_at")])
     client = f" client {operation.client!r}" if operation.client else ""
     return f"[{operation.called}, {operation.returned}]{client} {operation.action}({arguments}) -> {answer}"
 

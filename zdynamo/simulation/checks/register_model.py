@@ -32,6 +32,9 @@ class Operation(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=T
     expires_after: float | None = None  # the earliest time at which the value may expire; None if it never expires
     expires_by: float | None = None  # if not None, no operation that is called after this time may find the value
     client: str = ""
+    keeps_expiry: bool = False  # the put leaves the expiry of an existing value as it is, like SET KEEPTTL in Redis
+    expires_at: float | None = None  # the expiry time that a get reported, if any
+    unchanged_since: float | None = None  # the put requires that no value was written after this time, like WATCH
 
     def __post_init__(self) -> None:
         """Reject an operation that the model cannot interpret."""
@@ -97,6 +100,8 @@ def execute(state: State, write: Operation) -> State | None:
     by = inf if write.expires_by is None else write.expires_by
     if action == "touch":  # A touch can only postpone the expiry.
         return State(old, state.version, state.highest, max(after, state.expires_after), max(by, state.expires_by))
+    if write.keeps_expiry and old is not None:
+        after, by = state.expires_after, state.expires_by
     if action == "put" or old is None:
         return State(write.value, None, state.highest, after, by)
     if type(old) is not type(write.value):
@@ -112,7 +117,8 @@ def step(state: State, operation: Operation) -> State | None:
     if operation.outcome == "condition_failed":
         return None if found.version == operation.if_version else found
     if operation.action == "get":
-        return found if found.value == operation.result else None
+        expires_at = inf if operation.expires_at is None else max(operation.expires_at, operation.returned)
+        return found if found.value == operation.result and expires_at >= found.expires_after else None
     written = execute(found, operation)
     if operation.outcome == "wrong_type":
         return found if written is None else None

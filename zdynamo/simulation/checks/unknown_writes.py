@@ -4,9 +4,10 @@ An unknown write may take effect at any time after its call, or never. Trying ev
 exponential, so the search applies these writes only immediately before an answered operation that depends on them.
 Each such sequence is reduced to at most one removal, then at most one put, then increments or appends.
 
-Three approximations keep the sequences short. Each accepts more histories, so none can report a false violation:
+Four approximations keep the sequences short. Each accepts more histories, so none can report a false violation:
 
 - After an unknown touch, no value of the key is required to expire.
+- After an unknown put that keeps the expiry, the value may expire at any time.
 - A condition on a version that no answer reports is assumed to hold if that version can still occur.
 - Versions are compared only by order, so any number of unknown writes fit between two versions.
 """
@@ -52,6 +53,8 @@ class UnknownWrites:
             is_read = isinstance(write.value, str) and write.value in texts
             value = "\0" * len(write.value) if isinstance(write.value, str) and not is_read else write.value
             identical = replace(write, called=0, returned=0, value=value, expires_by=None, client="")
+            if write.keeps_expiry:
+                identical = replace(identical, keeps_expiry=False, expires_after=0)
             groups.setdefault(identical, _Group(identical, is_read)).calls.append((write.called, 1 << index))
         # Prefer the writes that later answers are least likely to need, and then the most recent ones.
         ordered = sorted(groups.values(), key=lambda each: (each.is_read, not each.write.if_version, -each.calls[0][0]))
@@ -72,7 +75,8 @@ class UnknownWrites:
         if version == 0:
             yield from self._removals(state, used, now)
             return
-        if version is None and goal.action in {"put", "delete"} and goal.outcome == "ok" and goal.result is None:
+        is_blind = goal.action in {"put", "delete"} and goal.result is None and not goal.keeps_expiry
+        if version is None and is_blind and goal.outcome == "ok":
             return  # The goal overwrites any state.
         if version is not None and (version <= state.highest or version in self._created):
             return

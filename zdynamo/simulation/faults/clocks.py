@@ -2,11 +2,16 @@
 
 from collections.abc import Callable
 
+from zdynamo.core.ring.majorities import majority_of
 from zdynamo.simulation.checks.history import ClockError
-from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule
+from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
+from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import Simulation
 
 ALL_NODES = ""
+MINORITY_CLOCKS = "minority-clocks"
+MINORITY_OFFSETS_MS = (-3_600_000, 3_600_000)
+MINORITY_MS = 6_000  # Long enough that the minority stops waiting for the clocks of the other members.
 SHARED_OFFSETS_MS = (-30_000, 5_000, 3_600_000, 7_200_000)
 DELAY_MS = 500  # The longest simulated network delay. It hides a clock offset of the same size.
 REMEMBERED_MS = 15_000  # The longest simulated pause. A node may act on a measurement of this age.
@@ -34,6 +39,35 @@ def one_clock(faults: FaultSchedule, offsets_ms: tuple[int, ...], for_ms: tuple[
 def all_clocks(faults: FaultSchedule) -> ActiveFault:
     """Step all clocks together, as a bad time server does, and correct them later."""
     return _step(faults, ALL_NODES, SHARED_OFFSETS_MS, (2_000, 8_000))
+
+
+def minority_clocks(faults: FaultSchedule) -> ActiveFault:
+    """Restart a majority of some partition's owners with one wrong time, cut off from a majority of the members.
+
+    The cluster must be at rest. Most clocks stay correct, so the error is not recorded as an excuse for the checkers.
+    """
+    simulation, random = faults.simulation, faults.random
+    placement = simulation.nodes[min(simulation.nodes)].node.placement
+    assert placement is not None
+    owners, offset_ms = random.choice(placement.readers), random.choice(MINORITY_OFFSETS_MS)
+    names = sorted(map(placement.name_of, random.sample(owners, majority_of(owners))))
+    if 2 * len(names) >= len(placement.members):
+        raise FaultSkipped
+    links = between(names, sorted(simulation.disks.keys() - names))
+
+    def restart(clock_offset_ms: int) -> None:
+        for name in names:
+            simulation.kill(name)
+            simulation.clock_skew_ms[name] = clock_offset_ms
+            faults.up(name)
+
+    def end() -> None:
+        simulation.network.cut -= links
+        restart(0)
+
+    simulation.network.cut |= links
+    restart(offset_ms)
+    return ActiveFault(f"{', '.join(names)} by {offset_ms} ms", MINORITY_MS, end)
 
 
 def undetectable_errors(faults: FaultSchedule) -> list[ClockError]:

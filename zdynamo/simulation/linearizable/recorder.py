@@ -37,6 +37,7 @@ class Recorder:
 
     def __init__(self, simulation: Simulation) -> None:
         self.calls: list[RecordedCall] = []
+        self.watched_at: dict[bytes, float] = {}  # By the value of a put with a revision, when its read returned.
         self._simulation = simulation
         self._ticks = count(1)
 
@@ -62,6 +63,8 @@ class Recorder:
         )
         if isinstance(request, Get | Delete):
             return operation
+        if isinstance(request, Mutate) and request.revision != ANY_VERSION:
+            return self._watched_put(operation, self.watched_at[request.value], tolerance)
         if isinstance(request, Mutate) and request.expires_ms:
             after = by = float(request.expires_ms - START_WALL_MS)
         elif request.ttl_ms > 0:
@@ -71,6 +74,14 @@ class Recorder:
         else:
             return operation
         return replace(operation, expires_after=after - tolerance(after), expires_by=by + tolerance(inf))
+
+    def _watched_put(self, put: Operation, watched_at: float, tolerance: ClockTolerance) -> Operation:
+        """Describe a put that copies the expiry of a read, and may fail although the version is unchanged."""
+        if put.outcome == "condition_failed":
+            return replace(put, outcome="not_applied")
+        # Reaping resets the revision of an absent key, but not within the clock skew of its deletion.
+        is_remembered = put.returned - watched_at < self._simulation.limits.clock_skew_ms and not tolerance(inf)
+        return replace(put, keeps_expiry=True, unchanged_since=watched_at if put.if_version or is_remembered else None)
 
 
 def _arguments(request: DataRequest) -> dict[str, Any]:
@@ -91,7 +102,8 @@ def _arguments(request: DataRequest) -> dict[str, Any]:
 def _answer(outcome: Outcome) -> dict[str, Any]:
     match outcome:
         case messages.Found(context=context, siblings=siblings):
-            return {"result": _value(siblings[-1]), "version": version_in(context)}
+            expires_at = expires_ms - START_WALL_MS if (expires_ms := siblings[-1].expires_ms) else None
+            return {"result": _value(siblings[-1]), "version": version_in(context), "expires_at": expires_at}
         case messages.Absent(context=context):
             return {"version": version_in(context)}
         case messages.Done(context=context, changed=changed):

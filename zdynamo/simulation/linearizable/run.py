@@ -1,6 +1,7 @@
 """A seeded run of a linearizable bucket. It is short and has few partitions, so that thousands of seeds are cheap."""
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from random import Random
 
@@ -19,9 +20,9 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import RegisterObserver, all_vote, no_registers
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.checks.trace import Line, format_trace
-from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
+from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS, MINORITY_MS, expiry_tolerance_ms, minority_clocks
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS
-from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.faults.schedule import FaultSchedule, FaultSkipped
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.linearizable.administrator import Administrator
 from zdynamo.simulation.linearizable.workload import BUCKET, KEYS, LinearizablePlan, LinearizableWorkload
@@ -36,6 +37,8 @@ KINDS_RATIO = 0.35  # Each run uses a random subset of the faults, so that some 
 EARLY_FAULTS_RATIO = 0.15  # The share of runs whose faults begin before the bucket is created.
 SLOW_GOSSIP_RATIO = 0.6  # These runs are cheaper, and their faults usually end before a node is marked down.
 SETTINGS_RATIO = 0.25
+LONG_TTL_MS = 600_000  # Outlasts the run, but not the error of a minority's clocks.
+MARGIN_MS = 1_000  # The sessions work this long before and after that error.
 UNAVAILABLE_MS = 3_000  # How long a run that has lost a majority keeps trying to read.
 CONVERGED: list[Audit] = [
     cluster_invariants.at_rest,
@@ -87,7 +90,7 @@ class LinearizableRun(Run):
         return replace(super().result(), history=self.history)
 
     def exercise(self) -> bool:
-        return self.work() and self.come_to_rest()
+        return self.work() and self.work_with_wrong_clocks() and self.come_to_rest()
 
     def check(self) -> Iterator[Violation]:
         self.history = self._recorded()
@@ -124,6 +127,23 @@ class LinearizableRun(Run):
         self._run_for(for_ms)
         self.faults.end_all()
         return self._until([self.workload.scripts.finished], CONVERGENCE_MS) and not self.violations
+
+    def work_with_wrong_clocks(self) -> bool:
+        """Run the workload again while a minority has wrong clocks, if a minority of the members can commit a write."""
+        simulation, workload = self.simulation, self.workload
+        is_large = len(simulation.disks) > 2 * (simulation.n // 2 + 1)
+        if MINORITY_CLOCKS not in self.plan.faults or not is_large or self._has_lost_majority:
+            return True
+        if not self._until([self.backup.finished, *CONVERGED], CONVERGENCE_MS):
+            return False
+        workload.plan = replace(workload.plan, ttls_ms=(LONG_TTL_MS,), ttl_ratio=0.5)
+        workload.begin(MINORITY_MS + 2 * MARGIN_MS, self.observer.cluster)
+        self._run_for(MARGIN_MS)
+        with suppress(FaultSkipped):
+            for_ms, end = self.faults.inject(MINORITY_CLOCKS, minority_clocks)
+            self._run_for(for_ms)
+            end()
+        return self._until([workload.scripts.finished], CONVERGENCE_MS) and not self.violations
 
     def come_to_rest(self) -> bool:
         """Read and delete every key, and wait until no register remains. Return True if all of this succeeds."""

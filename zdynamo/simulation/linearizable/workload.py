@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.client.api.leases import Lease, LockRequests
 from zdynamo.client.api.linearizable import make_append, make_compare_and_delete, make_compare_and_set, make_increment
@@ -22,6 +23,7 @@ from zdynamo.client.values import encode_value
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Found, KeysListed, ListKeys, Mutated
+from zdynamo.protocol.levels import REVISIONS_LEVEL
 from zdynamo.protocol.linearizable import version_context, version_in
 from zdynamo.simulation.clients import UnreliableDriver, connect
 from zdynamo.simulation.linearizable.recorder import RecordedCall, Recorder
@@ -34,7 +36,6 @@ COUNTER, LOG, LOCK = b"counter", b"log", b"lock"
 IDLE_KEYS = (b"idle-0", b"idle-1", b"idle-2")  # Used rarely and soon deleted, so that they are reaped and recreated.
 KEYS = (*HOT_KEYS, COUNTER, LOG, LOCK, *IDLE_KEYS)
 TTLS_MS = (50, 300, 1_500)
-TTL_RATIO = 0.15
 
 
 class LinearizablePlan(Struct, kw_only=True):
@@ -44,6 +45,8 @@ class LinearizablePlan(Struct, kw_only=True):
     sessions: int = 2  # of each client
     think_ms: int = 500  # twice the mean pause between two actions of a session
     deadlines_ms: tuple[int, ...] = (150, 400, 1_000)
+    ttls_ms: tuple[int, ...] = TTLS_MS  # of new values
+    ttl_ratio: float = 0.15  # the share of new values that expire
     is_ordinary: bool = False  # Use only the operations that an eventually consistent bucket also accepts.
 
 
@@ -111,6 +114,7 @@ class _Session:
         if not workload.plan.is_ordinary:
             self._actions |= {
                 self._update: 14,
+                self._watch: 6,
                 self._increment: 14,
                 self._append: 8,
                 self._touch: 3,
@@ -159,6 +163,29 @@ class _Session:
         )
         yield Pause(self._random.choice((0, 0, 100)))
         yield self._call(self._random.choices(requests, (5, 1, 2, 2, 1, 1))[0])
+
+    def _watch(self) -> Steps:
+        """Rewrite a key as the Redis gateway does, often after a change that leaves its version as it was."""
+        random, key = self._random, self._hot_key()
+        if any(disk.kept.level.active < REVISIONS_LEVEL for disk in self._simulation.disks.values()):
+            return
+        expiring = make_put(key, self._unique(), BUCKET, ttl_ms=TTLS_MS[1])
+        yield self._call(random.choice((expiring, make_delete(key, BUCKET))))
+        found = yield self._call(make_get(key, BUCKET))
+        if not isinstance(found, Found | Absent):
+            return
+        value, version = self._unique(), version_in(found.context) or 0
+        self._workload.recorder.watched_at[value[1]] = self._workload.recorder.now()
+        expires_ms = found.siblings[0].expires_ms if isinstance(found, Found) else 0
+        if random.random() < 0.5:
+            if version:
+                yield self._call(make_touch(key, BUCKET, ttl_ms=TTLS_MS[-1]))
+            else:
+                yield self._call(make_put(key, self._unique(), BUCKET))
+                yield self._call(make_delete(key, BUCKET))
+        put = make_compare_and_set(key, value, BUCKET, version=version)
+        yield self._call(replace(put, expires_ms=expires_ms, revision=found.revision))
+        yield self._call(make_get(key, BUCKET))
 
     def _increment(self) -> Steps:
         key = self._random.choices((COUNTER, self._hot_key()), (9, 1))[0]
@@ -214,7 +241,8 @@ class _Session:
         return self._random.choice(HOT_KEYS)
 
     def _ttl_ms(self) -> int | None:
-        return self._random.choice(TTLS_MS) if self._random.random() < TTL_RATIO else None
+        plan = self._workload.plan
+        return self._random.choice(plan.ttls_ms) if self._random.random() < plan.ttl_ratio else None
 
     def _unique(self) -> tuple[str, bytes]:
         return encode_value(f"v{next(self._workload.numbers)};")
