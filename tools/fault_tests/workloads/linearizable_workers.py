@@ -16,7 +16,7 @@ from fault_tests.experiment.history import LINEARIZABLE, LinearizableCall, Linea
 from fault_tests.experiment.plan import LinearizablePlan
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.workloads.clients import LoadClient, client_at
-from fault_tests.workloads.redis_workers import RedisWorker, wait_for_gateways
+from fault_tests.workloads.redis_workers import RedisWorker, targets_in, wait_for_gateways
 from fault_tests.workloads.workers import PacedWorker, running
 from zdynamo.client import Client
 from zdynamo.errors import ConditionFailed, LockLost, LockTimeout, RequestError
@@ -181,12 +181,15 @@ def linearizable_load(
             LinearizableWorker(number, stack.enter_context(closing(client)), recorder, plan, deadline_ms, seed)
             for number, client in enumerate(clients)
         ]
+        redis_workers = []
         if plan.redis_workers:
             wait_for_gateways(cluster)
-        redis_workers = [
-            stack.enter_context(closing(RedisWorker(number, cluster, recorder, plan, deadline_ms, seed)))
-            for number in range(plan.redis_workers)
-        ]
+            native = stack.enter_context(closing(client_at(cluster, names[0], deadline_ms)))
+            targets = targets_in(cluster, native.client)
+            redis_workers = [
+                stack.enter_context(closing(RedisWorker(number, targets, recorder, plan, deadline_ms, seed)))
+                for number in range(plan.redis_workers)
+            ]
         with running([*workers, *redis_workers]):
             yield
     read_linearizable_keys(plan, cluster, recorder, deadline_ms)
@@ -196,7 +199,7 @@ def read_linearizable_keys(plan: LinearizablePlan, cluster: ChaosCluster, record
     """Record the final value of every register and counter, including those of the Redis clients."""
     with closing(client_at(cluster, cluster.network.clients[0], deadline_ms)) as client:
         LinearizableWorker(0, client, recorder, plan, deadline_ms, 0).read_final_values()
-    if plan.redis_workers:
-        wait_for_gateways(cluster)
-        with closing(RedisWorker(0, cluster, recorder, plan, deadline_ms, 0)) as worker:
-            worker.read_final_values()
+        if plan.redis_workers:
+            wait_for_gateways(cluster)
+            with closing(RedisWorker(0, targets_in(cluster, client.client), recorder, plan, deadline_ms, 0)) as worker:
+                worker.read_final_values()

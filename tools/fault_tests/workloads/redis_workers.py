@@ -1,13 +1,14 @@
 """Load threads that use registers and counters through redis-py and the nodes' Redis gateways.
 
-The operations join the history of the linearizable workload. A command is never resent.
+A native client touches the same registers. The operations join the history of the linearizable workload. A Redis
+command is never resent.
 """
 
 import os
 import random
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from redis import Redis, RedisError, ResponseError
 from redis.backoff import NoBackoff
@@ -18,33 +19,41 @@ from fault_tests.experiment.history import REDIS, LinearizableCall, Recorder
 from fault_tests.experiment.plan import LinearizablePlan
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.workloads.workers import PacedWorker
+from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import HOST, ClusterFailed
+from zdynamo.errors import RequestError
+from zdynamo.redis.database.buckets import bucket_of
 from zdynamo.security.tokens import VARIABLE
-from zdynamo.simulation.checks.register_model import Action, Operation, Value
+from zdynamo.simulation.checks.register_model import Action, Operation
 
 READY_SECONDS = 120.0
 RECONNECTED = 0.02  # The share of commands that choose a new gateway. Otherwise all clients end up on the spared node.
-ROUND_TRIPS = 3  # The most timeouts in one step: connecting, the handshake and the command.
-INCREMENT_SCRIPT = "return redis.call('INCR', KEYS[1])"
+ROUND_TRIPS = 7  # The most timeouts in one step: connecting, the handshake and five commands.
+# No value expires during a run. The history claims half of each TTL, which leaves room for any clock fault.
+TTL_MS, TOUCH_MS = 100 * 86_400_000, 1_000 * 86_400_000
+INCR = "return redis.call('INCR', KEYS[1])"
 REGISTERS = [f"{REDIS}register-{number}" for number in range(8)]
 COUNTERS = [f"{REDIS}counter-{number}" for number in range(2)]
+
+Answer = dict[str, Any]  # The fields of an `Operation` that a reply determines.
+
+
+class Targets(NamedTuple):
+    """The ways to reach the keys."""
+
+    ports: Callable[[], list[int]]  # Returns the ports of the current gateways.
+    native: Client
 
 
 class RedisWorker(PacedWorker):
     """Runs and records one command at a time."""
 
     def __init__(
-        self,
-        number: int,
-        cluster: ChaosCluster,
-        recorder: Recorder,
-        plan: LinearizablePlan,
-        deadline_ms: int,
-        seed: int,
+        self, number: int, targets: Targets, recorder: Recorder, plan: LinearizablePlan, deadline_ms: int, seed: int
     ) -> None:
         rng = random.Random(f"{seed}/redis/{number}")
         super().__init__(f"redis-{number}", rng, plan.redis_workers / plan.redis_rate, ROUND_TRIPS * deadline_ms)
-        self._cluster = cluster
+        self._targets = targets
         self._recorder = recorder
         self._deadline_ms = deadline_ms
         self._redis: Any = None
@@ -53,19 +62,22 @@ class RedisWorker(PacedWorker):
     def step(self) -> None:
         if self._random.random() < RECONNECTED:
             self.close()
-        register, counter, roll = self._random.choice(REGISTERS), self._random.choice(COUNTERS), self._random.random()
-        if roll < 0.35:
-            self._read(self._random.choice([register, counter]))
-        elif roll < 0.6:
-            self._sequence += 1
-            value = f"<{self.name}.{self._sequence}>"
-            self._call(register, "put", lambda: None if self._redis.set(register, value) else "not set", value)
-        elif roll < 0.7:
-            self._call(register, "delete", lambda: self._redis.delete(register))
-        elif roll < 0.9:
-            self._call(counter, "increment", lambda: self._redis.incr(counter), 1)
-        else:
-            self._call(counter, "increment", lambda: self._redis.eval(INCREMENT_SCRIPT, 1, counter), 1)
+        register, counter = self._random.choice(REGISTERS), self._random.choice(COUNTERS)
+        actions: dict[Callable[[], object], int] = {
+            lambda: self._read(register): 20,
+            lambda: self._read(counter): 10,
+            lambda: self._set(register): 4,
+            lambda: self._set(register, ttl_ms=TTL_MS): 12,
+            lambda: self._set(register, keeps_expiry=True): 12,
+            lambda: self._touch(register): 10,
+            lambda: self._delete(register): 5,
+            lambda: self._watch(register): 4,
+            lambda: self._call(counter, "increment", lambda: {"result": self._redis.incr(counter)}, value=1): 15,
+            lambda: self._call(
+                counter, "increment", lambda: {"result": self._redis.eval(INCR, 1, counter)}, value=1
+            ): 8,
+        }
+        self._random.choices(list(actions), list(actions.values()))[0]()
 
     def read_final_values(self) -> None:
         """Read every register and counter, retrying failed reads."""
@@ -81,26 +93,70 @@ class RedisWorker(PacedWorker):
         self._redis = None
 
     def _read(self, key: str, *, is_final: bool = False) -> bool:
-        def get() -> Any:
-            text = self._redis.get(key)
-            return int(text) if text is not None and key in COUNTERS else text
+        def get() -> Answer:
+            text, ttl_ms = self._run_block(("GET", key), ("PTTL", key))
+            result = int(text) if text is not None and key in COUNTERS else text
+            return {"result": result, "expires_at": self._recorder.now_ms() + ttl_ms if ttl_ms > 0 else None}
 
         return self._call(key, "get", get, is_final=is_final)
 
+    def _set(self, key: str, *, ttl_ms: int | None = None, keeps_expiry: bool = False) -> bool:
+        value, expires_after = self._next_value(), ttl_ms and ttl_ms // 2
+
+        def put() -> Answer:
+            return {"result": None if self._redis.set(key, value, px=ttl_ms, keepttl=keeps_expiry) else "not set"}
+
+        return self._call(key, "put", put, value=value, expires_after=expires_after, keeps_expiry=keeps_expiry)
+
+    def _touch(self, key: str) -> None:
+        def touch() -> Answer:
+            return {"result": int(self._targets.native.touch(key, bucket=bucket_of(0), ttl_ms=TOUCH_MS))}
+
+        self._call(key, "touch", touch, expires_after=TOUCH_MS // 2)
+
+    def _delete(self, key: str) -> bool:
+        return self._call(key, "delete", lambda: {"result": self._redis.delete(key)})
+
+    def _watch(self, key: str) -> None:
+        """Watch a key that was just deleted, and set it in a block. Half of the time, create and delete it first."""
+        if not self._delete(key):
+            return
+        try:
+            self._redis.execute_command("WATCH", key)
+        except RedisError:
+            self.close()
+            return
+        watched_at_ms, value = self._recorder.now_ms(), self._next_value()
+
+        def put() -> Answer:
+            return {} if self._run_block(("SET", key, value)) else {"outcome": "not_applied"}
+
+        if self._random.random() < 0.5 or (self._set(key) and self._delete(key)):
+            self._call(key, "put", put, value=value, unchanged_since=watched_at_ms)
+
+    def _run_block(self, *commands: tuple[str, ...]) -> Any:
+        """Return the reply of EXEC. A pipeline of redis-py would use another connection than WATCH."""
+        connection, requests = self._redis.connection, [("MULTI",), *commands, ("EXEC",)]
+        connection.send_packed_command(connection.pack_commands(requests))
+        return [connection.read_response() for _ in requests][-1]
+
+    def _next_value(self) -> str:
+        self._sequence += 1
+        return f"<{self.name}.{self._sequence}>"
+
     def _call(
-        self, key: str, action: Action, send: Callable[[], Any], value: Value | None = None, *, is_final: bool = False
+        self, key: str, action: Action, send: Callable[[], Answer], *, is_final: bool = False, **fields: Any
     ) -> bool:
         """Run and record a command, and return True if it succeeded. After a failure, use another connection."""
-        called_ms, error_name, fields = self._recorder.now_ms(), "", dict[str, Any]()
+        called_ms, error_name = self._recorder.now_ms(), ""
         try:
             self._redis = self._redis or self._connect()
-            fields["result"] = send()
-        except RedisError as error:
-            is_refused = not self._redis or (isinstance(error, ResponseError) and not str(error).startswith("UNKNOWN"))
-            fields["outcome"] = "not_applied" if is_refused or action == "get" else "unknown"
-            error_name = type(error).__name__
+            fields |= send()
+        except (RedisError, RequestError) as error:
+            may_be_applied = self._redis and action != "get" and _may_be_applied(error)
+            fields["outcome"], error_name = "unknown" if may_be_applied else "not_applied", type(error).__name__
             self.close()
-        operation = Operation(key, action, called_ms, self._recorder.now_ms(), value=value, client=self.name, **fields)
+        operation = Operation(key, action, called_ms, self._recorder.now_ms(), client=self.name, **fields)
         self._recorder.add(LinearizableCall(operation, error_name, is_final))
         return not error_name
 
@@ -108,13 +164,23 @@ class RedisWorker(PacedWorker):
         """Connect to the gateway of a random node. Raises: RedisError."""
         return Redis(
             HOST,
-            self._random.choice(list(self._cluster.children)).redis_port,
+            self._random.choice(self._targets.ports()),
             password=os.environ.get(VARIABLE) or None,
             socket_timeout=self._deadline_ms / 1000,
             retry=Retry(NoBackoff(), 0),
             decode_responses=True,
             single_connection_client=True,  # Connects immediately, so a failure here has no effect on a key.
         )
+
+
+def _may_be_applied(error: RedisError | RequestError) -> bool:
+    if isinstance(error, RequestError):
+        return error.may_be_applied
+    return not isinstance(error, ResponseError) or str(error).startswith("UNKNOWN")
+
+
+def targets_in(cluster: ChaosCluster, native: Client) -> Targets:
+    return Targets(lambda: [child.redis_port for child in cluster.children], native)
 
 
 def wait_for_gateways(cluster: ChaosCluster) -> None:
