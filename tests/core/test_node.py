@@ -191,6 +191,7 @@ def test_a_client_of_another_cluster_is_rejected_and_logged() -> None:
 def test_the_node_description_includes_operator_notices(seen: object, notices: tuple[str, ...]) -> None:
     node = LoneNode(seen)  # type: ignore[arg-type]
     node.monotonic_ms += 250
+    node.confirm_clock()
 
     (description,) = responses(node.submit(DescribeNode(request_id(1), "")))
 

@@ -11,7 +11,7 @@ import pytest
 from support.clusters import eventually
 from support.lua import AT_LIMIT, ENDLESS, INCREMENT, call, in_uvloop, lua_process
 
-from zdynamo.redis.commands import Entry
+from zdynamo.redis.commands import DELETED, Entry
 from zdynamo.redis.replies import CommandError
 from zdynamo.redis.scripting.__main__ import OVERDUE
 from zdynamo.redis.scripting.process import LuaProcess
@@ -53,7 +53,7 @@ async def test_every_kind_of_entry_returns_unchanged_and_is_a_new_object_only_af
             touched, replies = await process.run(entry, [touch, read], 0)
             assert (touched, type(touched.value), replies) == (entry, type(entry.value), [1, 1])
             assert touched is not entry
-        assert await process.run(entries[0], [call("redis.call('DEL', KEYS[1])"), read], 0) == (None, [None, 0])
+        assert await process.run(entries[0], [call("redis.call('DEL', KEYS[1])"), read], 1) == (DELETED, [None, 0])
 
 
 @in_uvloop
