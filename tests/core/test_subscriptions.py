@@ -2,11 +2,11 @@
 
 import pytest
 from support.nodes import WALL_MS, LoneNode, layout_changing, put, request_id, responses, view
-from support.owners import BUCKET, Owners
+from support.owners import BUCKET, KEY, Owners
 
 from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.subscriptions import DIRTY_BYTES_MAX, DIRTY_KEYS_MAX, LAPSE_MS, RESPONSE_INTERVAL_MS
+from zdynamo.core.subscriptions import DIRTY_BYTES_MAX, DIRTY_KEYS_MAX, LAPSE_MS, RESPONSE_INTERVAL_MS, WAIT_MS_MAX
 from zdynamo.core.turn import Incoming, Turn
 from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused
 
@@ -127,6 +127,21 @@ def test_a_touch_of_a_register_is_reported():
     owners.advance(RESPONSE_INTERVAL_MS, "b")
 
     assert owners.response(waiting).keys == (b"k",)
+
+
+@pytest.mark.parametrize(("operation", "keys"), [("delete", ()), ("touch", (b"k",))])
+def test_dropping_a_register_is_reported_only_if_it_has_a_value(operation, keys):
+    owners = Owners()
+    owners.run(owners.put("a", b"x"), "abc")
+    owners.run(owners.mutate("a", operation), "abc")
+    owners.send("b", poll(bucket=BUCKET))
+    owners.advance(RESPONSE_INTERVAL_MS, "b")
+    waiting = owners.send("b", poll(sequence=1, bucket=BUCKET))
+
+    owners.nodes["b"].replica.drop(KEY)
+    owners.advance(WAIT_MS_MAX, "b")
+
+    assert owners.response(waiting).keys == keys
 
 
 def test_a_lost_response_causes_a_gap(node):

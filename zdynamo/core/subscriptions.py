@@ -234,8 +234,11 @@ class Subscriptions(Service):
 
 
 def _is_rewrite(before: Record, after: Record) -> bool:
-    """Return True if a register keeps its value and expiry. Reads cause such writes, and must not wake a watch."""
-    if not stamp_of(after):
+    """Return True if a register keeps its value and expiry, or a deleted one is reaped. Neither may wake a watch.
+
+    Reads cause such writes. A read during reaping also stores the register again, so reaping would never finish.
+    """
+    if not stamp_of(after if after.siblings else before):
         return False
     try:
         old, new = register_in(before), register_in(after)
