@@ -14,6 +14,7 @@ from benchmarks.consensus import linearizable as consensus
 from benchmarks.failures.availability import SETTLING_SECONDS, FailureTable
 from benchmarks.failures.clusters import SLOW_MS
 from benchmarks.failures.load import DEADLINE_SECONDS
+from benchmarks.rebalance.throttle import Result as ThrottleResult
 from benchmarks.redis_gateway.failover import Comparison as FailoverComparison
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
@@ -66,6 +67,13 @@ clients. `async` is `AsyncClient` and `blocking` is `Client`; both are compared 
 with a minimal Redis client. `linearizable` uses a linearizable bucket. `redis` and `http` use one gateway with one
 connection per request, and are compared with etcd's gRPC and JSON interfaces. `+context` and `+ttl` add that argument
 to each put, `+token` uses a cluster key, and `+watch` keeps a watch open on another key."""
+THROTTLE = """`tools/bench.py throttle` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends
+gets and puts of random keys at half of its maximum rate, regardless of the responses. Latencies are in milliseconds and
+count from the intended send time. The undisturbed figures, measured before and after the work, are in parentheses."""
+THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recovery to its end. A wave lasts from the
+expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
+removed."""
+WORK = {"refill": "Refill of a lost disk", "expiry": "Wave of expiries"}
 LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in flight from one minimal client. Increments
 use {in_flight} connections, and a compare-and-swap loop on etcd. The write gap is the longest interval between
 acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts). Ratios
@@ -106,7 +114,7 @@ TABLES = {
     ),
 }
 # In the order of the page.
-SECTIONS = ("availability", "sites", "peers", "linearizable", "watch", "failover", "redis", *TABLES)
+SECTIONS = ("availability", "sites", "throttle", "peers", "linearizable", "watch", "failover", "redis", *TABLES)
 GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
 PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
 
@@ -126,17 +134,18 @@ class Section(Struct, omit_defaults=True):
     idle_connections: IdleResult | None = None
     availability: FailureTable | None = None
     sites: SiteLatencies | None = None
+    throttle: ThrottleResult | None = None
 
     @property
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.failover or self.idle_connections
-        result = comparison or self.availability or self.sites
+        result = comparison or self.availability or self.sites or self.throttle
         return result.holds if result else all(all(row.values()) for row in self.figures.values())
 
     def method(self, stated_environment: str = "") -> str:
         """Describe the measurement, omitting the environment if the page has already stated the same one."""
         environment = "" if self.environment == stated_environment else f" ({self.environment})"
-        if self.watch or self.sites:
+        if self.watch or self.sites or self.throttle:
             return f"Figures are from one run{environment}."
         if self.rounds == 1:
             return f"Figures are from one run of {self.seconds:g} s{environment}."
@@ -156,6 +165,8 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
             blocks += _availability(section.availability)
         elif section.sites:
             blocks += _sites(section.sites)
+        elif section.throttle:
+            blocks += _throttle(section.throttle)
         elif section.comparison:
             blocks += _comparison(section.comparison)
         elif section.linearizable:
@@ -201,6 +212,18 @@ def _sites(result: SiteLatencies) -> Iterator[str]:
     yield SITES_METHOD.format(version=result.etcd_version)
     yield SITES_REFILL.format(seconds=result.refill_s, keys=result.keys)
     yield from (f"Error: {problem}." for problem in result.problems)
+
+
+def _throttle(result: ThrottleResult) -> Iterator[str]:
+    yield from ("## Background work under load", THROTTLE.format(keys=result.keys))
+    rows = []
+    for row in result.results:
+        pairs = (row.p50_ms, row.undisturbed_p50_ms), (row.p99_ms, row.undisturbed_p99_ms)
+        latencies = (f"{format_cell(during)} ({format_cell(undisturbed)})" for during, undisturbed in pairs)
+        rows.append([WORK[row.work], *map(format_cell, (row.keys, row.ops_s, row.idle_s, row.loaded_s)), *latencies])
+    yield _table(["Work", "Keys", "Requests/s", "Seconds when idle", "Seconds under load", "p50", "p99"], rows)
+    yield THROTTLE_METHOD
+    yield from (f"Error in {problem}." for problem in result.problems)
 
 
 def _comparison(comparison: Comparison) -> Iterator[str]:

@@ -36,6 +36,7 @@ from benchmarks import ceiling, throughput
 from benchmarks.consensus import linearizable
 from benchmarks.failures import availability
 from benchmarks.page import GENERATED, SECTIONS, Figures, Section, write_page
+from benchmarks.rebalance import throttle
 from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
 from benchmarks.watches import watch
 from benchmarks.wide_area import sites
@@ -148,6 +149,8 @@ def measure_section(name: str, options: Options) -> Section:
         return Section(environment, faults.rounds, faults.seconds, availability=availability.run(faults))
     if name == "sites":
         return Section(environment, 1, options.seconds, sites=sites.run(sites.Options(etcd=etcd)))
+    if name == "throttle":
+        return Section(environment, 1, options.seconds, throttle=throttle.run(throttle.Options()))
     if name == "linearizable":
         chosen = linearizable.Options(seconds=options.seconds, rounds=options.rounds, etcd=etcd)
         return Section(environment, options.rounds, options.seconds, linearizable=linearizable.run(chosen))

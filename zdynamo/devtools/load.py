@@ -1,4 +1,4 @@
-"""A single-threaded load generator that routes requests with the client's code, but never retries them.
+"""A single-threaded, closed-loop load generator that routes requests with the client's code, but never retries them.
 
 Each iteration batches its requests into one frame per node, unless the values are large. Unsuccessful responses are
 counted as errors by kind. A request without a response counts as an error after its deadline.
@@ -9,7 +9,7 @@ import random
 import selectors
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 
 import zmq
@@ -83,7 +83,7 @@ class PendingRequest(Struct):
 
 
 class LoadGenerator(AbstractContextManager["LoadGenerator"]):
-    """Measures puts, gets and counter increments at a fixed concurrency or rate, one measurement at a time."""
+    """Measures puts, gets and counter increments at a fixed concurrency, one measurement at a time."""
 
     def __init__(
         self,
@@ -156,34 +156,14 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         while self._pending:
             now = self._exchange()
         elapsed, succeeded = (seconds, in_time) if seconds else (now - started, len(self.latencies))
-        return self._summarize(op, in_flight, succeeded / elapsed, issued)
-
-    def measure_at_rate(self, op: str, rate: float, is_done: Callable[[], bool]) -> Measurement:
-        """Start `rate` requests per second in an open loop. Latencies count from the intended send time."""
-        self.latencies, self._errors = [], Counter()
-        issued = 0
-        started = now = expired_at = time.perf_counter()
-        while not is_done():
-            while (due := started + issued / rate) <= now:
-                self._idle = [self._clients[issued % len(self._clients)]]
-                self._issue(op, 1, due)
-                issued += 1
-            now = self._exchange(due - now)
-            if now > expired_at + POLL_SECONDS:
-                self._expire(expired_at := now)
-        while self._pending:
-            now = self._exchange()
-        return self._summarize(op, 0, len(self.latencies) / (now - started), issued)
-
-    def _summarize(self, op: str, in_flight: int, ops_s: float, requests: int) -> Measurement:
         latencies = sorted(self.latencies) or [0.0]
         return Measurement(
             op=op,
             in_flight=in_flight,
-            ops_s=round(ops_s, 1),
+            ops_s=round(succeeded / elapsed, 1),
             p50_ms=round(latencies[len(latencies) // 2] * 1000, 3),
             p99_ms=round(latencies[int(len(latencies) * 0.99)] * 1000, 3),
-            requests=requests,
+            requests=issued,
             errors=dict(self._errors),
         )
 
@@ -220,7 +200,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
             else:
                 self._outbox[link].append(message)
 
-    def _exchange(self, wait_s: float = POLL_SECONDS) -> float:
+    def _exchange(self) -> float:
         """Send the queued requests, then wait for responses and process them. Return the time after processing."""
         for link, batch in self._outbox.items():
             for start in range(0, len(batch), self._requests_per_frame):
@@ -228,11 +208,11 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         # Sending can consume the signal on a socket's descriptor, so check those sockets before waiting.
         ready = [link for link in self._outbox if is_readable(self._dealers[link])]
         self._outbox.clear()
-        ready += [key.data for key, _ in self._selector.select(0 if ready else wait_s)]
+        ready += [key.data for key, _ in self._selector.select(0 if ready else POLL_SECONDS)]
         for link in ready:
             self._receive(self._dealers[link])
         now = time.perf_counter()
-        if not ready and wait_s >= POLL_SECONDS:
+        if not ready:
             self._expire(now)
         return now
 

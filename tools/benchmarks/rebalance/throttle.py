@@ -1,7 +1,8 @@
 """Measure how fast background work completes under steady client load, and how much it delays the clients.
 
-Three RocksDB nodes store the keys. The tool measures their maximum rate of gets and puts in equal shares, and then
-sends half of that rate regardless of the responses (an open loop). Latencies count from the intended send time.
+Three RocksDB nodes store the keys. The tool measures the maximum rate of one AsyncClient, with gets and puts in equal
+shares, and then sends half of that rate regardless of the responses. Latencies are in milliseconds, and
+count from the intended send time.
 
   refill  One node loses its disk and recovers, first without clients and then under load.
   expiry  A wave of keys expires at the same time. Only the seconds in which nodes remove them are measured.
@@ -13,26 +14,31 @@ more than tripled, or the refill fell below a quarter of its idle speed.
     tools/bench.py throttle --work refill --keys 200000 --json
 """
 
+import asyncio
 import gc
+import random
+import selectors
 import shutil
 import time
-from collections.abc import Callable, Sequence
-from itertools import pairwise
-from threading import Event
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager
+from itertools import count, pairwise
 from typing import Annotated, Literal
 
-from harness.background import background_thread
-from harness.cluster import KillableCluster, description_of, has_recovered, kill, wait_until
-from harness.large_data import large_cluster, put_expiring, start_and_count
-from harness.measurement import Keys, load_generator, measure_without_errors, percentile
+from harness.cluster import KillableCluster, description_of, kill
+from harness.large_data import key_name, large_cluster, put_expiring, start_and_count
+from harness.measurement import Keys, percentile
 from harness.output import show_rows
 from harness.runner import CheckedResult
 from msgspec import Struct
 
 from benchmarks.rebalance.impact import TIMEOUT_SECONDS
+from zdynamo import AsyncClient
 from zdynamo.console import note
-from zdynamo.devtools.load import LoadGenerator
+from zdynamo.devtools.load import BUCKET
 from zdynamo.devtools.local_cluster import ClusterFailed
+from zdynamo.errors import RequestError
 
 Work = Literal["refill", "expiry"]
 Counters = list[dict[str, int]]  # Of each node.
@@ -41,6 +47,9 @@ IN_FLIGHT = 256  # While the maximum rate is measured.
 SLOWDOWN_MAX = 3.0
 SPEED_SHARE_MIN = 0.25
 POLL_SECONDS = 0.5
+SETTLING_SECONDS = 1.0  # Of load before a measurement.
+PUTS_PER_S_MIN = 10_000  # The wave is scheduled to leave time for storing its keys at this rate.
+VALUE = random.Random(0).randbytes(100)
 
 
 class Options(Struct):
@@ -48,14 +57,15 @@ class Options(Struct):
     keys: Keys = 1_000_000
     expiring: Annotated[int, "number of keys in the wave"] = 100_000
     load: Annotated[float, "client rate, as a share of the maximum"] = 0.5
-    seconds: Annotated[float, "duration of each undisturbed measurement"] = 5.0
+    seconds: Annotated[float, "duration of each undisturbed measurement"] = 10.0
 
 
 class Row(Struct):
     """One kind of background work, and the latency of the clients without and during it."""
 
     work: Work
-    keys: int
+    keys: int  # Copied or expired.
+    ops_s: float  # The rate of the clients.
     idle_s: float | None  # The duration without clients, if it was measured.
     loaded_s: float
     undisturbed_p50_ms: float
@@ -66,8 +76,6 @@ class Row(Struct):
 
 class Result(CheckedResult):
     keys: int
-    maximum_ops_s: float = 0.0
-    ops_s: float = 0.0  # The rate of the clients.
     results: list[Row] = []
 
 
@@ -79,95 +87,145 @@ class Poll(Struct):
     counters: Counters
 
 
-class Clients:
-    """Steady load on a cluster."""
+class Load:
+    """Gets and puts of random keys in equal shares, through one `AsyncClient`."""
 
-    def __init__(self, cluster: KillableCluster, load: LoadGenerator, result: Result) -> None:
-        self._cluster, self._load, self._result = cluster, load, result
-        self.polls: list[Poll] = []  # Of the latest run.
+    def __init__(self, cluster: KillableCluster, client: AsyncClient, keys: int) -> None:
+        self.rate = 0.0  # Requests per second.
+        self.errors: Counter[str] = Counter()
+        self.latencies: list[float] = []  # In seconds, in order of completion.
+        self._cluster, self._client, self._keys = cluster, client, keys
+        self._random = random.Random(1)
 
-    def run_for(self, seconds: float) -> list[float]:
+    async def measure_maximum(self, seconds: float) -> float:
+        """Return the requests per second that a closed loop achieves."""
+
+        async def repeat(end_s: float) -> None:
+            while (now_s := time.monotonic()) < end_s:
+                await self._request(now_s)
+
+        await asyncio.gather(*(repeat(time.monotonic() + seconds) for _ in range(IN_FLIGHT)))
+        return len(self.latencies) / seconds
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Send `rate` requests per second during the block."""
+
+        async def send() -> None:
+            start_s = time.monotonic()
+            for number in count():
+                due_s = start_s + number / self.rate
+                if (remaining_s := due_s - time.monotonic()) > 0 or number % IN_FLIGHT == 0:
+                    await asyncio.sleep(remaining_s)
+                tasks.create_task(self._request(due_s))
+
+        async with asyncio.TaskGroup() as tasks:
+            sender = tasks.create_task(send())
+            yield
+            sender.cancel()
+
+    async def observe_for(self, seconds: float) -> list[float]:
+        """Return the latencies of the requests that complete in the next `seconds`."""
         end_s = time.monotonic() + seconds
-        return self.run_until(lambda _: time.monotonic() >= end_s)
+        return self.between(await self.observe_until(lambda _: time.monotonic() >= end_s))
 
-    def run_until(self, is_done: Callable[[Counters], bool]) -> list[float]:
-        """Send requests until the nodes' counters satisfy `is_done`, and return the latencies in seconds."""
-        self.polls, self._load.latencies, done = [], [], Event()
-        with background_thread(self._poll, is_done, done):
-            measurement = self._load.measure_at_rate("mixed", self._result.ops_s, done.is_set)
-        if not is_done(self.polls[-1].counters):
-            raise ClusterFailed(f"the background work did not complete within {TIMEOUT_SECONDS:.0f} s")
-        self._result.problems += [f"{count:,} requests failed: {kind}" for kind, count in measurement.errors.items()]
-        return self._load.latencies
+    async def observe_until(self, is_done: Callable[[Counters], bool], interval_s: float = POLL_SECONDS) -> list[Poll]:
+        """Poll the nodes until their counters satisfy `is_done`. Raises: ClusterFailed."""
+        polls: list[Poll] = []
+        while not polls or polls[-1].at_s < polls[0].at_s + TIMEOUT_SECONDS:
+            statuses = [await asyncio.to_thread(description_of, child) for child in self._cluster.children]
+            counters = [status.counters if status else {} for status in statuses]
+            polls.append(Poll(time.monotonic(), len(self.latencies), counters))
+            if is_done(counters):
+                return polls
+            await asyncio.sleep(interval_s)
+        raise ClusterFailed(f"the background work did not complete within {TIMEOUT_SECONDS:.0f} s")
 
-    def _poll(self, stop: Event, is_done: Callable[[Counters], bool], done: Event) -> None:
-        deadline_s = time.monotonic() + TIMEOUT_SECONDS
-        while not done.is_set():
-            counters = [status.counters if status else {} for status in map(description_of, self._cluster.children)]
-            self.polls.append(Poll(time.monotonic(), len(self._load.latencies), counters))
-            if is_done(counters) or time.monotonic() > deadline_s or stop.wait(POLL_SECONDS):
-                done.set()
+    def between(self, polls: Sequence[Poll]) -> list[float]:
+        return self.latencies[polls[0].completed : polls[-1].completed]
+
+    async def _request(self, due_s: float) -> None:
+        key = key_name(self._random.randrange(self._keys))
+        try:
+            if self._random.getrandbits(1):
+                await self._client.put(key, VALUE, bucket=BUCKET)
+            else:
+                await self._client.get(key, bucket=BUCKET)
+        except RequestError as error:
+            self.errors[type(error).__name__] += 1
+        self.latencies.append(time.monotonic() - due_s)
 
 
 def run(options: Options) -> Result:
-    """Measure each kind of work on one cluster. Raises: ClusterFailed, RequestError."""
+    """Measure each kind of work on a new cluster. Raises: ClusterFailed, RequestError."""
     result = Result(options.keys)
-    with large_cluster("throttle", keys=options.keys) as cluster:
-        start_and_count(cluster, options.keys)
-        with load_generator(cluster, options.keys) as load:
-            gc.freeze()  # A collection that visits every key name would be counted as the store's latency.
-            result.maximum_ops_s = measure_without_errors(load, "mixed", IN_FLIGHT, options.seconds).ops_s
-            result.ops_s = round(result.maximum_ops_s * options.load)
-            clients = Clients(cluster, load, result)
-            for work in options.work:
-                note(f"measuring {work} at {result.ops_s:,.0f} requests per second")
-                result.results.append((_refill if work == "refill" else _expiry)(cluster, clients, options))
-    for row in result.results:
-        if row.p99_ms > SLOWDOWN_MAX * row.undisturbed_p99_ms:
-            result.problems.append(f"{row.work}: the p99 rose {row.p99_ms / row.undisturbed_p99_ms:.1f} times")
-        if row.idle_s and row.idle_s / row.loaded_s < SPEED_SHARE_MIN:
-            result.problems.append(f"{row.work}: the speed fell to {row.idle_s / row.loaded_s:.0%} of the idle speed")
+    for work in options.work:
+        with large_cluster("throttle", keys=options.keys) as cluster:
+            start_and_count(cluster, options.keys)
+            gc.freeze()  # Long collections would be counted as the store's latency.
+            # The timeout of select has a resolution of a microsecond. That of epoll is rounded up to a millisecond.
+            with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
+                row, errors = runner.run(_measure(work, cluster, options))
+        result.results.append(row)
+        result.problems += [f"{work}: {number:,} requests failed with {kind}" for kind, number in errors.items()]
+        result.problems += missed_targets(row)
     return result
 
 
-def _refill(cluster: KillableCluster, clients: Clients, options: Options) -> Row:
-    _replace_disk(cluster)
-    idle_s = wait_until(lambda: _has_recovered_after_pause(cluster), TIMEOUT_SECONDS)
-    undisturbed = clients.run_for(options.seconds)
-    _replace_disk(cluster)
-    during = clients.run_until(lambda counters: counters[-1].get("partitions.recovering") == 0)
-    loaded_s = clients.polls[-1].at_s - clients.polls[0].at_s
-    undisturbed += clients.run_for(options.seconds)
-    return Row("refill", options.keys, idle_s, loaded_s, *_percentiles(undisturbed, during))
+def missed_targets(row: Row) -> Iterator[str]:
+    if row.p99_ms > SLOWDOWN_MAX * row.undisturbed_p99_ms:
+        yield f"{row.work}: the p99 rose to {row.p99_ms / row.undisturbed_p99_ms:.1f} times the undisturbed one"
+    if row.idle_s and row.idle_s / row.loaded_s < SPEED_SHARE_MIN:
+        yield f"{row.work}: the speed fell to {row.idle_s / row.loaded_s:.0%} of the idle speed"
 
 
-def _replace_disk(cluster: KillableCluster) -> None:
-    """Erase the last node, and return when it has begun to recover."""
+async def _measure(work: Work, cluster: KillableCluster, options: Options) -> tuple[Row, Counter[str]]:
+    async with AsyncClient(*cluster.addresses) as client:
+        load = Load(cluster, client, options.keys)
+        load.rate = options.load * await load.measure_maximum(options.seconds / 2)
+        note(f"measuring {work} at {load.rate:,.0f} requests per second")
+        return await (_refill if work == "refill" else _expiry)(cluster, load, options), load.errors
+
+
+async def _refill(cluster: KillableCluster, load: Load, options: Options) -> Row:
+    idle = await _replace_disk(cluster, load)
+    async with load.running():
+        await load.observe_for(SETTLING_SECONDS)
+        undisturbed = await load.observe_for(options.seconds)
+        loaded = await _replace_disk(cluster, load)
+        undisturbed += await load.observe_for(options.seconds)
+    latencies = _percentiles(undisturbed, load.between(loaded))
+    return Row("refill", options.keys, load.rate, _seconds(idle), _seconds(loaded), *latencies)
+
+
+async def _replace_disk(cluster: KillableCluster, load: Load) -> list[Poll]:
+    """Erase and restart the last node, and return the polls from the start of its recovery to the end."""
     victim = cluster.children[-1]
-    kill(victim)
-    shutil.rmtree(victim.data)
+    await asyncio.to_thread(kill, victim)
+    await asyncio.to_thread(shutil.rmtree, victim.data)
     cluster.restart(victim)
-    wait_until(lambda: "partitions.recovering" in getattr(description_of(victim), "counters", ()))
+    await load.observe_until(lambda counters: "partitions.recovering" in counters[-1], POLL_SECONDS / 10)
+    return await load.observe_until(lambda counters: counters[-1].get("partitions.recovering") == 0)
 
 
-def _has_recovered_after_pause(cluster: KillableCluster) -> bool:
-    time.sleep(POLL_SECONDS / 5)  # Frequent status requests would slow the node down.
-    return has_recovered(cluster.children[-1])
+async def _expiry(cluster: KillableCluster, load: Load, options: Options) -> Row:
+    expires_at_s = time.time() + options.seconds + SETTLING_SECONDS + options.expiring / PUTS_PER_S_MIN
+    await asyncio.to_thread(put_expiring, cluster, options.expiring, at_s=expires_at_s)
+    await asyncio.sleep(expires_at_s - options.seconds - SETTLING_SECONDS - time.time())
+    async with load.running():
+        await load.observe_for(SETTLING_SECONDS)
+        undisturbed = await load.observe_for(options.seconds - POLL_SECONDS)
+        polls = await load.observe_until(
+            lambda counters: all(each.get("tombstones.reaped", 0) >= options.expiring for each in counters)
+        )
+        undisturbed += await load.observe_for(options.seconds)
+    busy = (load.between(pair) for pair in pairwise(polls) if _removed(pair[0]) != _removed(pair[1]))
+    during = [latency for latencies in busy for latency in latencies]
+    return Row("expiry", options.expiring, load.rate, None, _seconds(polls), *_percentiles(undisturbed, during))
 
 
-def _expiry(cluster: KillableCluster, clients: Clients, options: Options) -> Row:
-    expires_at_s = time.time() + 2 * options.seconds + options.expiring / 10_000
-    put_expiring(cluster, options.expiring, at_s=expires_at_s)
-    time.sleep(max(0.0, expires_at_s - options.seconds - time.time()))
-    undisturbed = clients.run_for(expires_at_s - time.time())
-    latencies = clients.run_until(
-        lambda counters: all(each.get("tombstones.reaped", 0) >= options.expiring for each in counters)
-    )
-    polls = clients.polls
-    busy = [(before, after) for before, after in pairwise(polls) if _removed(before) != _removed(after)]
-    during = [latency for before, after in busy for latency in latencies[before.completed : after.completed]]
-    undisturbed += clients.run_for(options.seconds)
-    return Row("expiry", options.expiring, None, polls[-1].at_s - polls[0].at_s, *_percentiles(undisturbed, during))
+def _seconds(polls: list[Poll]) -> float:
+    return polls[-1].at_s - polls[0].at_s
 
 
 def _removed(poll: Poll) -> int:
@@ -180,6 +238,5 @@ def _percentiles(undisturbed: list[float], during: list[float]) -> tuple[float, 
 
 
 def show(result: Result) -> None:
-    print(f"{result.keys:,} keys; {result.ops_s:,.0f} of at most {result.maximum_ops_s:,.0f} requests per second")
-    columns = ("WORK", "KEYS", "IDLE S", "LOADED S", "USUAL P50 MS", "P50 MS", "USUAL P99 MS", "P99 MS")
+    columns = ("WORK", "KEYS", "OPS/S", "IDLE S", "LOADED S", "UNDISTURBED P50", "P50", "UNDISTURBED P99", "P99")
     show_rows(columns, result.results)
