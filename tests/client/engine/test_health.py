@@ -46,6 +46,7 @@ class Node:
         self.paused_until_ms = 0
         self.connects_in_ms = 0  # None if connecting fails.
         self.failure = None  # Builds the response to a request that needs other nodes from its ID.
+        self.recovering = 0  # Partitions.
         self.sees = {}  # The states other than "alive" in its topology.
 
     def isolate(self, *others):
@@ -123,7 +124,7 @@ class World:
             layout = replace(seen.layout, buckets=(ClusterBucket(Bucket("exact"), "linearizable"),))
             response = replace(seen, answered_by=address[6] * 16, level=self.level, layout=layout)
         elif isinstance(request, DescribeNode):
-            response = replace(NODE, request=id)
+            response = replace(NODE, request=id, counters={"partitions.recovering": node.recovering})
         else:
             at_ms += node.quorum_ms
             successes = {Get: Absent(id, b""), ListKeys: KeysListed(id, (), b"", False), Modify: Modified(id)}
@@ -544,6 +545,37 @@ def test_a_direct_read_needs_a_near_witness(distances_ms, witnesses):
         world.submit(GET)
 
     assert set(world.targets(GetDigest)) == witnesses
+
+
+def restart(world, address, *, recovering):
+    world.nodes[address].recovering = recovering
+    world._step(Disconnected(address))
+    world._step(Connected(address))
+
+
+def test_a_node_that_restarts_is_avoided_until_it_has_recovered():
+    world = World().warm_up()
+    restart(world, A, recovering=5)
+
+    world.load(for_ms=1_500, every_ms=250)
+    world.load(GET, for_ms=1_000, every_ms=250)
+    meanwhile = set(world.targets((Put, Get, GetDigest)))
+    world.nodes[A].recovering = 0
+    world.load(for_ms=1_500, every_ms=250)
+
+    assert (A in meanwhile, world.targets()[-1]) == (False, A)
+
+
+@pytest.mark.parametrize(("request_", "recovering"), [(replace(PUT, condition="absent"), [A]), (PUT, [A, B, C])])
+def test_a_recovering_node_is_used_if_it_must_be_or_all_recover(request_, recovering):
+    world = World().warm_up()
+    for address in recovering:
+        restart(world, address, recovering=5)
+    world.run(5)
+
+    world.submit(request_)
+
+    assert world.targets() == [A]
 
 
 def test_a_node_that_is_near_again_is_found_by_a_probe():

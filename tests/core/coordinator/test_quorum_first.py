@@ -6,7 +6,7 @@ from support.fallbacks import NodeOfFive
 from support.nodes import LoneNode, get, responses, sent
 from support.records import record
 
-from zdynamo.core.coordinator.get import HEDGE_MS
+from zdynamo.core.coordinator.get import HEDGE_MS, RECOVERING_MS
 from zdynamo.core.events import Effect, PeerUnreachable, Send, Tick
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Absent, Found
@@ -68,6 +68,41 @@ def test_the_third_owner_replaces_an_unresponsive_peer_and_later_reads_query_bot
 
     assert list(map(type, responses(effects))) == [Absent] * count
     assert len(start_gets(node)) == 2
+
+
+def node_with_recovering_peer(*peers: str) -> LoneNode:
+    node = LoneNode()
+    for peer, number in start_gets(node):
+        node.receive(peer, ReplicaFetched(number, peer not in peers, 0, b""))
+    return node
+
+
+def test_a_recovering_owner_is_not_queried_for_a_while() -> None:
+    node = node_with_recovering_peer("b")
+    queried = []
+
+    for after_ms in (1, 1, RECOVERING_MS):
+        node.monotonic_ms += after_ms
+        queried.append(sorted(peer for peer, _ in start_gets(node)))
+
+    assert queried == [["c"], ["c"], ["b", "c"]]
+
+
+def test_a_recovering_owner_is_queried_after_the_replica_timeout() -> None:
+    node = node_with_recovering_peer("b")
+    start_gets(node)
+    queried = []
+
+    for after_ms in (HEDGE_MS, NodeLimits().replica_timeout_ms - HEDGE_MS):
+        node.monotonic_ms += after_ms
+        queried.append([peer for peer, _ in queries(node.step(Tick()))])
+
+    assert queried == [[], ["b"]]
+
+
+def test_recovering_owners_are_queried_if_the_quorum_needs_them() -> None:
+    assert len(start_gets(node_with_recovering_peer("b", "c"))) == 2
+    assert len(start_gets(node_with_recovering_peer("b"), r=3)) == 2
 
 
 def test_the_third_owner_is_queried_before_a_fallback() -> None:

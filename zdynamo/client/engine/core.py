@@ -362,6 +362,7 @@ class ClientCore:
         outstanding, link.outstanding = link.outstanding, {}
         effects = self._polls.on_disconnected(link, now_ms)
         if was_up:
+            link.is_recovering = True  # The node may return without its data.
             effects += self._discovery.refresh(now_ms)
         for call in [self._calls[id] for id in outstanding]:
             if call.bound_to:

@@ -13,7 +13,7 @@ from zlib import crc32
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zdynamo.client.engine.health import NEAR_MS, nearest
+from zdynamo.client.engine.health import NEAR_MS, nearest, recovered
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.protocol.client import Absent, ClientAnswer, ClientRequest, Found, Get, GetDigest, Vote, WriteRequest
 from zdynamo.protocol.levels import DIRECT_READS_LEVEL
@@ -91,8 +91,8 @@ def begin_direct_read(routes: Routes, get: Get, primary: Link, in_flight: Collec
     if not others or len(others) + 1 != len(owners) or primary not in owners:
         return None
     witness = others[crc32(get.request) % len(others)]  # Varies, so that repeated gets find any stale replica.
-    if witness.distance_ms > NEAR_MS:
-        others = [link for link in nearest(owners) if link is not primary]
+    if witness.is_recovering or witness.distance_ms > NEAR_MS:
+        others = [link for link in recovered(nearest(owners)) if link is not primary]
         if not others:  # A coordinator reaches a distant replica as quickly, and can wait longer for it.
             return None
         witness = others[crc32(get.request) % len(others)]

@@ -9,6 +9,9 @@ Health only orders the nodes. Every connected node is used if no better one is l
     overtaken      Another node completed a call that this one had failed or delayed.
     healthy        None of the above.
 
+A healthy node may also be *recovering* lost data. It then needs more messages for each request, so it is avoided if
+another owner is as near. A node counts as recovering after a reconnection, until a probe shows otherwise.
+
 A node returns to health by answering probes, so that calls do not pay for finding out that it is still unhealthy.
 Probes also measure each node's distance: once at the start if the cluster has zones, and again after slow calls. They
 are sent only while the client is in use.
@@ -84,6 +87,7 @@ class NodeHealth(Struct, eq=False):
     is_unresponsive: bool = False
     is_slow: bool = False
     is_isolated: bool = False
+    is_recovering: bool = False
     sees_majority: bool = False  # The opposite of `is_isolated`, once the node has sent a topology.
     quorum_probe: ListKeys | None = None  # Set while the node is overtaken.
     overtaken_at_ms: int = NEVER_MS  # The time of the latest evidence.
@@ -215,6 +219,8 @@ class HealthMonitor:
 
     def on_probe_response(self, node: NodeHealth, response: ClientAnswer, now_ms: int) -> None:
         round_trip_ms = (now_ms - int.from_bytes(response.request[len(self._prefix) :], "big")) % PROBE_TIMES
+        if isinstance(response, NodeDescription):
+            node.is_recovering = response.counters.get("partitions.recovering", 0) > 0
         if isinstance(response, NodeDescription | Topology):
             # Waiting behind the client's own requests is not distance.
             node.on_round_trip(max(0, round_trip_ms - len(node.outstanding) // QUEUED_PER_MS), now_ms)
@@ -248,7 +254,7 @@ class HealthMonitor:
             return DescribeNode(b"", "")
         if node.is_isolated or (node.member and node.member not in LIVE_STATES):
             return DescribeCluster(b"", "")
-        if node.is_slow:
+        if node.is_slow or (node.is_recovering and not node.quorum_probe):
             return DescribeNode(b"", "")
         return node.quorum_probe and replace(node.quorum_probe, deadline_ms=self._prompt_ms())
 
@@ -283,6 +289,11 @@ def nearest(nodes: Sequence[Node]) -> Sequence[Node]:
     """Return the nodes that are about as near as the nearest, in their order."""
     limit_ms = _near_limit_ms(node.distance_ms for node in nodes)
     return [node for node in nodes if node.distance_ms <= limit_ms]
+
+
+def recovered(nodes: Sequence[Node]) -> Sequence[Node]:
+    """Return the nodes that are not recovering, or all of them if none is left."""
+    return [node for node in nodes if not node.is_recovering] or nodes
 
 
 def _near_limit_ms(distances_ms: Iterable[int]) -> int:

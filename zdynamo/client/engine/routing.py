@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from msgspec.structs import replace
 
-from zdynamo.client.engine.health import NEAR_MS, NEVER_MS, NodeHealth, Rank, nearest
+from zdynamo.client.engine.health import NEAR_MS, NEVER_MS, NodeHealth, Rank, nearest, recovered
 from zdynamo.client.engine.outcomes import NoNodeReached
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Modify, Mutate, Put, Topology
@@ -94,16 +94,16 @@ class Routes:
         """
         owners = owners or self.owners(request)
         healthy: list[Link] = []
-        has_far = False
+        has_worse = False
         for link in owners:
             if link.is_healthy and link not in tried:
                 healthy += (link,)
-                has_far = has_far or link.distance_ms > NEAR_MS
+                has_worse = has_worse or link.is_recovering or link.distance_ms > NEAR_MS
         if not healthy:
             return self._pick_any(request, owners, list(tried))
         if self._needs_first_owner(request):
             return healthy[0]
-        near = nearest(healthy) if has_far else healthy
+        near = recovered(nearest(healthy)) if has_worse else healthy
         if type(request) is Modify and request.is_repeatable:
             return near[0]
         if tried or type(request) is ListKeys:

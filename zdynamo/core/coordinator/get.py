@@ -8,7 +8,8 @@ After responding, a read *lingers* briefly for the remaining replicas. The merge
 that are behind (read repair).
 
 A busy coordinator queries only the R nearest owners at first, and the *spare* owners if one of those differs, fails or
-is slow. The choice rotates among equally near owners, so repeated reads of a key repair each of them.
+is slow. The choice rotates among equally near owners, so repeated reads of a key repair each of them. An owner
+that is recovering stays a spare, because each of its responses would split a batch and cause a repair.
 """
 
 from collections.abc import Callable
@@ -44,6 +45,7 @@ LINGERING_MAX = 1000  # Beyond this many lingering reads, a read repairs immedia
 HEALS_MAX = 256  # Maximum number of concurrent repair-only reads. Further ones are skipped.
 HEDGE_MS = 20  # How long a read waits beyond the round trip before it queries its spare owners.
 HEDGED_DEADLINE_MS_MIN = 5 * HEDGE_MS  # With less time remaining, a read queries all owners immediately.
+RECOVERING_MS = 1_000  # How long an owner stays a spare after a response has shown that it is recovering.
 NO_LOCAL_COPY = ReplicaFetched(0, False, 0, b"")
 
 
@@ -107,6 +109,7 @@ class Reads(Service):
         self._linger_ms = LINGER * self._limits.replica_timeout_ms
         self._lingering = 0  # Reads that have responded and still wait for replicas.
         self._healing = 0
+        self._recovering: dict[NodeId, int] = {}  # The peers to keep as spares, and until when.
         self._window_ends_at_ms = 0
         self._full_reads: float = 0  # How many more gets query all owners in the current one-second window.
         self.batcher: Batcher[Read] = Batcher(Read, self, self._pending, self._limits, self._peer_timeouts)
@@ -158,7 +161,8 @@ class Reads(Service):
             return effects + read.entry.reject(replicas)
         if read.entry.is_batchable and not read.expects_difference:
             replicas, read.spares = self._reserve_spares(read, replicas, now.monotonic_ms)
-        timeout_ms = HEDGE_MS if read.spares else self._limits.replica_timeout_ms
+        is_hedged = read.spares and read.spares[0] not in self._recovering
+        timeout_ms = HEDGE_MS if is_hedged else self._limits.replica_timeout_ms
         if read.spares and self._round_trips.far_ms:
             timeout_ms += self._round_trips.longest_ms(replicas)
         effects += self._query(read, replicas, now.monotonic_ms + timeout_ms, now)
@@ -228,15 +232,22 @@ class Reads(Service):
         is_full_read, self._full_reads = self._full_reads > 0, self._full_reads - len(read.entries)
         peers = read.placement.peers[read.entry.partition]
         is_healthy = peers and not self._peer_timeouts.lost and read.placement.suspects.isdisjoint(peers)
-        if is_full_read or not is_healthy or read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN:
+        if not is_healthy or read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN:
             return replicas, ()
         start, count = now_ms % len(peers), read.quorum.needed - 1  # The reads of one turn share their frames.
         rotated = peers[start:] + peers[:start]
+        recovering: Nodes = ()
+        if self._recovering:
+            self._recovering = {peer: until_ms for peer, until_ms in self._recovering.items() if until_ms > now_ms}
+            recovering = tuple(peer for peer in peers if peer in self._recovering)
+            rotated = tuple(peer for peer in rotated if peer not in recovering)
+        if len(rotated) < count or (is_full_read and not recovering):
+            return replicas, ()
         if self._round_trips.far_ms:
             rotated = self._round_trips.nearest_first(rotated)
             if read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN + 2 * self._round_trips.longest_ms(rotated):
                 return replicas, ()
-        return rotated[:count], rotated[count:]
+        return rotated[:count], rotated[count:] + recovering
 
     def _query(self, read: Read, replicas: Nodes, timeout_at_ms: int, now: Now) -> list[Effect]:
         """Count the local copy and send the request to the other replicas."""
@@ -264,6 +275,9 @@ class Reads(Service):
         encoded = local.record if message.same else message.record
         if message.settled and local.settled and message.round == local.round and encoded == local.record:
             return self.on_agreed(replica, read, placement, now)
+        is_recovering = not message.settled and replica in read.quorum.owners
+        if is_recovering and (encoded != local.record or not self._round_trips.far_ms):  # A match may save a far trip.
+            self._recovering[replica] = now.monotonic_ms + RECOVERING_MS
         if len(message.record) > LARGE_BYTES and self._is_over_budget(read):
             self._drop(read)
             return self.shed(read.entry)
