@@ -5,7 +5,15 @@ from random import Random
 
 import pytest
 
-from zdynamo.core.throttle import DEBT_MS_MAX, INTERVAL_MS, INTERVAL_MS_MAX, PAUSE_MS_MAX, RATE_RANGE, Throttle
+from zdynamo.core.throttle import (
+    DEBT_MS_MAX,
+    INTERVAL_MS,
+    INTERVAL_MS_MAX,
+    PAUSE_MS_MAX,
+    RATE_RANGE,
+    RESERVED_SHARE,
+    Throttle,
+)
 
 MIB = 2**20
 MOST = 32 * MIB
@@ -15,7 +23,7 @@ class Loop:
     """Closed-loop clients and unlimited background work on one node."""
 
     def __init__(self, *, clients: int = 10, usual_ms: int = 4, slowed_from: float = MOST / 4, works: bool = True):
-        self.throttle = Throttle(MOST)
+        self.throttle = self.budget = Throttle(MOST)
         self.clients = clients
         self.usual_ms = usual_ms
         self.slowed_from = slowed_from  # Bytes per second above which latency grows in proportion to the rate.
@@ -48,11 +56,11 @@ class Loop:
                 self.throttle.answered(round(took_ms), self.now_ms)
 
     def _work(self) -> None:
-        pause_ms = self.throttle.pause_ms(self.now_ms)
+        pause_ms = self.budget.pause_ms(self.now_ms)
         if pause_ms:
             self._rest_until_ms = self.now_ms + pause_ms
             return
-        self.throttle.spend(64 * 1024)
+        self.budget.spend(64 * 1024)
         self.moved += 64 * 1024
         self._moved_at = [*self._moved_at[-600:], (self.now_ms, 64 * 1024)]
 
@@ -150,6 +158,26 @@ def test_the_rate_never_falls_below_the_floor() -> None:
     loop.run(20_000)
 
     assert loop.moved >= 0.9 * MOST / RATE_RANGE * 20
+
+
+@pytest.mark.parametrize(("clients", "share"), [(0, 1), (10, RESERVED_SHARE)])
+def test_transfers_keep_their_reserved_share_and_stay_within_the_maximum(clients: int, share: float) -> None:
+    loop = Loop(clients=clients, slowed_from=MOST / 32)
+    transfers = loop.budget = loop.throttle.transfers
+
+    loop.run(1_500)
+
+    assert loop.rate(1_000) == pytest.approx(MOST * share, rel=0.05)
+    assert transfers.page_bytes(3_000, loop.now_ms) == pytest.approx(3_000 * share, abs=1)
+
+
+def test_other_work_yields_to_transfers_that_use_their_reserved_share() -> None:
+    throttle = Throttle(3 * MIB)
+    throttle.bytes_per_s = 3 * MIB / RATE_RANGE
+
+    throttle.transfers.spend(MIB // 8, is_sent=True)
+
+    assert (throttle.transfers.pause_ms(0), throttle.pause_ms(0)) == (125, 666)
 
 
 def test_the_rate_recovers_soon_after_clients_leave() -> None:

@@ -28,7 +28,7 @@ def transfers_of(node: NodeDescription) -> list[Transfer]:
 
 
 def throttle_of(node: NodeDescription) -> int | None:
-    """Return the bytes per second that the node currently allows background work, or None before release 0.4."""
+    """Return the bytes per second that the node currently allows its transfers, or None before release 0.4."""
     return node.counters.get("throttle.bytes_per_s")
 
 

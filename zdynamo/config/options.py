@@ -253,7 +253,8 @@ class LimitSettings(Section):
 
     background_bytes_per_s: Annotated[int, Meta(ge=1024)] = 32 * 2**20
     """Maximum bytes per second for partition transfers, hinted handoff and anti-entropy. Each record counts an
-    additional 512 bytes. While client latency is elevated, the node reduces the rate to as little as 1/64."""
+    additional 512 bytes. While client latency is elevated, the node reduces the rate to as little as 1/64, but to
+    no less than a third for the transfers of recovery and rebalancing."""
 
 
 class LogSettings(Section):

@@ -5,12 +5,15 @@ each short interval, the p99 client latency is compared with a baseline, measure
 its minimum rate. If the latency is clearly higher, the rate is halved; otherwise it is raised. High latency at the
 minimum rate has another cause and becomes the new baseline, so background work completes even on a node that is always
 busy.
+
+Recovery and rebalancing must complete in a known time, so their transfers have a reserved share of the maximum rate.
 """
 
 RECORD_BYTES = 512  # Fixed cost of a record, in addition to its size.
 SCAN_DISCOUNT = 8  # Inspecting this many records costs as much as moving one.
 SEND_DISCOUNT = 4  # Sending this many records in a transfer costs as much as receiving and merging one.
 RATE_RANGE = 64  # The minimum rate is the maximum rate divided by this.
+RESERVED_SHARE = 1 / 3  # Transfers may use this share of the maximum rate, whatever the latency.
 INTERVAL_MS = 200  # Normal length of a measurement interval.
 INTERVAL_MS_MAX = 1_000  # An interval ends after this long, however few responses it has.
 RESPONSES_MIN = (
@@ -33,6 +36,7 @@ class Throttle:
         self._rate_max = float(bytes_per_s_max)
         self._rate_min = self._rate_max / RATE_RANGE
         self.bytes_per_s = self._rate_max
+        self.transfers = TransferThrottle(self, bytes_per_s_max)
         self._baseline_ms: float | None = None  # The baseline p99 latency.
         self._latencies = [0] * (LATENCY_MS_MAX + 1)  # This interval's latency histogram, indexed by milliseconds.
         self._began_ms = 0  # Start of this interval.
@@ -106,6 +110,39 @@ class Throttle:
             self.bytes_per_s = min(self._rate_max, self.bytes_per_s * INCREASE_FACTOR)
         elif self._worked:
             self.bytes_per_s = max(self._rate_min, self.bytes_per_s / 2)
+
+
+class TransferThrottle:
+    """The rate limit of transfers and catch-up: the shared rate or the reserved one, whichever is higher.
+
+    Transfers also charge the shared rate, so other background work waits while they exceed it.
+    """
+
+    def __init__(self, shared: Throttle, bytes_per_s_max: int) -> None:
+        self._shared = shared
+        self._rate_max = bytes_per_s_max
+        self._reserved_rate = bytes_per_s_max * RESERVED_SHARE
+        self._debt = 0.0  # Bytes spent beyond the reserved rate since the shared rate last had capacity.
+        self._paid_at_ms = 0
+
+    def spend(self, size: int, *, is_sent: bool = False) -> None:
+        """Charge `size` bytes. Sending costs less of the shared rate, but both ends have the same reserved speed."""
+        self._shared.spend(size // SEND_DISCOUNT if is_sent else size)
+        self._debt += size
+
+    def pause_ms(self, now_ms: int) -> int:
+        """Return how long transfers must pause, or 0 if they may continue. Call again after the pause."""
+        shared_ms, paid = self._shared.pause_ms(now_ms), self._reserved_rate * (now_ms - self._paid_at_ms) / 1000
+        self._debt, self._paid_at_ms = max(0.0, self._debt - paid) if shared_ms else 0.0, now_ms
+        return min(shared_ms, int(self._debt * 1000 / self._reserved_rate))
+
+    def rate(self, now_ms: int) -> int:
+        """Return the bytes per second that transfers may use now."""
+        return max(self._shared.rate(now_ms), int(self._reserved_rate))
+
+    def page_bytes(self, bytes_max: int, now_ms: int) -> int:
+        """Scale the size of a page to the rate, because clients wait while a page is merged."""
+        return bytes_max * self.rate(now_ms) // self._rate_max
 
 
 def _p99(counts: list[int], total: int) -> int:

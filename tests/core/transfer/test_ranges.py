@@ -17,7 +17,7 @@ def scan(store, after=b"", birth=0):
 
 def transfer(source, receiver, page_records=100, range_records=4):
     """Return the records that a complete transfer sends, by key number."""
-    page_bytes, throttle, sent, after = page_records * (RECORD_BYTES + 20), Throttle(2**20), {}, b""
+    page_bytes, throttle, sent, after = page_records * (RECORD_BYTES + 20), Throttle(2**20).transfers, {}, b""
     while True:
         ranges = digest_ranges(scan(receiver, after, birth=1), page_bytes, range_records, throttle)
         page = read_page(scan(source, after, birth=2), ranges, page_bytes, throttle)
@@ -63,7 +63,7 @@ def test_large_records_are_compared_singly():
 
 
 def test_each_side_bounds_the_records_that_it_compares_in_one_step():
-    stored, throttle, page_bytes = scan(dict.fromkeys(range(100), b"same")), Throttle(2**20), 5 * RECORD_BYTES
+    stored, throttle, page_bytes = scan(dict.fromkeys(range(100), b"same")), Throttle(2**20).transfers, 5 * RECORD_BYTES
 
     few, many = (digest_ranges(stored, size, 1, throttle) for size in (page_bytes, 2**20))
     page = read_page(stored, many, page_bytes, throttle)

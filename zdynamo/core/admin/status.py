@@ -74,7 +74,7 @@ class Status(Service):
         return [Reply(client, description)]
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        rate = self._throttle.rate(now.monotonic_ms)
+        rate = self._throttle.transfers.rate(now.monotonic_ms)
         return self._pending.statistics() | {
             "reads.with_siblings": self.requests.siblings,
             "throttle.bytes_per_s": rate,

@@ -114,7 +114,9 @@ class CatchUp(Service):
         if message.layout != placement.layout or not is_source:
             return [Send(sender, RegisterPage(message.request))]
         stored = scan_buckets(self._store, number, self._buckets.register_buckets, message.after)
-        page = read_page(stored, message.ranges, min(message.bytes_max, self._limits.page_bytes), self._throttle)
+        page = read_page(
+            stored, message.ranges, min(message.bytes_max, self._limits.page_bytes), self._throttle.transfers
+        )
         state = self._partitions[number].round, self._votes.promised(number), self._votes.horizon_ms(number)
         return [Send(sender, RegisterPage(message.request, True, *state, *page))]
 
@@ -137,7 +139,7 @@ class CatchUp(Service):
         effects: list[Effect] = []
         window = max(COPIES_MIN, self._round_trips.window(placement.members))
         while self._queue and len(self._active) < window and self._votes.is_admitted(placement):
-            if pause_ms := self._throttle.pause_ms(now_ms):
+            if pause_ms := self._throttle.transfers.pause_ms(now_ms):
                 self._timer.by(now_ms + pause_ms)
                 break
             effects += self._request_page(self._queue.popleft(), placement, now)
@@ -169,9 +171,12 @@ class CatchUp(Service):
         self._pending.add(copy, self)
         self._response_times.on_request([source], RegisterPage, copy.number, now.monotonic_ms)
         self._active[number] = copy
-        after, page_bytes = copy.after.get(source, b""), self._limits.page_bytes // 2
+        after, page_bytes = (
+            copy.after.get(source, b""),
+            self._throttle.transfers.page_bytes(self._limits.page_bytes // 2, now.monotonic_ms),
+        )
         stored = scan_buckets(self._store, number, self._buckets.register_buckets, after)
-        ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle)
+        ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle.transfers)
         is_forced = number in self._forced
         return [
             Send(source, FetchRegisters(copy.number, placement.layout, number, after, is_forced, ranges, page_bytes))
@@ -227,7 +232,7 @@ class CatchUp(Service):
         self._votes.promise(number, page.promised)
         self._votes.raise_horizon(number, page.horizon_ms)
         for key, record in page.records:
-            self._throttle.spend(RECORD_BYTES + len(key) + len(record))
+            self._throttle.transfers.spend(RECORD_BYTES + len(key) + len(record))
             if not (is_in_partition(number, key) and is_storage_key(key, placement.partitions)):
                 return False
             if type(self._replica.merge(0, key, record, page.round)) is ReplicaRefused:

@@ -136,10 +136,10 @@ class PartitionTransfers(Service):
         effects = self.on_peer_round(sender, message.partition, message.round, placement)
         if message.layout != placement.layout:
             return [Send(sender, empty_page(message, placement))]
-        page = page_for(message, placement, self._replica, self._limits.page_bytes, self._throttle)
+        page = page_for(message, placement, self._replica, self._limits.page_bytes, self._throttle.transfers)
         if page is None:
             return effects
-        return [*effects, Send(sender, replace(page, rest_ms=self._throttle.pause_ms(now.monotonic_ms)))]
+        return [*effects, Send(sender, replace(page, rest_ms=self._throttle.transfers.pause_ms(now.monotonic_ms)))]
 
     def on_page(self, sender: NodeId, message: PartitionPage, placement: Placement, now: Now) -> list[Effect]:
         """Merge a page from a peer and request the next page."""
@@ -212,7 +212,7 @@ class PartitionTransfers(Service):
         for partition in [each for each in self._queue if each.number not in self._in_flight]:
             if len(self._in_flight) >= self._round_trips.window(placement.readers[partition.number]):
                 return effects
-            pause_ms = max(self._throttle.pause_ms(now_ms), self._paused_until_ms - now_ms)
+            pause_ms = max(self._throttle.transfers.pause_ms(now_ms), self._paused_until_ms - now_ms)
             if pause_ms or space == "none":
                 self._timer.by(now_ms + (RETRY_MS if space == "none" else pause_ms))
                 return effects
@@ -225,7 +225,7 @@ class PartitionTransfers(Service):
                 self._requeue(partition)
             elif partition.state not in ("comparing", "quarantined"):
                 self._move_quarantine(partition, placement)
-                self._timer.by(now_ms + self._throttle.pause_ms(now_ms))
+                self._timer.by(now_ms + self._throttle.transfers.pause_ms(now_ms))
                 return effects
             elif proven is not None:
                 effects += self._settle(partition, placement)
@@ -266,9 +266,10 @@ class PartitionTransfers(Service):
 
     def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> Effect:
         self._requests += 1
-        number, after, page_bytes = partition.number, partition.transfer_from(peer).after, self._limits.page_bytes
+        number, after = partition.number, partition.transfer_from(peer).after
+        page_bytes = self._throttle.transfers.page_bytes(self._limits.page_bytes, now.monotonic_ms)
         stored = self._store.scan(*partition_range(number, after))
-        ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle)
+        ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle.transfers)
         timeout_ms = self._response_times.timeout_ms([peer], PartitionPage, TIMEOUT_MS)
         self._response_times.on_request([peer], PartitionPage, self._requests, now.monotonic_ms)
         self._in_flight[number] = Request(self._requests, peer, now.monotonic_ms + timeout_ms)
@@ -344,7 +345,7 @@ class PartitionTransfers(Service):
             return
         batch = quarantine.pop_batch(partition)
         for key, stored in batch:
-            self._throttle.spend(RECORD_BYTES + len(stored))
+            self._throttle.transfers.spend(RECORD_BYTES + len(stored))
             if stored and partition.state == "restoring":
                 w = self._buckets.of_key(key).w
                 if not self._is_enough(partition, placement, w, is_stale=True):

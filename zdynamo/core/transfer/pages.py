@@ -8,7 +8,7 @@ from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES, Throttle
+from zdynamo.core.throttle import RECORD_BYTES, TransferThrottle
 from zdynamo.core.transfer.ranges import read_page
 from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, is_storage_key, partition_range
 from zdynamo.protocol.background import FetchPartition, PartitionPage
@@ -17,7 +17,7 @@ from zdynamo.protocol.peer import ReplicaRefused
 
 
 def page_for(
-    message: FetchPartition, placement: Placement, replica: Replica, page_bytes: int, throttle: Throttle
+    message: FetchPartition, placement: Placement, replica: Replica, page_bytes: int, throttle: TransferThrottle
 ) -> PartitionPage | None:
     """Return the requested page, or None if this node does not serve the partition or the cursor is invalid.
 
@@ -79,7 +79,7 @@ class PageMerger(Service):
         skipped: list[bytes] = []
         known = self._replica.copies([key for key, _ in page.records])
         for key, encoded in page.records:
-            self._throttle.spend(RECORD_BYTES + len(key) + len(encoded))
+            self._throttle.transfers.spend(RECORD_BYTES + len(key) + len(encoded))
             if not _is_next(key, page.partition, transfer, placement):
                 transfer.sure = transfer.durable = False
                 continue

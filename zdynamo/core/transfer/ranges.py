@@ -17,7 +17,7 @@ from xxhash import xxh3_64_intdigest
 
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT, SEND_DISCOUNT, Throttle
+from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT, TransferThrottle
 from zdynamo.protocol.background import RangeDigests
 
 RANGE_BYTES = 16 * 2**10  # A record that would exceed this begins the next range, so large ones are compared singly.
@@ -34,7 +34,9 @@ class Page(NamedTuple):
     reached: bytes  # The last key of the last range that was compared, or b"" if none was.
 
 
-def digest_ranges(stored: Iterable[Entry], page_bytes: int, range_records: int, throttle: Throttle) -> RangeDigests:
+def digest_ranges(
+    stored: Iterable[Entry], page_bytes: int, range_records: int, throttle: TransferThrottle
+) -> RangeDigests:
     """Return the digests of the first ranges of a scan of the receiver's store."""
     ranges: list[list[Entry]] = []
     size = range_start = 0
@@ -51,7 +53,7 @@ def digest_ranges(stored: Iterable[Entry], page_bytes: int, range_records: int, 
     return tuple((entries[-1][0], _digest(entries)) for entries in ranges)
 
 
-def read_page(stored: Iterable[Entry], ranges: RangeDigests, page_bytes: int, throttle: Throttle) -> Page:
+def read_page(stored: Iterable[Entry], ranges: RangeDigests, page_bytes: int, throttle: TransferThrottle) -> Page:
     """Return the first page of a scan of the source's store. A single record may exceed `page_bytes`.
 
     A page does not extend past the last of `ranges`, because the receiver may have the following records too.
@@ -73,7 +75,8 @@ def read_page(stored: Iterable[Entry], ranges: RangeDigests, page_bytes: int, th
             break
         records.append(_entry(key, copy))
         size += entry_size
-    throttle.spend(size // SEND_DISCOUNT + omitted_size // SCAN_DISCOUNT)
+    throttle.spend(size, is_sent=True)
+    throttle.spend(omitted_size // SCAN_DISCOUNT)
     return Page(tuple(records), key == OWN_KEYS, reached)
 
 

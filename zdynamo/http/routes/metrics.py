@@ -156,7 +156,7 @@ METRICS: dict[str, Metric] = {
     "transfers.remaining_ms": Metric(*REMAINING, {"kind": "copy"}, per=1000),
     "linearizable.remaining_ms": Metric(*REMAINING, {"kind": "catch_up"}, per=1000),
     "leftovers.remaining_ms": Metric(*REMAINING, {"kind": "cleanup"}, per=1000),
-    "throttle.bytes_per_s": Metric("throttle_bytes_per_second", "The current limit on background copying."),
+    "throttle.bytes_per_s": Metric("throttle_bytes_per_second", "The current limit on recovery and rebalancing."),
     "transfers.skipped": Metric("transfer_skipped_total", "Transferred records that could not be stored."),
     "leftovers.returned": Metric(*LEFT, {"outcome": "sent_to_owner"}),
     "leftovers.dropped": Metric(*LEFT, {"outcome": "dropped"}),
