@@ -1,6 +1,7 @@
 """Tombstones, expiring records, and single nodes that store them."""
 
 import xxhash
+from msgspec.structs import replace
 
 from support.nodes import PARTITIONS, WALL_MS, LoneNode, view
 from support.records import record_of, sibling
@@ -15,6 +16,7 @@ from zdynamo.storage.memory import MemoryStore
 
 EXPIRES_MS = WALL_MS + 60_000
 LIMITS = NodeLimits(reap_interval_ms=10_000)
+REAPING_SOON = NodeLimits(reap_interval_ms=500)
 
 
 VALUE = record_of(sibling(1))
@@ -89,3 +91,25 @@ def until_next_pass(node: LoneNode, at_most_ms: int = 60_000) -> list[Effect]:
         effects = node.step(Tick())
         if effects:
             return effects
+
+
+def sole_owner(store=None, *, limits=REAPING_SOON, **view_fields):
+    alone = replace(view(n=1, others="", layout="a"), **view_fields)
+    return LoneNode(alone, limits=limits, store=store)
+
+
+def run(node, for_ms):
+    """Advance time, and run each timer when it is due."""
+    end_ms = node.monotonic_ms + for_ms
+    while (due_ms := node.next_due_ms) is not None and due_ms <= end_ms:
+        advance_clocks(node, max(0, due_ms - node.monotonic_ms))
+        node.step(Tick())
+    advance_clocks(node, end_ms - node.monotonic_ms)
+
+
+def store_records(node, name, count, **fields):
+    keys = [storage_key(b"default", b"%s-%d" % (name, number), PARTITIONS) for number in range(count)]
+    for key in keys:
+        node.node.replica.merge(0, key, record_of(sibling(2, **fields)), node.node.replica.partitions.of(key).round)
+    node.store.commit()
+    return keys

@@ -57,6 +57,7 @@ def test_a_record_whose_last_write_is_dead_is_reaped_entirely(dead: bytes) -> No
     node = node_with((KEY, dead), buckets=LWW)
 
     ((_, ask), _) = sent(until_next_pass(node), ReapAsk)
+    node.confirm_clock()
     number = ask.request  # type: ignore[attr-defined]
     for message in (
         ReapHeld(number, PARTITION, 0, "", ()), RoundBegun(number, PARTITION, 1, ""),
@@ -84,7 +85,11 @@ def test_a_hidden_sibling_that_arrives_after_the_pass_is_rejected() -> None:
 def test_an_owner_confirms_a_dead_last_write_only_in_an_lww_bucket(dead: bytes) -> None:
     ask = ReapAsk(7, PARTITION, 1, 0, ((KEY, digest(dead)),))
 
-    answers = [node_with((KEY, dead), buckets=table).receive("b", ask) for table in (LWW, ())]
+    nodes = [node_with((KEY, dead), buckets=table) for table in (LWW, ())]
+    for node in nodes:
+        node.confirm_clock()
+
+    answers = [node.receive("b", ask) for node in nodes]
 
     assert answers == [
         [Send("b", ReapHeld(7, PARTITION, 0, "", ()))],

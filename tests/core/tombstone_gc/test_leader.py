@@ -33,12 +33,9 @@ from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.startup_check import LOST_DISK
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tombstone_gc.leader import PASSES_MAX, PAUSE_MS_MAX, SCANS_MAX, TIMEOUT_MS
-from zdynamo.core.tombstone_gc.participant import KEYS_MAX
+from zdynamo.core.tombstone_gc.pace import BYTES_MAX, ENTRIES_MAX, KEYS_PER_STEP_MAX
 from zdynamo.core.tombstone_gc.schedule import (
-    BYTES_MAX,
-    ENTRIES_MAX,
     KEYS_AFTER_FAILURE,
-    KEYS_PER_STEP_MAX,
     SCHEDULED_MAX,
     STEP_INTERVAL_MS,
 )
@@ -423,7 +420,7 @@ def test_a_sole_owner_reaps_alone_and_advances_its_rounds() -> None:
 
 
 def test_a_pass_is_bounded_in_records_and_the_next_follows_soon() -> None:
-    keys = keys_of(KEYS_MAX + 5)
+    keys = keys_of(KEYS_PER_STEP_MAX + 5)
     node = node_with(*((key, TOMBSTONE) for key in keys))
 
     number = proven(node)
@@ -431,7 +428,7 @@ def test_a_pass_is_bounded_in_records_and_the_next_follows_soon() -> None:
     ended_ms = node.monotonic_ms
     second = start_pass(node)
 
-    assert [item[0] for item in second.items] == keys[KEYS_MAX:]
+    assert [item[0] for item in second.items] == keys[KEYS_PER_STEP_MAX:]
     assert node.monotonic_ms - ended_ms < 50
 
 
@@ -628,14 +625,14 @@ def test_an_answer_about_another_partition_counts_for_no_pass() -> None:
 def test_keys_and_passes_in_progress_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "PARTITIONS", 256)
     node = node_with_tombstones(dead_in(PASSES_MAX * 2, each=2))
-    deep = node_with_tombstones(dead_in(16, each=KEYS_MAX))
+    deep = node_with_tombstones(dead_in(PASSES_MAX + 1, each=KEYS_PER_STEP_MAX))
 
     begun, of_deep = [], []
     for _ in range(50):
         begun += asks(node.step(Tick()))
         of_deep.append(sum(len(ask.items) for ask in asks(deep.step(Tick()))))
         advance_clocks(node, 20)
-        advance_clocks(deep, 20)
+        advance_clocks(deep, 50)
 
     assert len(begun) == len({ask.partition for ask in begun}) == PASSES_MAX
     assert sum(of_deep) == 2_048
@@ -692,7 +689,7 @@ def test_with_an_owner_down_each_step_scans_a_few_partitions_in_rotation(
 
 
 def test_a_step_scans_a_bounded_number_of_keys_and_then_pauses_in_proportion() -> None:
-    node = node_with_tombstones(dead_in(4, each=100))
+    node = node_with_tombstones(dead_in(4, each=25))
 
     found, pauses = [], []
     for _ in range(2):
@@ -702,21 +699,8 @@ def test_a_step_scans_a_bounded_number_of_keys_and_then_pauses_in_proportion() -
         pauses.append(due_ms - node.monotonic_ms)
         advance_clocks(node, pauses[-1])
 
-    assert found == [[100, 100, KEYS_PER_STEP_MAX - 200], [100]]
-    assert 25 <= pauses[0] <= 50
-
-
-def test_completed_passes_release_their_key_budget() -> None:
-    node = node_with_tombstones(dead_in(16, each=KEYS_MAX))
-    begun: list[ReapAsk] = []
-    for _ in range(200):
-        new = asks(node.step(Tick()))
-        node.receive("b", *(held_by(ask, blocked="is recovering") for ask in new))
-        begun += new
-        advance_clocks(node, 40)
-
-    assert {ask.partition for ask in begun} == set(range(16))
-    assert sum(len(ask.items) for ask in begun) == 16 * KEYS_MAX
+    assert found == [[25, 25, KEYS_PER_STEP_MAX - 50], [25]]
+    assert 10 <= pauses[0] <= 15
 
 
 def test_after_a_failed_pass_a_small_probe_precedes_a_full_pass() -> None:
@@ -738,7 +722,7 @@ def test_after_a_failed_pass_a_small_probe_precedes_a_full_pass() -> None:
 
 
 def test_a_slow_pass_delays_the_next_one() -> None:
-    node = node_with(*((key, TOMBSTONE) for key in keys_of(2 * KEYS_MAX + 5)))
+    node = node_with(*((key, TOMBSTONE) for key in keys_of(2 * KEYS_PER_STEP_MAX + 5)))
     rests = []
     for took_ms in (0, 100):
         ask = start_pass(node)
@@ -756,7 +740,7 @@ def test_a_slow_pass_delays_the_next_one() -> None:
 
 
 def test_the_delay_after_a_pass_is_at_most_one_second() -> None:
-    node = node_with(*((key, TOMBSTONE) for key in keys_of(KEYS_MAX + 5)))
+    node = node_with(*((key, TOMBSTONE) for key in keys_of(KEYS_PER_STEP_MAX + 5)))
     ask = start_pass(node)
     both_respond(node, held_by(ask))
     advance_clocks(node, TIMEOUT_MS - 1)

@@ -71,6 +71,7 @@ def test_an_owner_does_not_confirm_a_value_that_is_unexpired_by_its_clock() -> N
     answers = []
     for ahead_ms in (-1, 0):
         advance_clocks(node, EXPIRES_MS + LIMITS.clock_skew_ms + ahead_ms - node.wall_ms)
+        node.confirm_clock()
         answers.append(response_to(node, ask))
 
     assert answers == [ReapHeld(7, PARTITION, 0, "", (0,)), ReapHeld(7, PARTITION, 0, "", ())]
@@ -80,6 +81,7 @@ def test_an_expired_value_is_removed_only_when_it_is_past_its_expiry_here() -> N
     node = node_with((KEY, EXPIRING))
     item = (KEY, digest(EXPIRING))
     advance_clocks(node, EXPIRES_MS + LIMITS.clock_skew_ms - 1 - node.wall_ms)
+    node.confirm_clock()
     in_round(2, node)
 
     early = response_to(node, Reap(7, PARTITION, 1, 2, (item,)))
@@ -431,3 +433,14 @@ def test_a_stale_fallback_does_not_participate() -> None:
     effects = node.receive(node.others[0], ask_of(node, round=5))
 
     assert sent(effects, ReapHeld) == [(node.others[0], ReapHeld(7, node.partition, 5, "is recovering", ()))]
+
+
+def test_a_node_confirms_an_expiry_only_once_it_has_compared_its_clock() -> None:
+    node = node_with((KEY, EXPIRING))
+    advance_clocks(node, EXPIRES_MS + LIMITS.clock_skew_ms - node.wall_ms)
+    ask = ReapAsk(7, PARTITION, 1, 0, ((KEY, digest(EXPIRING)),))
+
+    before = response_to(node, ask)
+    node.confirm_clock()
+
+    assert (before.differs, response_to(node, ask).differs) == ((0,), ())

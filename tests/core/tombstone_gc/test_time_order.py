@@ -4,16 +4,13 @@ import pytest
 from msgspec.structs import replace
 from sortedcontainers import SortedSet
 from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, put, view
-from support.records import record_of, sibling
-from support.tombstones import advance_clocks, index_of
+from support.tombstones import index_of, run, sole_owner, store_records
 
-from zdynamo.core.events import Tick, ViewChanged
+from zdynamo.core.events import ViewChanged
 from zdynamo.core.records.register import Register, encode_register
 from zdynamo.core.replica.merkle import SLICE_RECORDS
 from zdynamo.core.replica.tombstones import BY_KEY, LOOKAHEAD_MS
-from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.keyspace import storage_key
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.simulation.disk import SimulatedStore
 
@@ -38,27 +35,6 @@ class CountingStore(SimulatedStore):
             self.steps += 1
             if (value := self._get(key)) is not None:
                 yield key, value
-
-
-def sole_owner(store, **view_fields):
-    alone = replace(view(n=1, others="", layout="a"), **view_fields)
-    return LoneNode(alone, limits=NodeLimits(reap_interval_ms=500), store=store)
-
-
-def run(node, for_ms):
-    end_ms = node.monotonic_ms + for_ms
-    while (due_ms := node.next_due_ms) is not None and due_ms <= end_ms:
-        advance_clocks(node, max(0, due_ms - node.monotonic_ms))
-        node.step(Tick())
-    advance_clocks(node, end_ms - node.monotonic_ms)
-
-
-def store_records(node, name, count, **fields):
-    keys = [storage_key(b"default", b"%s-%d" % (name, number), PARTITIONS) for number in range(count)]
-    for key in keys:
-        node.node.replica.merge(0, key, record_of(sibling(2, **fields)), node.node.replica.partitions.of(key).round)
-    node.store.commit()
-    return keys
 
 
 def expire(node, number):

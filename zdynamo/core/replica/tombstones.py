@@ -61,6 +61,7 @@ class Tombstones:
         count = store.get(COUNT_KEY)
         self.is_by_time = count is not None  # If true, new entries are queued. This never reverts.
         self.queued = int.from_bytes(count or b"", "big")
+        self.created = 0  # The number of records that have entered the index since the process started.
         self.by_key = set(first_entries(store, BY_KEY))  # Partitions that may have entries in key order.
         # Partitions that may have gained entries since the reaper cleared this set.
         self.dirty = {*self.by_key, *self._deleted.heads, *self._expiring.heads}
@@ -71,6 +72,7 @@ class Tombstones:
         new, possible = self._entry_of(key, after), self._possible_entries(key, before)
         if possible == {new} and after.siblings:
             return
+        self.created += possible == {None} and new is not None
         is_certain = len(before.siblings) <= 1 and len(after.siblings) <= 1  # If true, no lookup is needed.
         if partition_of_storage_key(key) in self.by_key:
             self._store.delete(BY_KEY + key)

@@ -26,8 +26,9 @@ from zdynamo.core.events import Effect, Now, Randomness, Send
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER, Timer
-from zdynamo.core.tombstone_gc.participant import BACKED_UP, KEYS_MAX, RECOVERING, Item, Participant
-from zdynamo.core.tombstone_gc.schedule import STEP_INTERVAL_MS, TombstoneSchedule, Work, dead_records
+from zdynamo.core.tombstone_gc.pace import Pace, Work
+from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING, Item, Participant
+from zdynamo.core.tombstone_gc.schedule import STEP_INTERVAL_MS, TombstoneSchedule, dead_records
 from zdynamo.core.tombstone_gc.stripping import Stripper
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import BeginRound, PassMessage, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
@@ -37,7 +38,6 @@ Heal = Callable[[bytes, int, Placement, Now], list[Effect]]  # Synchronizes all 
 Step = Literal["ask", "begin", "reap"]
 
 PASSES_MAX = 32  # Maximum number of concurrent passes.
-KEYS_IN_PROGRESS_MAX = 2_048  # Total for all passes.
 SCANS_MAX = 32  # Partitions scanned per step.
 KEYS_PER_MS = 10  # Paces the scans, because each dead key creates work for all owners.
 ENTRIES_PER_MS = 50
@@ -81,13 +81,14 @@ class Reaper(Service):
         self._number = random.getrandbits(48)
         self._scan_at_ms = 0  # The earliest time of the next scan.
         self._participant = Participant(context)
-        self._stripper = Stripper(self._replica, self._counters)
+        self._stripper = Stripper(context)
+        self._pace = Pace(context)
         self._handlers: Handlers = {
             ReapAsk: self._on_ask,
             ReapHeld: self._on_held,
             BeginRound: self._participant.begin_round,
             RoundBegun: self._on_round_begun,
-            Reap: self._participant.reap,
+            Reap: self._on_reap,
             Reaped: self._on_reaped,
         }
 
@@ -110,7 +111,7 @@ class Reaper(Service):
         return {"tombstones.waiting": index.queued if index.is_by_time else self._schedule.waiting}
 
     def in_progress(self) -> dict[str, int]:
-        return {"passes": len(self._passes), "keys in passes": self._keys_in_progress}
+        return {"passes": len(self._passes)}
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         if now.monotonic_ms >= self._stripper.due_ms:
@@ -127,6 +128,9 @@ class Reaper(Service):
             self._fail(late, f"{placement.names(sorted(late.waiting))} did not respond", placement, now)
         if now_ms < self._scan_at_ms:
             return []
+        if delay_ms := self._pace.delay_ms(now_ms):
+            self._scan_at_ms = now_ms + delay_ms
+            return []
         effects: list[Effect] = []
         work, scans = Work(), 0
         while scans < SCANS_MAX and not work.is_at_limit and not self._is_full:
@@ -136,6 +140,7 @@ class Reaper(Service):
             effects += self._begin_pass(partition, work, placement, now)
             scans += 1
         if scans:
+            self._pace.charge(work, copies=placement.view.constants.n)
             pause_ms = STEP_INTERVAL_MS + work.keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS
             self._scan_at_ms = max(self._scan_at_ms, now_ms + pause_ms)
         return effects
@@ -185,6 +190,10 @@ class Reaper(Service):
         current.rounds[sender] = message.round
         return [] if current.waiting else self._next_round(current, placement, now)
 
+    def _on_reap(self, sender: NodeId, message: Reap, placement: Placement, now: Now) -> list[Effect]:
+        self._stripper.on_reaped(now.monotonic_ms)
+        return self._participant.reap(sender, message, placement, now)
+
     def _on_reaped(self, sender: NodeId, message: Reaped, placement: Placement, now: Now) -> list[Effect]:
         current = self._expecting("reap", sender, message, placement, now)
         if current is None:
@@ -195,11 +204,7 @@ class Reaper(Service):
 
     @property
     def _is_full(self) -> bool:
-        return len(self._passes) >= PASSES_MAX or self._keys_in_progress > KEYS_IN_PROGRESS_MAX - KEYS_MAX
-
-    @property
-    def _keys_in_progress(self) -> int:
-        return sum(len(current.items) for current in self._passes.values())
+        return len(self._passes) >= PASSES_MAX
 
     def _begin_pass(self, partition: int, work: Work, placement: Placement, now: Now) -> list[Effect]:
         """Start purging the partition's next deleted or expired records, unless there are none or GC is blocked."""
@@ -289,6 +294,7 @@ class Reaper(Service):
         """End a tombstone GC pass by removing the local copy of each record that no other owner kept."""
         removed = tuple(item for index, item in enumerate(current.items) if index not in current.excluded)
         self._participant.remove(current.partition, removed)
+        self._stripper.on_reaped(now.monotonic_ms)
         reason = f"{len(current.excluded)} records changed during the pass" if current.excluded else ""
         return self._end(current, reason, placement, now)
 

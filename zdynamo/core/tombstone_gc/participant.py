@@ -19,7 +19,7 @@ from zdynamo.keyspace import is_in_partition
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
 
-KEYS_MAX = 256  # Keys per pass.
+KEYS_MAX = 256  # Keys accepted per pass. Release 0.3 sends this many.
 PASSES_MAX = 256  # Passes tracked per leader, far more than a leader runs concurrently.
 STALE = "has a stale replica"  # Each reason is phrased to follow a node's name.
 RECOVERING = "is recovering"
@@ -118,7 +118,8 @@ class Participant(Service):
         encoded = self._replica.fetch(key)
         if not encoded or xxhash.xxh3_64_intdigest(encoded) != digest:
             return False
-        return self._replica.is_dead(key, decode_stored(encoded), at_ms=self._replica.safe_wall_ms)
+        at_ms = self._clock.safe_wall_ms if self._clock.is_trusted else 0
+        return self._replica.is_dead(key, decode_stored(encoded), at_ms=at_ms)
 
     def _blocked_reason(self, sender: NodeId, message: BeginRound | Reap, placement: Placement) -> str:
         number = message.partition

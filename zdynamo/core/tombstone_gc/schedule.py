@@ -12,7 +12,8 @@ from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.core.tombstone_gc.participant import KEYS_MAX, Item
+from zdynamo.core.tombstone_gc.pace import BYTES_MAX, ENTRIES_MAX, KEYS_PER_STEP_MAX, Work
+from zdynamo.core.tombstone_gc.participant import Item
 
 SWEEP_INTERVAL_MS_MAX = 600_000  # Maximum interval between sweeps of a partition in which nothing has expired yet.
 OUTDATED_MAX = 256  # Outdated heap entries processed per call of `due`.
@@ -20,6 +21,8 @@ SPARE = 8  # Extra heap entries tolerated before the heap is rebuilt.
 SCHEDULED_MAX = 256  # Partitions with new entries that are scheduled per step.
 STEP_INTERVAL_MS = 5  # Interval between steps while work remains.
 FRESH_MS = 1_000  # Interval between checks for partitions with new entries.
+KEYS_AFTER_FAILURE = 8  # Keys per pass after a failure, which keeps retries cheap.
+PREFETCH_KEYS = 32
 
 
 class Sweep(Struct, kw_only=True):
@@ -161,25 +164,6 @@ class TombstoneSchedule:
             heapify(self._queue)
 
 
-ENTRIES_MAX = 1_024  # Index entries scanned per step.
-BYTES_MAX = 2**20  # Record bytes read per step. The last record may exceed it.
-KEYS_PER_STEP_MAX = 256  # Dead records collected per step, across all passes.
-KEYS_AFTER_FAILURE = 8  # Keys per pass after a failure, which keeps retries cheap.
-PREFETCH_KEYS = 32
-
-
-class Work(Struct):
-    """The index entries, bytes and keys that tombstone GC has processed in the current timer step."""
-
-    entries: int = 0
-    bytes: int = 0
-    keys: int = 0
-
-    @property
-    def is_at_limit(self) -> bool:
-        return self.entries >= ENTRIES_MAX or self.bytes >= BYTES_MAX or self.keys >= KEYS_PER_STEP_MAX
-
-
 def prefetched(replica: Replica, entries: Iterator[Entry], until_ms: int) -> Iterator[Entry]:
     """Yield index entries, and let the store read ahead the records of those that are due by `until_ms`."""
     while batch := list(islice(entries, PREFETCH_KEYS)):
@@ -195,7 +179,7 @@ def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, saf
     items: list[Item] = []
     if not sweep.after:
         sweep.begin()
-    keys_max = min(KEYS_AFTER_FAILURE if sweep.failed else KEYS_MAX, KEYS_PER_STEP_MAX - work.keys)
+    keys_max = min(KEYS_AFTER_FAILURE if sweep.failed else KEYS_PER_STEP_MAX, KEYS_PER_STEP_MAX - work.keys)
     entries_max = ENTRIES_MAX - work.entries
     scanned = 0
     entries = islice(replica.tombstones.entries(partition, sweep.after, until_ms=safe_wall_ms), entries_max)

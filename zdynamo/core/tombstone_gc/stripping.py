@@ -6,13 +6,14 @@ no proof: the version stays and still supersedes older ones, and a copy that `to
 Writing a delete instead would supersede that extended copy.
 """
 
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.records.record import strip_expired
 from zdynamo.core.records.register import stamp_of
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.core.tombstone_gc.schedule import Work, prefetched
+from zdynamo.core.tombstone_gc.pace import Pace, Work
+from zdynamo.core.tombstone_gc.schedule import prefetched
 from zdynamo.protocol.levels import STRIPPING_LEVEL
 
 SWEEP_MS = 2_000
@@ -22,13 +23,14 @@ ENTRIES_PER_MS = 20
 BYTES_PER_MS = 128 * 2**10
 
 
-class Stripper:
+class Stripper(Service):
     """Drops the bodies of expired values in bounded steps, whether or not this node owns their partitions."""
 
-    def __init__(self, replica: Replica, counters: dict[str, int]) -> None:
-        self._replica = replica
-        self._counters = counters
-        self._expiring = replica.tombstones.expiring
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
+        self._pace = Pace(context)
+        self._expiring = context.replica.tombstones.expiring
+        self._reaping_until_ms = 0  # Until this monotonic time, reaping counts as making progress.
         self._is_enabled = False
         self._step_at_ms = 0
         self._partitions: list[int] = []  # The rest of the current sweep. The last partition is in progress.
@@ -43,6 +45,10 @@ class Stripper:
     def on_view_changed(self, placement: Placement) -> None:
         self._is_enabled = placement.level >= STRIPPING_LEVEL
 
+    def on_reaped(self, now_ms: int) -> None:
+        """Leave a backlog to reaping while that makes progress. Stripping would double the work, and disturb passes."""
+        self._reaping_until_ms = now_ms + OVERDUE_MS
+
     def step(self, placement: Placement, now_ms: int) -> None:
         """Drop one batch of expired value bodies, unless no majority confirms the clock or the disk is full."""
         replica = self._replica
@@ -52,12 +58,18 @@ class Stripper:
         if not replica.clock.is_confirmed or replica.store.disk_space == "none":
             return
         is_urgent = placement.down or replica.store.disk_space == "little"
+        if not is_urgent and now_ms < self._reaping_until_ms:
+            return
         cutoff_ms = replica.safe_wall_ms - phase_ms - (0 if is_urgent else OVERDUE_MS)
         if not self._partitions:
             self._partitions = sorted(number for number, ends_ms in self._expiring.items() if ends_ms <= cutoff_ms)
+        if self._partitions and replica.store.disk_space == "enough" and (delay_ms := self._pace.delay_ms(now_ms)):
+            self._step_at_ms = now_ms + delay_ms
+            return
         work = Work()
         while self._partitions and not work.is_at_limit:
             self._sweep(self._partitions[-1], cutoff_ms, work)
+        self._pace.charge(work, copies=1)
         if self._partitions:
             rest_ms = work.keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS + work.bytes // BYTES_PER_MS
             self._step_at_ms = now_ms + rest_ms

@@ -24,7 +24,7 @@ from zdynamo.core.ring.ring import ring_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.core.timers import Timers
-from zdynamo.core.tombstone_gc.leader import KEYS_IN_PROGRESS_MAX, PASSES_MAX
+from zdynamo.core.tombstone_gc.leader import PASSES_MAX
 from zdynamo.keyspace import partition_of_storage_key, partition_range, split_storage_key, storage_key
 from zdynamo.protocol.internal import View
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -246,7 +246,6 @@ def _upper_bounds(limits: NodeLimits) -> dict[str, int]:
         "reads that linger": LINGERING_MAX + BATCH_OVERSHOOT,
         "reads to heal": HEALS_MAX,
         "passes": PASSES_MAX,
-        "keys in passes": KEYS_IN_PROGRESS_MAX,
         "hints for one target": limits.hint_count_max,
     }
 
