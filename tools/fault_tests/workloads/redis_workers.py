@@ -70,7 +70,7 @@ class RedisWorker(PacedWorker):
             lambda: self._set(register, ttl_ms=TTL_MS): 12,
             lambda: self._set(register, keeps_expiry=True): 12,
             lambda: self._touch(register): 10,
-            lambda: self._delete(register): 5,
+            lambda: self._delete_key(register): 5,
             lambda: self._watch(register): 4,
             lambda: self._call(counter, "increment", lambda: {"result": self._redis.incr(counter)}, value=1): 15,
             lambda: self._call(
@@ -114,12 +114,12 @@ class RedisWorker(PacedWorker):
 
         self._call(key, "touch", touch, expires_after=TOUCH_MS // 2)
 
-    def _delete(self, key: str) -> bool:
+    def _delete_key(self, key: str) -> bool:
         return self._call(key, "delete", lambda: {"result": self._redis.delete(key)})
 
     def _watch(self, key: str) -> None:
         """Watch a key that was just deleted, and set it in a block. Half of the time, create and delete it first."""
-        if not self._delete(key):
+        if not self._delete_key(key):
             return
         try:
             self._redis.execute_command("WATCH", key)
@@ -131,7 +131,7 @@ class RedisWorker(PacedWorker):
         def put() -> Answer:
             return {} if self._run_block(("SET", key, value)) else {"outcome": "not_applied"}
 
-        if self._random.random() < 0.5 or (self._set(key) and self._delete(key)):
+        if self._random.random() < 0.5 or (self._set(key) and self._delete_key(key)):
             self._call(key, "put", put, value=value, unchanged_since=watched_at_ms)
 
     def _run_block(self, *commands: tuple[str, ...]) -> Any:
