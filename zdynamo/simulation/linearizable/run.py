@@ -174,7 +174,8 @@ class LinearizableRun(Run):
             put = partial(make_put, stored=encode_value("restored;"), bucket=BUCKET)
             self._start_on_all_keys(lambda key: [make_get(key, BUCKET), put(key), make_get(key, BUCKET)])
             self._until([self.workload.scripts.finished], CONVERGENCE_MS)
-            self.violations += [*self.observer.violations, *_findings(earlier + self._recorded())]
+            later = self._recorded()
+            self.violations += [*self.observer.violations, *_findings(earlier + later), *_lowered(self.history, later)]
             self.coverage["restored writes verified"] += sum(_is_acknowledged_write(each) for each in earlier)
 
     def trace(self, key: Key | None) -> list[str]:
@@ -245,6 +246,14 @@ class LinearizableRun(Run):
 def _findings(history: list[Operation]) -> Iterator[Violation]:
     for finding in linearizability.check(history):
         yield Violation("linearizable", str(finding), (BUCKET, finding.key.encode()))
+
+
+def _lowered(original: list[Operation], restored: list[Operation]) -> Iterator[Violation]:
+    """Check that the restored cluster issues versions above all those of the original one, even after its backup."""
+    highest = max((each.version or 0 for each in original), default=0)
+    for write in restored:
+        if write.creates_version and write.version and write.version <= highest:
+            yield Violation("tokens-rise", f"the restored cluster issued version {write.version} after {highest}")
 
 
 def _is_acknowledged_write(operation: Operation) -> bool:
