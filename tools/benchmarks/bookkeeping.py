@@ -6,7 +6,8 @@ the local read, encoding, replication to two owners, their acknowledgements and 
 the record into its stored copy. Requests arrive in batches of 64, as under load.
 
 Message serialization, sockets, threads and disk I/O are excluded. Values have 100 bytes, keys have one sibling each,
-N=3, R=W=2. Each figure is the median of several rounds, in microseconds.
+N=3, R=W=2. The counter rows include decoding the records. Each figure is the median of several rounds, in
+microseconds.
 
     tools/bench.py bookkeeping
     tools/bench.py bookkeeping --rounds 31 --json
@@ -23,14 +24,27 @@ from typing import TypeVar
 from harness.measurement import Rounds
 from harness.output import show_rows
 from msgspec import Struct
+from msgspec.msgpack import encode
 
 from zdynamo.core.admin.request_metrics import RequestStatistics
 from zdynamo.core.events import Effect, Event, FromClients, FromPeer, Now, Send, ViewChanged
 from zdynamo.core.node import Node
 from zdynamo.core.records.context import encode_context
+from zdynamo.core.records.convergent import SLOT, Edit, increment, total_of
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.hybrid_clock import HybridClock
-from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, decode_record, encode_record, merge, write
+from zdynamo.core.records.record import (
+    EMPTY,
+    NOTHING_SEEN,
+    Record,
+    Sibling,
+    VersionVector,
+    decode_record,
+    decode_stored,
+    encode_record,
+    merge,
+    write,
+)
 from zdynamo.core.replica.merkle import MerkleTree, leaves_of
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.core.settings import NodeLimits
@@ -56,6 +70,7 @@ LEGACY_NAME = "count an answer for the pace"  # The JSON field of release 0.1.
 WALL_MS = 1_800_000_000_000
 KEYS = 256
 BATCH_SIZE = 64  # Messages per batch.
+COUNTER_SLOTS = (30, 100, 1_000)
 CLUSTER = "bookkeeping"
 NAMES = "abc"
 CLIENT = b"bookkeep"  # the first half of request ids
@@ -72,10 +87,12 @@ def show(result: dict[str, float]) -> None:
 def run(options: Options) -> dict[str, float]:
     """Return the median microseconds of each benchmark. The keys appear in JSON output and must not change."""
     records, nodes, rounds = _records(), _CorePair(), []
+    counters = {name: action for slots in COUNTER_SLOTS for name, action in _counter(slots).items()}
     gc.disable()
     for _ in range(options.rounds):
         gc.collect()
         rounds.append({name: _time_us(action) for name, action in records.items()} | nodes.measure_round())
+        rounds[-1] |= {name: _time_us(action, times=5) for name, action in counters.items()}
     gc.enable()
     medians = {name: round(median(figures[name] for figures in rounds), 3) for name in rounds[0]}
     return medians | {LEGACY_NAME: medians["count an answer for the throttle"]}
@@ -107,6 +124,25 @@ def _records() -> dict[str, Callable[[], object]]:
         "count an answer for the throttle": _throttle_update(),
         "count a request and its answer": _metrics_update(),
         "put: its versions alone": _put_versioning(encoded, newer),
+    }
+
+
+def _counter(slots: int) -> dict[str, Callable[[], object]]:
+    """Return the record work of an increment at its coordinator and at a replica, for a counter of this size."""
+    dots = tuple(((1 << 60) + actor, 10**6, 10**6) for actor in range(slots))
+    siblings = [Sibling(dot, WALL_MS << 16, 0, False, SLOT, encode((dot, 1)), _request(dot[0]) + b"s") for dot in dots]
+    stored = encode_record(Record(VersionVector(dots), tuple(siblings)))
+    edit = Edit(_request(0), lambda: (1 << 60, 10**6, 10**6 + 1), WALL_MS << 16, WALL_MS, WALL_MS)
+
+    def add() -> bytes:
+        record = increment(decode_stored(stored), edit, 1)
+        assert total_of(record, WALL_MS) == slots + 1
+        return encode_record(record)
+
+    sent = add()
+    return {
+        f"counter of {slots} slots: increment": add,
+        f"counter of {slots} slots: merge": lambda: merge(decode_stored(stored), decode_record(sent)),
     }
 
 
