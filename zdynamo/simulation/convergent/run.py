@@ -35,7 +35,7 @@ from zdynamo.simulation.convergent.workload import (
 )
 from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
-from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.run_base import CONVERGENCE_MS, FORMING_MS, REAPED_MS, SHORT_KINDS, Run, RunPlan
 from zdynamo.simulation.scripts import Scripts
@@ -56,7 +56,7 @@ LATE_REAPING_MS = 3_600_000  # Reaping notifies watches, which could hide missed
 LAGGING_RATIOS = (0, 0.2, 0.4)  # The share of replicated writes that arrive late, which makes updates concurrent.
 LAG_MS = (20, 500)
 BURST_ADDS = (24, 48)
-STRAGGLE_MS = (500, 2_000)
+STRAGGLER_RATIO, STRAGGLE_MS = 0.6, (500, 2_000)
 SHORT_TTL_MS = 3_000  # Longer than the increments of a short counter take.
 PARTITIONS = ("isolate", "halves", "bridge", "one-way")
 REPLICATION = (StoreReplica, StoreReplicas)
@@ -220,14 +220,12 @@ class ConvergentRun(Run):
         simulation.frame_filters.remove(lag_ms)
 
     def _burst(self) -> None:
-        """Add many members at once and then remove them, often while the frames of one owner arrive late."""
+        """Add many members at once and then remove them, often while the frames of the first owner arrive late."""
         simulation, random = self.simulation, self._random
-        if "delay" in self.plan.faults:
-            owners = owners_by_partition(simulation)[partition_of(BURST[0].encode(), BURST[1], simulation.partitions)]
-            self._straggler = (
-                random.choice(sorted(owners) or self.names),
-                simulation.time_ms + random.randint(*STRAGGLE_MS),
-            )
+        owners = owners_by_partition(simulation)[partition_of(BURST[0].encode(), BURST[1], simulation.partitions)]
+        if owners and "delay" in self.plan.faults and random.random() < STRAGGLER_RATIO:
+            name, end_ms = self._straggler = owners[0], simulation.time_ms + random.randint(*STRAGGLE_MS)
+            self.faults.log.append(FaultRecord("delay", f"frames from {name}", simulation.time_ms, end_ms))
         session, added = self._session("burst", is_careful=True), list[str]()
         for _ in range(random.randint(*BURST_ADDS)):
             self._scripts.start(session.add_member(BURST, added), self._driver)
