@@ -29,12 +29,18 @@ def send_to_each(http, operations, body=b"", **headers):
     ]
 
 
-def test_every_route_without_a_body_refuses_one(http):
-    operations = [each for each in OPERATIONS if not each.body]
+def test_every_write_without_a_body_refuses_one(http):
+    operations = [each for each in OPERATIONS if not each.body and each.method != "GET"]
 
     messages = send_to_each(http, operations, b'{"if_version": 1}', content_length="17")
 
     assert {message.partition(":")[0] for message in messages} == {"this request must not have a body"}
+
+
+def test_a_read_ignores_a_body_as_earlier_releases_did(http):
+    http.put(KEY, b"x")
+
+    assert http.ask("GET", KEY, b'{"sent by": "a generic client"}').body == b"x"
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,6 @@ WATCH = "/v1/buckets/{bucket}/watch"  # Not traced, because the trace of a strea
 # These headers restrict a write, as do all that start with `If-`. Ignoring one would write more than the client wants.
 RESTRICTIONS = frozenset(b"if range content-range zdynamo-context".split())
 VERSION_CONDITIONS = (b"zdynamo-context", b"if-match")
-BODY_HEADERS = frozenset((b"content-length", b"transfer-encoding"))
 UNENCODED = ("", "identity", "utf-8", "utf8")  # Some clients send their charset as the Content-Encoding.
 REPORT_EVERY_S = 1.0  # Minimum interval between logged tracebacks, per path.
 
@@ -78,7 +77,7 @@ class Resource(BaseRoute):
                 check_fresh(self._state.stalls.waited_ms(), request.deadline_ms or DEADLINE_MS)
             elif b"if-match" in request.header_names:  # A read may ignore the other conditions (RFC 9110, 13.1).
                 check_supported("If-Match", request, operation)
-            if not operation.body and (request.method not in READING or BODY_HEADERS & request.header_names):
+            if not operation.body and request.method not in READING:
                 await request.check_no_body()
             response = await operation.handler(request)
             if request.method == "GET":
