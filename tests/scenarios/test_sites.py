@@ -93,8 +93,16 @@ def submit_put(client, key, **options):
     return client.submit_put(key, 1, **options)
 
 
-def test_the_first_puts_of_a_new_client_take_one_round_trip_to_the_nearest_site():
-    Sites(3).check_latency(NEAREST_MS.get, put, keys=2)
+def test_a_new_client_prefers_its_own_site_before_the_other_sites_have_answered_its_probes():
+    sites = Sites(3)
+    sites.check_latency(NEAREST_MS.get, put, keys=1)
+    client = sites.sim.client(beside="c")
+    client.topology()
+    sites.sim.run(10)
+
+    sites.clients = {"C": client}
+
+    sites.check_latency(local, partial(put, w=1))
 
 
 @pytest.mark.slow

@@ -41,6 +41,7 @@ from zdynamo.protocol.cluster import MemberState
 
 NEVER_MS = -(2**62)  # The time of an event that has not happened.
 NEAR_MS = 10  # Smaller differences of distance are ignored, and faster calls prompt no measurement.
+PRESUMED_MS = 25  # The distance of a node in some zone until its first probe returns. Local nodes respond sooner.
 SLOW_MS = 500  # A longer round trip is a fault rather than a distance.
 DISTANCE_SAMPLES = 3  # The distance is the minimum of this many probes, which filters out queueing.
 PEAK_DECAY_PERCENT = 98  # The part of a peak latency that remains after each faster response.
@@ -96,7 +97,7 @@ class NodeHealth(Struct, eq=False):
     probed_at_ms: int = NEVER_MS
     owed_since_ms: int = NEVER_MS  # The time of the first of the probes that the node has yet to answer.
     round_trips_ms: tuple[int, ...] = ()  # Of the latest probes. Call latency would include the wait for a quorum.
-    distance_ms: int = 0  # Zero until it is measured.
+    distance_ms: int = 0  # Zero, or `PRESUMED_MS`, until it is measured.
     silent_at_ms: int = NEVER_MS  # When a call found the node silent, until it answers a probe.
     stall_ms: int = 0  # Added to the wait for a response, because the node has stalled and recovered.
     stalled_at_ms: int = NEVER_MS
@@ -207,6 +208,7 @@ class HealthMonitor:
         for node in nodes:
             is_new = node.up and not node.round_trips_ms and node.probed_at_ms == NEVER_MS
             if is_new and self._distance_budget.spend(calls, now_ms):
+                node.distance_ms = PRESUMED_MS
                 self._send(node, DescribeNode(b"", ""), now_ms)
 
     def request_view(self, node: NodeHealth, now_ms: int) -> None:
