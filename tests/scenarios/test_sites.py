@@ -81,6 +81,10 @@ def local(site):
     return 0
 
 
+def twice(site):
+    return 2 * NEAREST_MS[site]
+
+
 def put(client, key, **options):
     return client.put(key, 1, **options)
 
@@ -114,10 +118,11 @@ def test_ordinary_operations_take_the_fewest_round_trips(route):
     sites.check_latency(NEAREST_MS.get, get)
     sites.check_latency(NEAREST_MS.get, put)  # A blind overwrite.
     sites.check_latency(NEAREST_MS.get, lambda client, key: client.put_many({f"{key}-{at}": 1 for at in range(9)}))
-    sites.check_latency(NEAREST_MS.get, lambda client, key: client.counter_add(key, 1, bucket="counters"))
+    for latency_ms in (twice, NEAREST_MS.get):  # The increment that creates a counter reads first.
+        sites.check_latency(latency_ms, lambda client, key: client.counter_add(key, 1, bucket="counters"))
     sites.check_latency(local, partial(put, w=1))
     sites.check_latency(local, partial(get, r=1))
-    sites.check_latency(lambda site: 2 * NEAREST_MS[site], lambda client, key: client.delete(key))
+    sites.check_latency(twice, lambda client, key: client.delete(key))
 
 
 @pytest.mark.slow
