@@ -14,6 +14,7 @@ Run a benchmark. Use an otherwise idle machine.
   calls         function calls per request
   bookkeeping   CPU cost of versioning
   memory        memory and disk use per key
+  volume        a million keys or more, compared with etcd
   reclaim       time to free the disk space of deleted values
   balance       load balance of placement strategies
   scale         membership cost by cluster size
@@ -45,7 +46,7 @@ MODULES = [
     "consensus.locks", "watches.watch", "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
     "rebalance.throttle",
     "redis_gateway.failover", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
-    "wide_area.sites",
+    "wide_area.sites", "volume.volume",
 ]  # fmt: skip
 
 if __name__ == "__main__":

@@ -94,8 +94,9 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         named: str = "key",
         clients: int = 1,
         bucket: str = BUCKET,
+        among: int = 0,
     ) -> None:
-        """Connect to the nodes and generate `keys` key names with the prefix `named`.
+        """Connect to the nodes and generate `keys` key names with the prefix `named`, out of the first `among`.
 
         Each of the `clients` has separate connections and routing state, and an equal share of the requests in flight.
         """
@@ -103,8 +104,8 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         self._bucket = bucket
         self._value = os.urandom(value_bytes)
         self._requests_per_frame = max(1, FRAME_BYTES // (value_bytes + 1))
-        self.names = [f"{named}-{number:07}".encode() for number in range(keys)]
-        random.Random(0).shuffle(self.names)
+        numbers = random.Random(0).sample(range(among or keys), keys)
+        self.names = [f"{named}-{number:07}".encode() for number in numbers]
         partitions = len(topology.owners)
         self._keys = [(key, partition_of(bucket.encode(), key, partitions)) for key in self.names]
         address = next(member.record.addresses.client for member in topology.members if member.state == "alive")

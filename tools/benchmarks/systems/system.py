@@ -153,14 +153,15 @@ class Generator:
     def __init__(self, connect: Callable[[], Connection], puts: list[bytes], gets: list[bytes]) -> None:
         """`puts` and `gets` have one request per key."""
         self._connect = connect
-        mixed = [(gets if index % 2 else puts)[index] for index in range(KEYS)]
+        self._keys = len(puts)
+        mixed = [(gets if index % 2 else puts)[index] for index in range(len(puts))]
         self._requests = {"put": puts * 2, "get": gets * 2, "mixed": mixed * 2}  # Doubled so that slices wrap around.
         self._next = 0  # Each run continues with the next key, so that short runs also use all keys.
 
     def fill(self) -> None:
         """Write every key once. Raises: SystemFailed."""
         with closing(self._connect()) as connection:
-            if self._run([connection], Workload("put", FILL_IN_FLIGHT), inf, KEYS)[1]:
+            if self._run([connection], Workload("put", FILL_IN_FLIGHT), inf, self._keys)[1]:
                 raise SystemFailed(f"{type(connection).__name__} failed to store the initial keys")
 
     @contextmanager
@@ -184,7 +185,7 @@ class Generator:
                 while is_sending and idle:
                     connection, count = idle.popitem()
                     connection.send(requests[self._next : self._next + count], now)
-                    self._next = (self._next + count) % KEYS
+                    self._next = (self._next + count) % self._keys
                     sent += count
                 for connection, received in receive(selector):
                     now = time.perf_counter()
