@@ -53,16 +53,16 @@ class QueueingDisk(Disk):
         return super().read(key)
 
 
-def reader_of(disk, *, read_s=0.001, cached=()):
+def reader_of(disk, *, read_s=0.001):
     clock = count(step=read_s).__next__
-    return closing(Reader(disk, is_cached=cached.__contains__, damaged=StoreDamaged, clock=clock))
+    return closing(Reader(disk, damaged=StoreDamaged, clock=clock))
 
 
 def test_slow_reads_of_present_and_absent_keys_overlap_and_happen_once():
     values = {key: key.upper() for key in KEYS[::2]}
     disk = QueueingDisk(values)
-    with reader_of(disk, cached={b"cached"}) as reader:
-        reader.announce([*KEYS, b"cached", *KEYS])
+    with reader_of(disk) as reader:
+        reader.announced.append(KEYS * 2)
 
         assert [reader.get(key) for key in KEYS] == [values.get(key) for key in KEYS]
 
@@ -75,7 +75,7 @@ def test_slow_reads_of_present_and_absent_keys_overlap_and_happen_once():
 def test_reads_that_do_not_wait_for_the_disk_ignore_the_announced_keys(read_s, value):
     announced = iter(KEYS)
     with reader_of(Disk(dict.fromkeys(KEYS, value)), read_s=read_s) as reader:
-        reader.announce(announced)
+        reader.announced.append(announced)
 
         assert all(reader.get(key) == value for key in KEYS)
 
@@ -86,7 +86,7 @@ def test_large_values_are_prefetched_a_few_at_a_time():
     value = bytes(LARGE_BYTES - 1)
     disk = Disk(dict.fromkeys(KEYS, value))
     with reader_of(disk) as reader:
-        reader.announce(KEYS)
+        reader.announced.append(KEYS)
 
         ahead = [len(disk.reads) - number for number, key in enumerate(KEYS, 1) if reader.get(key)]
 
@@ -96,7 +96,7 @@ def test_large_values_are_prefetched_a_few_at_a_time():
 
 def test_a_failed_prefetch_is_an_error_and_not_an_absent_key():
     with reader_of(Disk({KEYS[5]: Exception("checksum mismatch")})) as reader:
-        reader.announce(KEYS)
+        reader.announced.append(KEYS)
         assert reader.get(KEYS[0]) is None
 
         with pytest.raises(StoreDamaged, match="checksum mismatch"):

@@ -6,6 +6,8 @@ A missing or superfluous key costs only time. The input has not been validated y
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from msgspec import Struct
+
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import BUCKET_BYTES_MAX, looks_like_storage_key, partition_of_storage_key, storage_key
 from zdynamo.protocol.client import ClientRequest, GetDigest
@@ -25,20 +27,27 @@ from zdynamo.protocol.request_types import KEYED_REQUESTS
 REQUESTS_WITH_KEY = KEYED_REQUESTS | {GetDigest}
 
 
-def keys_to_read(
-    frames: Sequence[Frame], requests: Sequence[tuple[bytes, list[ClientRequest]]], placement: Placement
-) -> Iterator[bytes]:
-    """Yield the storage keys that the node will probably read for this input, in that order."""
-    for frame in frames:
-        for message in frame.messages:
-            if isinstance(message, StoreReplica | FetchReplica | StoreHint | ReplayHint | Prepare | Accept):
-                yield from _valid([message.key], placement)
-            elif isinstance(message, StoreReplicas | FetchReplicas):
-                yield from _valid([entry.key for entry in message.group], placement)
-            elif isinstance(message, Forward):
-                yield from _owned([message.message], placement)
-    for _, batch in requests:
-        yield from _owned(batch, placement)
+class KeysToRead(Struct, gc=False):
+    """The storage keys that the node will probably read for some input, in that order.
+
+    Most turns never iterate over them, and creating this object costs much less than creating a generator.
+    """
+
+    frames: Sequence[Frame]
+    requests: Sequence[tuple[bytes, list[ClientRequest]]]
+    placement: Placement
+
+    def __iter__(self) -> Iterator[bytes]:
+        for frame in self.frames:
+            for message in frame.messages:
+                if isinstance(message, StoreReplica | FetchReplica | StoreHint | ReplayHint | Prepare | Accept):
+                    yield from _valid([message.key], self.placement)
+                elif isinstance(message, StoreReplicas | FetchReplicas):
+                    yield from _valid([entry.key for entry in message.group], self.placement)
+                elif isinstance(message, Forward):
+                    yield from _owned([message.message], self.placement)
+        for _, batch in self.requests:
+            yield from _owned(batch, self.placement)
 
 
 def _valid(keys: list[bytes], placement: Placement) -> Iterator[bytes]:

@@ -27,7 +27,7 @@ from zdynamo.core.events import (
 )
 from zdynamo.core.node import Node
 from zdynamo.core.peers.handshake import is_data_frame
-from zdynamo.core.prefetch import keys_to_read
+from zdynamo.core.prefetch import KeysToRead
 from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
@@ -92,7 +92,7 @@ class Turn:
         if len(incoming.frames) > 1:
             incoming.frames.sort(key=is_data_frame)
         if self._node.placement is not None:
-            self._node.store.prefetch(keys_to_read(incoming.frames, incoming.requests, self._node.placement))
+            self._node.store.prefetch(KeysToRead(incoming.frames, incoming.requests, self._node.placement))
         for frame in incoming.frames:
             effects += step(FromPeer(frame, incoming.waited_ms), now)
         if incoming.requests:

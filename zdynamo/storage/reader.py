@@ -14,6 +14,7 @@ from typing import cast
 from rocksdict import Rdict
 
 from zdynamo.errors import StoreDamaged
+from zdynamo.storage.row_cache import RowCache
 
 THREADS = 16  # Concurrent disk reads. The threads start when they are first needed.
 HANDOVER_S = 0.000_03  # The cost of reading one key on another thread.
@@ -23,59 +24,68 @@ FETCHED_BYTES_MAX = 2**22  # At this size, the threads start no further read. La
 
 
 class Reader:
-    """Reads committed values for one thread. Call `reset` at each commit."""
+    """Reads committed values for one thread, from the row cache or from RocksDB."""
 
     def __init__(
-        self,
-        database: Rdict,
-        *,
-        is_cached: Callable[[bytes], bool],
-        damaged: Callable[[Exception], StoreDamaged],
-        clock: Callable[[], float],
+        self, database: Rdict, *, damaged: Callable[[Exception], StoreDamaged], clock: Callable[[], float]
     ) -> None:
-        """Create a reader that prefetches no key that `is_cached`. `damaged` converts an error of RocksDB."""
+        """Create a reader. `damaged` converts an error of RocksDB, and `clock` returns seconds."""
         self._database = database
-        self._is_cached = is_cached
         self._damaged = damaged
         self._clock = clock
+        self._cache = RowCache()
         self._threads = ThreadPoolExecutor(THREADS, "read")
-        self._announced: list[Iterable[bytes]] = []
-        self.announce = self._announced.append
+        self.announced: list[Iterable[bytes]] = []  # Keys that will be read before the next commit.
         self._fetched: dict[bytes, bytes | None] = {}
         self._lost_s = 0.0
         self._was_slow = False  # The last read waited for the disk, so the next one lets heartbeats run.
 
     def get(self, key: bytes) -> bytes | None:
         """Return the committed value, or None. Raises StoreDamaged."""
+        value = self._cache.get(key)
+        if value is not None:
+            return value
         if key in self._fetched:
-            return self._fetched[key]
-        began_s = self._clock()
-        try:
-            value = _get_without_gil(self._database, key) if self._was_slow else self._database.get(key)
-        except Exception as error:  # rocksdict raises nothing narrower.
-            raise self._damaged(error) from None
-        lost_s = self._clock() - began_s - HANDOVER_S
-        self._was_slow = lost_s > LOST_S_MAX
-        if lost_s < 0 or len(value or b"") < LARGE_BYTES:
-            self._lost_s += lost_s
-            if self._lost_s > LOST_S_MAX and self._announced:
-                self._prefetch(key)
+            value = self._fetched[key]
+        else:
+            began_s = self._clock()
+            try:
+                value = _get_without_gil(self._database, key) if self._was_slow else self._database.get(key)
+            except Exception as error:  # rocksdict raises nothing narrower.
+                raise self._damaged(error) from None
+            lost_s = self._clock() - began_s - HANDOVER_S
+            if lost_s < 0.0:
+                self._lost_s += lost_s
+                self._was_slow = False
+            elif len(value or b"") < LARGE_BYTES:
+                self._on_slow_read(key, lost_s)
+        if value is not None:
+            self._cache.add(key, value)
         return value
 
-    def reset(self) -> None:
-        """Forget the announced keys and the prefetched values."""
-        self._announced.clear()
-        self._fetched = {}
+    def on_commit(self, changes: dict[bytes, bytes | None]) -> None:
+        """Apply a commit's changes to the cache, and forget the announced keys and the prefetched values."""
+        self.announced.clear()
         self._lost_s = 0.0
+        if changes:
+            self._cache.update(changes)
+        if self._fetched:
+            self._fetched = {}
 
     def close(self) -> None:
         self._threads.shutdown()
 
+    def _on_slow_read(self, key: bytes, lost_s: float) -> None:
+        self._was_slow = lost_s > LOST_S_MAX
+        self._lost_s += lost_s
+        if self._lost_s > LOST_S_MAX and self.announced:
+            self._prefetch(key)
+
     def _prefetch(self, current: bytes) -> None:
         """Read the announced keys other than `current` concurrently, in place of the values prefetched before."""
-        keys = dict.fromkeys(key for keys in reversed(self._announced) for key in keys if not self._is_cached(key))
+        keys = dict.fromkeys(key for keys in reversed(self.announced) for key in keys if self._cache.get(key) is None)
         keys.pop(current, None)
-        self._announced.clear()
+        self.announced.clear()
         self._lost_s = 0.0
         if len(keys) < 2:
             return
@@ -88,7 +98,7 @@ class Reader:
         batch.read()
         wait(reads)
         if unread := list(batch.take()):
-            self.announce(unread)
+            self.announced.append(unread)
 
 
 class _Batch:

@@ -20,7 +20,6 @@ from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
 from zdynamo.storage.reader import Reader
 from zdynamo.storage.rocksdb_directory import open_database, remedy
-from zdynamo.storage.row_cache import RowCache
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
 from zdynamo.storage.summary import save_summary, take_summary
@@ -60,8 +59,8 @@ class RocksStore(StagingStore):
         self._checkpoint = folder.with_name("checkpoint")
         self._disk_free_min = disk_free_min
         self._database = open_database(folder, memory_bytes)
-        self._cache = RowCache()
-        self._reader = Reader(self._database, is_cached=self._cache.contains, damaged=self._damaged, clock=clock)
+        self._reader = Reader(self._database, damaged=self._damaged, clock=clock)
+        self._get = self._reader.get
         self._space = space or FreeSpace(partial(free_bytes, folder))
         self._check_free_space()
         self._dirty = False  # A commit has not been fsynced yet.
@@ -79,7 +78,7 @@ class RocksStore(StagingStore):
     def commit(self) -> None:
         """Write the staged changes as one batch, and advance compaction. Raises StoreFailed."""
         self.commits += 1
-        self._reader.reset()
+        self._reader.on_commit(self._staged)
         synced, self._synced = self._synced, False
         if self._staged:
             batch = WriteBatch(raw_mode=True)
@@ -89,10 +88,9 @@ class RocksStore(StagingStore):
                     self.garbage[key[:2]] += len(key)
                 else:
                     batch.put(key, value)
-            changes, self._staged = self._staged, {}
+            self._staged = {}
             synced = synced or self.durability == "always"
             self._write(batch, will_sync=synced)
-            self._cache.update(changes)
         if synced and self._dirty:
             self._fsync()
         self._check_free_space()  # Check even if nothing was written, because other processes share the disk.
@@ -100,7 +98,7 @@ class RocksStore(StagingStore):
             self._compactor.poll(now_s)
 
     def prefetch(self, keys: Iterable[bytes]) -> None:
-        self._reader.announce(keys)
+        self._reader.announced.append(keys)
 
     def compact(self) -> None:
         self._compactor.request()
@@ -169,16 +167,6 @@ class RocksStore(StagingStore):
             self._database.close()
         with contextlib.suppress(OSError):
             self._watermark.close()
-
-    def _get(self, key: bytes) -> bytes | None:
-        """Return the committed value, or None. Raises StoreDamaged."""
-        value = self._cache.get(key)
-        if value is not None:
-            return value
-        value = self._reader.get(key)
-        if value is not None:
-            self._cache.add(key, value)
-        return value
 
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the committed pairs in [start, end). Raises StoreDamaged."""

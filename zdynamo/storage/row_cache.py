@@ -16,7 +16,6 @@ class RowCache:
         self._capacity_bytes = capacity_bytes
         self._values: dict[bytes, bytes] = {}
         self.get = self._values.get
-        self.contains = self._values.__contains__
         self.size_bytes = 0
 
     def add(self, key: bytes, value: bytes) -> None:

@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from operator import itemgetter
 
@@ -13,6 +13,7 @@ class StagingStore(ABC):
     """The base class of all engines. Subclasses implement committing and reading committed data."""
 
     durability: str
+    _get: Callable[[bytes], bytes | None]  # Returns the committed value of a key, or None.
 
     def __init__(self) -> None:
         self.disk_space: DiskSpace = "enough"
@@ -21,10 +22,6 @@ class StagingStore(ABC):
         self.compaction = CompactionStatus()
         self._staged: dict[bytes, bytes | None] = {}  # None marks a deletion.
         self._synced = False  # True if the next commit must fsync.
-
-    @abstractmethod
-    def _get(self, key: bytes) -> bytes | None:
-        """Return the committed value of a key, or None."""
 
     @abstractmethod
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -1,9 +1,11 @@
-"""The memory that this process may use, which a container or a systemd unit can limit through a cgroup."""
+"""The memory that this process may use, and how it allocates it."""
 
+import contextlib
 import os
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
+M_ARENA_MAX = -8  # A parameter of glibc's `mallopt`.
 # By the controller's name in /proc/self/cgroup, which is empty in cgroup v2: the mount point and the limits' files.
 CGROUPS = {
     "": ("sys/fs/cgroup", ("memory.max", "memory.high")),
@@ -15,6 +17,18 @@ def memory_available(root: Path = Path("/")) -> int:
     """Return the machine's memory or the lowest cgroup limit on this process, in bytes. `root` contains /proc."""
     limits = [int(text) for file in _limit_files(root) if (text := _read(file).strip()).isdecimal()]
     return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *limits])
+
+
+def use_one_malloc_arena() -> None:
+    """Make all threads allocate from one heap. Call this before starting any.
+
+    glibc gives each thread its own arena, and reuses freed memory only within that arena. A cache that several threads
+    fill and evict would therefore occupy far more memory than its capacity.
+    """
+    import ctypes  # Imported lazily, because every command imports this module.
+
+    with contextlib.suppress(AttributeError):  # Only glibc has this function.
+        ctypes.CDLL(None).mallopt(M_ARENA_MAX, 1)
 
 
 def _limit_files(root: Path) -> Iterator[Path]:

@@ -13,6 +13,7 @@ from zdynamo.console import as_usage
 from zdynamo.errors import ConfigError
 from zdynamo.protocol.cluster import PRIORITY_MAX
 from zdynamo.system.addresses import joined
+from zdynamo.system.memory import use_one_malloc_arena
 from zdynamo.system.processes import end_with_stdin, signals
 
 if TYPE_CHECKING:
@@ -166,6 +167,7 @@ def start(
         check_installed(loaded.tracing)
         read_keys(loaded.security.keys, "security.keys")
     wake = signals()  # Installed early, because KeyboardInterrupt would leave the node partly initialized.
+    use_one_malloc_arena()
     if stop_with_stdin:
         end_with_stdin(PARENT_GONE_GRACE_SECONDS)
     from zdynamo.server.main import run_node
