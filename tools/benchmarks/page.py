@@ -18,6 +18,7 @@ from benchmarks.rebalance.throttle import Result as ThrottleResult
 from benchmarks.redis_gateway.failover import Comparison as FailoverComparison
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
+from benchmarks.volume import volume as large
 from benchmarks.watches.watch import Result as WatchResult
 from benchmarks.wide_area.deployment import ROUND_TRIPS_MS
 from benchmarks.wide_area.sites import SiteLatencies
@@ -83,6 +84,11 @@ starts before the put is sent, and stops when a watch on another connection deli
 and etcd a minimal client. Only the first row acknowledges puts before fsync."""
 WATCH_COSTS = """{watches:,} idle key watches changed a node's CPU use from {without:.1f}% to {watched:.1f}%
 of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s and {puts:,} puts, resident memory was:"""
+VOLUME = """`tools/bench.py volume` stores {keys:,} keys on each node, and keeps {in_flight} requests for random keys in
+flight. A put completes after fsync on two nodes. For the uncached rows, zdynamo's files are evicted from the page cache
+ten times per second, but its own cache stays in use. Only zdynamo restarts with an empty page cache. The restarted etcd
+member is a follower. Rows other than gets and puts are measured once. See [Data size](../operations/data-size.md) for
+larger stores."""
 FAILOVER = """`tools/bench.py failover` runs zdynamo and Redis {version} with Sentinel (`down-after-milliseconds
 {down_after_ms}`, `appendfsync always`) on three servers. The server with the primary, or the key's first owner, is
 killed or cut off. Four clients each send INCR every 20 ms, and switch to another server's sentinel or gateway after an
@@ -114,7 +120,9 @@ TABLES = {
     ),
 }
 # In the order of the page.
-SECTIONS = ("availability", "sites", "throttle", "peers", "linearizable", "watch", "failover", "redis", *TABLES)
+SECTIONS = (
+    "availability", "sites", "throttle", "peers", "linearizable", "watch", "volume", "failover", "redis", *TABLES,
+)  # fmt: skip
 GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
 PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
 
@@ -135,11 +143,12 @@ class Section(Struct, omit_defaults=True):
     availability: FailureTable | None = None
     sites: SiteLatencies | None = None
     throttle: ThrottleResult | None = None
+    volume: large.Result | None = None
 
     @property
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.failover or self.idle_connections
-        result = comparison or self.availability or self.sites or self.throttle
+        result = comparison or self.availability or self.sites or self.throttle or self.volume
         return result.holds if result else all(all(row.values()) for row in self.figures.values())
 
     def method(self, stated_environment: str = "") -> str:
@@ -173,6 +182,8 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
             blocks += _linearizable(section.linearizable)
         elif section.watch:
             blocks += _watch(section.watch)
+        elif section.volume:
+            blocks += _volume(section.volume)
         elif section.failover:
             blocks += _failover(section.failover)
         elif section.redis and section.idle_connections:
@@ -271,6 +282,12 @@ def _watch(result: WatchResult) -> Iterator[str]:
     rows = ([each.process, *(f"{mib:.1f}" for mib in each.mib[:: len(each.mib) // 2])] for each in stopped.memory)
     yield _table(["MiB", "Start", "Halfway", "End"], rows)
     yield from (f"Error in {problem}." for problem in result.problems)
+
+
+def _volume(result: large.Result) -> Iterator[str]:
+    yield from ("## Large data sets", VOLUME.format(keys=result.keys, in_flight=large.IN_FLIGHT))
+    rows = (list(map(format_cell, astuple(row))) for row in result.results)
+    yield _table(["Measurement", "zdynamo", f"etcd {result.etcd_version}"], rows)
 
 
 def _failover(comparison: FailoverComparison) -> Iterator[str]:

@@ -38,6 +38,7 @@ from benchmarks.failures import availability
 from benchmarks.page import GENERATED, SECTIONS, Figures, Section, write_page
 from benchmarks.rebalance import throttle
 from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
+from benchmarks.volume import volume
 from benchmarks.watches import watch
 from benchmarks.wide_area import sites
 from zdynamo import Client, Value, __version__
@@ -59,6 +60,7 @@ REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, 
     ("sites", "etcd", "etcd"),
     ("linearizable", "etcd", "etcd"),
     ("watch", "etcd", "etcd"),
+    ("volume", "etcd", "etcd"),
     ("failover", "redis", "redis-server"),
     ("redis", "redis", "redis-server"),
 ]
@@ -157,6 +159,9 @@ def measure_section(name: str, options: Options) -> Section:
     if name == "watch":
         watched = watch.run(watch.Options(etcd=etcd))
         return Section(environment, options.rounds, options.seconds, watch=watched)
+    if name == "volume":
+        large = volume.run(volume.Options(etcd=etcd, seconds=options.seconds, rounds=options.rounds))
+        return Section(environment, options.rounds, options.seconds, volume=large)
     if name == "failover":
         failures = failover.Options(rounds=options.rounds, redis=redis)
         return Section(environment, failures.rounds, failures.seconds, failover=failover.run(failures))

@@ -1,0 +1,23 @@
+"""A small run of the benchmark of large data sets."""
+
+import pytest
+from benchmarks import page
+from benchmarks.volume import volume
+
+from zdynamo.console import WrongUsage
+
+
+def test_every_step_runs_and_a_kept_cluster_is_reused(tmp_path):
+    options = {"keys": 2_000, "data": tmp_path / "cluster", "seconds": 0.2, "rounds": 1}
+
+    first = volume.run(volume.Options(steps=["load", "commands", "crash"], **options))
+    second = volume.run(volume.Options(steps=["restart", "backup"], **options))
+
+    assert first.holds and second.holds
+    text = page.write_page({"volume": page.Section("", 1, 0.2, volume=second)}, tmp_path).read_text()
+    assert "| Clean restart: ready, s |" in text and "2,000 keys on each node" in text
+
+
+def test_too_few_keys_are_refused():
+    with pytest.raises(WrongUsage, match="--keys is 5"):
+        volume.run(volume.Options(keys=5))
