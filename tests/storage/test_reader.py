@@ -2,12 +2,12 @@
 
 import threading
 from contextlib import closing
-from itertools import count
+from itertools import chain, count
 
 import pytest
 
 from zdynamo.errors import StoreDamaged
-from zdynamo.storage.reader import FETCHED_BYTES_MAX, LARGE_BYTES, THREADS, Reader
+from zdynamo.storage.reader import FETCHED_BYTES_MAX, LARGE_BYTES, THREADS, UNTIMED_READS, Reader
 from zdynamo.storage.rocksdb import RocksStore
 
 KEYS = [b"key-%d" % number for number in range(200)]
@@ -80,6 +80,17 @@ def test_reads_that_do_not_wait_for_the_disk_ignore_the_announced_keys(read_s, v
         assert all(reader.get(key) == value for key in KEYS)
 
     assert next(announced) == KEYS[0]
+
+
+def test_reads_overlap_soon_after_fast_reads_become_slow():
+    disk, times = Disk({}), chain([0.0, 0.0], count(step=0.001))
+    with closing(Reader(disk, damaged=StoreDamaged, clock=times.__next__)) as reader:
+        reader.announced.append(KEYS)
+
+        for key in KEYS[: UNTIMED_READS + 2]:
+            reader.get(key)
+
+    assert set(disk.reads) == set(KEYS)
 
 
 def test_large_values_are_prefetched_a_few_at_a_time():

@@ -19,6 +19,7 @@ from zdynamo.storage.row_cache import RowCache
 THREADS = 16  # Concurrent disk reads. The threads start when they are first needed.
 HANDOVER_S = 0.000_03  # The cost of reading one key on another thread.
 LOST_S_MAX = 0.000_2  # Reads overlap once those of a batch have taken this much longer than handing them over.
+UNTIMED_READS = 7  # This many reads after a fast one are assumed to be fast too, because timing them is costly.
 LARGE_BYTES = 2**18  # Reading a larger value is slow even if it is cached.
 FETCHED_BYTES_MAX = 2**22  # At this size, the threads start no further read. Later slow reads resume the prefetch.
 
@@ -38,6 +39,7 @@ class Reader:
         self.announced: list[Iterable[bytes]] = []  # Keys that will be read before the next commit.
         self._fetched: dict[bytes, bytes | None] = {}
         self._lost_s = 0.0
+        self._untimed = 0
         self._was_slow = False  # The last read waited for the disk, so the next one lets heartbeats run.
 
     def get(self, key: bytes) -> bytes | None:
@@ -47,18 +49,14 @@ class Reader:
             return value
         if key in self._fetched:
             value = self._fetched[key]
-        else:
-            began_s = self._clock()
+        elif self._untimed:
+            self._untimed -= 1
             try:
-                value = _get_without_gil(self._database, key) if self._was_slow else self._database.get(key)
+                value = self._database.get(key)
             except Exception as error:  # rocksdict raises nothing narrower.
                 raise self._damaged(error) from None
-            lost_s = self._clock() - began_s - HANDOVER_S
-            if lost_s < 0.0:
-                self._lost_s += lost_s
-                self._was_slow = False
-            elif len(value or b"") < LARGE_BYTES:
-                self._on_slow_read(key, lost_s)
+        else:
+            value = self._timed_read(key)
         if value is not None:
             self._cache.add(key, value)
         return value
@@ -75,11 +73,23 @@ class Reader:
     def close(self) -> None:
         self._threads.shutdown()
 
-    def _on_slow_read(self, key: bytes, lost_s: float) -> None:
+    def _timed_read(self, key: bytes) -> bytes | None:
+        """Read a key, and prefetch the announced keys if reads have lost too much time."""
+        began_s = self._clock()
+        try:
+            value = _get_without_gil(self._database, key) if self._was_slow else self._database.get(key)
+        except Exception as error:
+            raise self._damaged(error) from None
+        lost_s = self._clock() - began_s - HANDOVER_S
         self._was_slow = lost_s > LOST_S_MAX
-        self._lost_s += lost_s
-        if self._lost_s > LOST_S_MAX and self.announced:
-            self._prefetch(key)
+        if lost_s < 0.0:
+            self._lost_s += lost_s * (1 + UNTIMED_READS)
+            self._untimed = UNTIMED_READS
+        elif len(value or b"") < LARGE_BYTES:
+            self._lost_s += lost_s
+            if self._lost_s > LOST_S_MAX and self.announced:
+                self._prefetch(key)
+        return value
 
     def _prefetch(self, current: bytes) -> None:
         """Read the announced keys other than `current` concurrently, in place of the values prefetched before."""

@@ -7,7 +7,7 @@ survives a process crash. Fsync uses `flush_wal`, which releases the GIL; `write
 import contextlib
 import shutil
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -61,6 +61,7 @@ class RocksStore(StagingStore):
         self._database = open_database(folder, memory_bytes)
         self._reader = Reader(self._database, damaged=self._damaged, clock=clock)
         self._get = self._reader.get
+        self.prefetch = self._reader.announced.append  # type: ignore[assignment]  # This saves a call in each turn.
         self._space = space or FreeSpace(partial(free_bytes, folder))
         self._check_free_space()
         self._dirty = False  # A commit has not been fsynced yet.
@@ -96,9 +97,6 @@ class RocksStore(StagingStore):
         self._check_free_space()  # Check even if nothing was written, because other processes share the disk.
         if (now_s := self._clock()) >= self._compactor.poll_at_s:
             self._compactor.poll(now_s)
-
-    def prefetch(self, keys: Iterable[bytes]) -> None:
-        self._reader.announced.append(keys)
 
     def compact(self) -> None:
         self._compactor.request()
