@@ -92,6 +92,7 @@ nav:
       - guide/testing.md
   - Operations:
       - operations/deploy.md
+      - operations/data-size.md
       - operations/scale-and-replace.md
       - operations/sites.md
       - operations/upgrade.md
