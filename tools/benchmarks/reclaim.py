@@ -1,7 +1,7 @@
 """Measure how soon a node returns the disk space of deleted values.
 
 The tool fills one RocksDB node with random values, deletes a share of the keys, and waits until the store has shrunk by
-80% of the deleted bytes.
+80% of the deleted bytes. On a disk with room, that happens only if more than a quarter is deleted.
 
     tools/bench.py reclaim --mib 1000 --delete 0.5
 """

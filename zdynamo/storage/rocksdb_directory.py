@@ -14,7 +14,7 @@ from zdynamo.system.processes import store_files_max
 WRITE_BUFFER_BYTES = 8 * 2**20
 WRITE_BUFFERS_MAX = 3  # One is active while the others are flushed. Writes stall at the limit.
 DEFAULT_MEMORY_SHARE = 1 / 16  # The rest is left to requests, sidecars, the page cache and other nodes on the machine.
-DEFAULT_MEMORY_BYTES_MAX = 256 * 2**20  # Caches the indexes and filters of about 100 million keys.
+DEFAULT_MEMORY_BYTES_MAX = 256 * 2**20  # Caches the indexes and filters of about 90 million keys.
 # A compaction needs free space for its output. These two sizes keep it within the default `storage.disk_free_min`.
 BASE_LEVEL_BYTES = 64 * 2**20
 COMPACTION_BYTES_MAX = 128 * 2**20
