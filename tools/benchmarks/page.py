@@ -49,13 +49,14 @@ SYSTEMS = {
 }
 FAULTS = {"none": "None", "kill": "Killed", "pause": "Paused", "slow": f"{SLOW_MS} ms slow", "isolate": "Isolated"}
 SITES = """`tools/bench.py sites` delays packets between three sites. Round trips take {ab} ms between A and B, {ac} ms
-between A and C, {bc} ms between B and C, and {aa} ms within a site. A is zdynamo's
-[home site](../operations/sites.md#choose-a-home-site), and has etcd's leader. A client in each site sends one request
+between A and C, {bc} ms between B and C, and {aa} ms within a site. A is zdynamo's home site, and has
+etcd's leader. A client in each site sends one request
 at a time. Cells show the median of {samples} requests in milliseconds, with the 90th percentile in parentheses."""
 SITES_METHOD = """Each site has one node, or two for N=6, in its own network namespace. All nodes call fsync before they
 acknowledge a write. zdynamo uses `Client`, and its deletes have no context. etcd {version} has its default settings,
 and is used through the JSON gateway of the site's member. Its get with R=1 is a serializable read, and its locks reuse
-one lease."""
+one lease. The three clients run concurrently, so with N=6 they also wait for the cores and the disk that all six nodes
+share. [Zones and sites](../operations/sites.md) explains the round trips."""
 SITES_REFILL = """After the node in C lost its disk, its replacement copied all 256 partitions and could vote again
 {seconds:g} s after its process started. The cluster had about {keys:,} keys in an ordinary bucket, and as many
 in a linearizable one."""
