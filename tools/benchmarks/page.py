@@ -71,7 +71,7 @@ connection per request, and are compared with etcd's gRPC and JSON interfaces. `
 to each put, `+token` uses a cluster key, and `+watch` keeps a watch open on another key."""
 THROTTLE = """`tools/bench.py throttle` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends
 gets and puts of random keys at half of its maximum rate, regardless of the responses. Latencies are in milliseconds and
-count from the intended send time. The undisturbed figures, measured before and after the work, are in parentheses."""
+count from the intended send time. The undisturbed figures, measured before the work, are in parentheses."""
 THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recovery to its end. A wave lasts from the
 expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
 removed."""

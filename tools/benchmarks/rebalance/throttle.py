@@ -4,10 +4,10 @@ Three RocksDB nodes store the keys. The tool measures the maximum rate of one As
 shares, and then sends half of that rate regardless of the responses. Latencies are in milliseconds, and
 count from the intended send time.
 
-  refill  One node loses its disk and recovers, first without clients and then under load.
+  refill  One node loses its disk and recovers, first under load and then without clients.
   expiry  A wave of keys expires at the same time. Only the seconds in which nodes remove them are measured.
 
-The undisturbed latency is measured before and after the work. Exits with 1 if a request failed, the 99th percentile
+The undisturbed latency is measured before the work. Exits with 1 if a request failed, the 99th percentile
 more than tripled, or the refill fell below a quarter of its idle speed.
 
     tools/bench.py throttle                      a million keys of 100 bytes, and a wave of 100,000
@@ -57,7 +57,7 @@ class Options(Struct):
     keys: Keys = 1_000_000
     expiring: Annotated[int, "number of keys in the wave"] = 100_000
     load: Annotated[float, "client rate, as a share of the maximum"] = 0.5
-    seconds: Annotated[float, "duration of each undisturbed measurement"] = 10.0
+    seconds: Annotated[float, "duration of the undisturbed measurement"] = 10.0
 
 
 class Row(Struct):
@@ -188,12 +188,11 @@ async def _measure(work: Work, cluster: KillableCluster, options: Options) -> tu
 
 
 async def _refill(cluster: KillableCluster, load: Load, options: Options) -> Row:
-    idle = await _replace_disk(cluster, load)
     async with load.running():
         await load.observe_for(SETTLING_SECONDS)
         undisturbed = await load.observe_for(options.seconds)
         loaded = await _replace_disk(cluster, load)
-        undisturbed += await load.observe_for(options.seconds)
+    idle = await _replace_disk(cluster, load)
     latencies = _percentiles(undisturbed, load.between(loaded))
     return Row("refill", options.keys, load.rate, _seconds(idle), _seconds(loaded), *latencies)
 
@@ -218,7 +217,6 @@ async def _expiry(cluster: KillableCluster, load: Load, options: Options) -> Row
         polls = await load.observe_until(
             lambda counters: all(each.get("tombstones.reaped", 0) >= options.expiring for each in counters)
         )
-        undisturbed += await load.observe_for(options.seconds)
     busy = (load.between(pair) for pair in pairwise(polls) if _removed(pair[0]) != _removed(pair[1]))
     during = [latency for latencies in busy for latency in latencies]
     return Row("expiry", options.expiring, load.rate, None, _seconds(polls), *_percentiles(undisturbed, during))
