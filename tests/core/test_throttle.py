@@ -172,12 +172,12 @@ def test_transfers_keep_their_reserved_share_and_stay_within_the_maximum(clients
 
 
 def test_other_work_yields_to_transfers_that_use_their_reserved_share() -> None:
-    throttle = Throttle(3 * MIB)
-    throttle.bytes_per_s = 3 * MIB / RATE_RANGE
+    throttle = Throttle(4 * MIB)
+    throttle.bytes_per_s = 4 * MIB / RATE_RANGE
 
-    throttle.transfers.spend(MIB // 8, is_sent=True)
+    throttle.transfers.spend(MIB // 20, is_sent=True)
 
-    assert (throttle.transfers.pause_ms(0), throttle.pause_ms(0)) == (125, 666)
+    assert (throttle.transfers.pause_ms(0), throttle.pause_ms(0)) == (49, 799)
 
 
 def test_the_rate_recovers_soon_after_clients_leave() -> None:

@@ -252,9 +252,9 @@ class LimitSettings(Section):
     misspelt name cannot store values under the wrong settings."""
 
     background_bytes_per_s: Annotated[int, Meta(ge=1024)] = 32 * 2**20
-    """Maximum bytes per second for partition transfers, hinted handoff and anti-entropy. Each record counts an
-    additional 512 bytes. While client latency is elevated, the node reduces the rate to as little as 1/64, but to
-    no less than a third for the transfers of recovery and rebalancing."""
+    """Maximum bytes per second for partition transfers, hinted handoff, anti-entropy and waves of reaping. Each record
+    counts an additional 512 bytes. While client latency is elevated, the node reduces the rate to as little as 1/64,
+    but to no less than a quarter for the transfers of recovery and rebalancing."""
 
 
 class LogSettings(Section):

@@ -13,7 +13,7 @@ RECORD_BYTES = 512  # Fixed cost of a record, in addition to its size.
 SCAN_DISCOUNT = 8  # Inspecting this many records costs as much as moving one.
 SEND_DISCOUNT = 4  # Sending this many records in a transfer costs as much as receiving and merging one.
 RATE_RANGE = 64  # The minimum rate is the maximum rate divided by this.
-RESERVED_SHARE = 1 / 3  # Transfers may use this share of the maximum rate, whatever the latency.
+RESERVED_SHARE = 1 / 4  # Transfers may use this share of the maximum rate, whatever the latency.
 INTERVAL_MS = 200  # Normal length of a measurement interval.
 INTERVAL_MS_MAX = 1_000  # An interval ends after this long, however few responses it has.
 RESPONSES_MIN = (
@@ -126,8 +126,9 @@ class TransferThrottle:
         self._paid_at_ms = 0
 
     def spend(self, size: int, *, is_sent: bool = False) -> None:
-        """Charge `size` bytes. Sending costs less of the shared rate, but both ends have the same reserved speed."""
-        self._shared.spend(size // SEND_DISCOUNT if is_sent else size)
+        """Charge `size` bytes. Sending is cheaper, except while the rate is lowered for this node's clients."""
+        is_cheap = is_sent and self._shared.bytes_per_s >= self._rate_max
+        self._shared.spend(size // SEND_DISCOUNT if is_cheap else size)
         self._debt += size
 
     def pause_ms(self, now_ms: int) -> int:

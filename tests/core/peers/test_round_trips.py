@@ -127,3 +127,9 @@ def test_a_write_is_forwarded_to_the_nearest_owner_and_waits_for_its_quorum():
     early, late = wait(node, 740), wait(node, 30)
 
     assert [recipients(each, Forward) for each in (first, early, late)] == [["c"], [], ["d"]]
+
+
+def test_the_copying_window_follows_the_distance_but_not_the_load():
+    node = measure(measure(LoneNode(), b=2, c=40), b=60)
+
+    assert [node.node._peer_timeouts.round_trips.window([peer]) for peer in "bc"] == [1, 9]

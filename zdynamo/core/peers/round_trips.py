@@ -28,6 +28,7 @@ class RoundTrips(Component):
         self._slow_ms = slow_ms
         self._samples_ms: dict[NodeId, tuple[int, ...]] = {}
         self._measured_at_ms: dict[NodeId, int] = {}
+        self._distance_ms: dict[NodeId, int] = {}  # The lowest round trip since a peer was down. Load has no effect.
         self._lowest_ms: dict[str, int] = {}  # The lowest round trip to each zone since the node started.
 
     def measure(self, peer: NodeId, sent_at_ms: int, placement: Placement, now: Now) -> list[Effect]:
@@ -37,6 +38,7 @@ class RoundTrips(Component):
             return []
         self._measured_at_ms[peer], sample_ms = now_ms, now_ms - sent_at_ms
         samples_ms = self._samples_ms[peer] = (*self._samples_ms.get(peer, ()), sample_ms)[-SAMPLES:]
+        self._distance_ms[peer] = min(sample_ms, self._distance_ms.get(peer, sample_ms))
         zone = placement.members[peer].record.zone
         self._lowest_ms[zone] = min(sample_ms, self._lowest_ms.get(zone, sample_ms))
         self._update(peer, placement)
@@ -46,6 +48,8 @@ class RoundTrips(Component):
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         for peer in list(self._samples_ms):
             self._update(peer, placement)
+            if peer not in placement.members or placement.is_down(peer):
+                self._distance_ms.pop(peer, None)
             if peer not in placement.members:
                 del self._samples_ms[peer], self._measured_at_ms[peer]
 
@@ -60,7 +64,8 @@ class RoundTrips(Component):
 
     def window(self, peers: Iterable[NodeId]) -> int:
         """Return how many pages of background copying must be in flight to keep the links to these peers busy."""
-        return min(WINDOW_MAX, 1 + self.longest_ms(peers) // WINDOW_STEP_MS)
+        distance_ms = max([self._distance_ms.get(peer, 0) for peer in peers], default=0)
+        return min(WINDOW_MAX, 1 + distance_ms // WINDOW_STEP_MS) if distance_ms > NEAR_MS else 1
 
     def nearest_first(self, peers: Iterable[NodeId]) -> tuple[NodeId, ...]:
         """Sort peers by round trip. Those about as near as the nearest keep their order, which spreads the load."""

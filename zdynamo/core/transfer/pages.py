@@ -77,9 +77,9 @@ class PageMerger(Service):
     def _merge_records(self, page: PartitionPage, transfer: Transfer, placement: Placement) -> tuple[list[bytes], bool]:
         """Return the keys of malformed records, and whether the rest of the page has to wait for disk space."""
         skipped: list[bytes] = []
+        self._throttle.transfers.spend(sum([RECORD_BYTES + len(key) + len(encoded) for key, encoded in page.records]))
         known = self._replica.copies([key for key, _ in page.records])
         for key, encoded in page.records:
-            self._throttle.transfers.spend(RECORD_BYTES + len(key) + len(encoded))
             if not _is_next(key, page.partition, transfer, placement):
                 transfer.sure = transfer.durable = False
                 continue
