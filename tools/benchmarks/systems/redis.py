@@ -92,7 +92,7 @@ def _query(port: int, line: str) -> bytes:
 
 
 class RedisSystem:
-    """Implements `System`. One minimal client stands in for the drivers that Redis does not have."""
+    """Implements `System`. Rows for Python clients use the minimal client too."""
 
     def __init__(self, port: int, pids: list[int]) -> None:
         """Write every key once. Raises: SystemFailed."""
