@@ -4,7 +4,6 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import suppress
-from functools import partial
 from typing import Any, Concatenate, Self
 
 from msgspec import UNSET, UnsetType
@@ -19,7 +18,6 @@ from zdynamo.client.api.validation import Duration
 from zdynamo.client.api.watching import KEYS_MAX, WatchEvent, scope_of
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Submission, T
-from zdynamo.client.engine.driver import Driver
 from zdynamo.client.io.loop_delivery import LoopDelivery
 from zdynamo.client.locks import AsyncLock
 from zdynamo.client.values import Resolver
@@ -197,7 +195,9 @@ class AsyncClient(BaseClient):
         return stop
 
     async def _wait(self, submission: Submission[T]) -> T:
-        driver, future = self._enqueue(submission)
+        driver, delivery = self._begin(submission), self._delivery()
+        future = delivery.future_of(submission)
+        delivery.submit_soon(driver, submission)
         try:
             return await future
         except asyncio.CancelledError:
@@ -205,19 +205,15 @@ class AsyncClient(BaseClient):
             raise
 
     def _submit(self, submission: Submission[T]) -> "asyncio.Future[T]":
-        driver, future = self._enqueue(submission)
+        driver, delivery = self._begin(submission), self._delivery()
+        future = delivery.future_of(submission)
+        delivery.flush()  # Calls are sent in the order of their start.
+        driver.submit(submission)  # Unlike a caller that awaits, this one may keep the event loop busy.
         future.add_done_callback(lambda future: self._cancel(submission, driver) if future.cancelled() else None)
         return future
 
-    def _enqueue(self, submission: Submission[T]) -> "tuple[Driver, asyncio.Future[T]]":
-        driver, delivery = self._begin(submission), self._delivery()
-        future: asyncio.Future[T] = delivery.loop.create_future()
-        submission.completion = partial(delivery.add, future, submission.read)
-        driver.submit(submission)
-        return driver, future
-
     def _delivery(self) -> LoopDelivery:
-        """Return the queue that passes results to the running event loop. It is cached per thread."""
+        """Return the queue that passes calls and results for the running event loop. It is cached per thread."""
         loop = asyncio.get_running_loop()
         delivery: LoopDelivery | None = getattr(_thread_local, "delivery", None)
         if delivery is None or delivery.loop is not loop:

@@ -49,8 +49,8 @@ class Driver(ABC):
         return len(self._pending)
 
     @abstractmethod
-    def submit(self, event: Submission[Any] | Cancelled) -> None:
-        """Queue a submission or cancellation. Safe on any thread that may use the client."""
+    def submit(self, *events: Submission[Any] | Cancelled) -> None:
+        """Queue submissions or cancellations. Safe on any thread that may use the client."""
 
     @abstractmethod
     def close(self, *, waits: bool = True) -> None:
@@ -60,18 +60,19 @@ class Driver(ABC):
         """Run one iteration: pass all events to the core, send its requests by node, and complete finished calls."""
         if self._due_ms is not None and self._due_ms <= now_ms:
             events.append(Tick())
-        while self._inbox:
-            queued = self._inbox.popleft()
-            events.append(queued)
-            if isinstance(queued, Cancelled):
-                self._pending.pop(queued.submission, None)
+        inbox, pending = self._inbox, self._pending
+        while inbox:
+            events.append(queued := inbox.popleft())
+            if type(queued) is Cancelled:
+                pending.pop(queued.submission, None)
             else:
-                self._pending[queued] = None
+                pending[queued] = None  # type: ignore[index]
         messages: defaultdict[str, list[ClientRequest]] = defaultdict(list)
         completed: list[Complete] = []
         try:
+            step = self._core.step
             for event in events:
-                for effect in self._core.step(event, now_ms):
+                for effect in step(event, now_ms):
                     if type(effect) is Send:
                         messages[effect.address].append(effect.message)
                     elif type(effect) is Complete:

@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import repeat
 from struct import unpack_from
 from typing import Any
 
@@ -17,10 +18,9 @@ import zmq
 from msgspec.structs import replace
 
 from zdynamo.client.engine.events import Answered, Connected, Event, Progressed
-from zdynamo.client.engine.limits import ValueRequest
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec, pieces
-from zdynamo.protocol.client import ClientRequest, DataRequest, Delete, DescribeNode, Put, Touch
+from zdynamo.protocol.client import ClientRequest, Delete, DescribeNode, Get, Modify, Mutate, Put, Touch
 from zdynamo.security.curve import HANDSHAKE_FAILED, set_curve_client
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.system.connections import CLIENT_CONNECT_MS, HEARTBEATS, bound_silence, set_options
@@ -31,11 +31,10 @@ REQUEST_BYTES = 512  # Per-request overhead, overestimated to keep a frame's req
 ANSWER_BYTES_MAX = 256 * 2**20  # Larger than any valid frame. Exceeding it closes the connection.
 ASSEMBLED_BYTES_MAX = 2**33  # Maximum size of a response that arrives in pieces.
 QUEUED_MS_MAX = 60_000  # Time that a request without a deadline may wait behind pieces.
-FRAMES_PER_READ = 64  # Maximum frames read from one node per iteration, for fairness.
 
 ANONYMOUS = b"-"  # A token placeholder that makes the request anonymous.
-WITH_CONTEXT = Put | Delete | Touch
 
+DONTWAIT = int(zmq.DONTWAIT)  # Converting the enum on each use is slow.
 CONNECTED = zmq.EVENT_HANDSHAKE_SUCCEEDED
 DISCONNECTED = zmq.EVENT_DISCONNECTED | zmq.EVENT_CONNECT_RETRIED
 
@@ -108,25 +107,25 @@ class Connection:
             except zmq.Again:
                 return
 
-    def answers(self) -> list[Event]:
+    def receive(self) -> list[Event]:
+        """Return the events of the next frame, if one is queued."""
+        try:
+            frame: codec.Octets = self.socket.recv(DONTWAIT, False)
+        except zmq.Again:
+            return []
         events: list[Event] = []
-        for _ in range(FRAMES_PER_READ):
-            try:
-                frame: codec.Octets = self.socket.recv(zmq.DONTWAIT, copy=False)
-            except zmq.Again:
-                break
-            if self.monitor is None and not self._answered:
-                self._answered = True
-                events.append(Connected(self.address))
-            self._unanswered_bytes = 0
-            try:
-                if memoryview(frame)[:1] == pieces.MARKER:
-                    frame = self._on_piece(pieces.decode_piece(frame))
-                    events.append(Progressed(self.address))
-                for answer in codec.decode_answers(frame) if frame is not None else ():
-                    events.append(Answered(self.address, answer))
-            except Malformed:
-                continue  # Treated as no response, so the core retries on another node.
+        address, self._unanswered_bytes = self.address, 0
+        if self.monitor is None and not self._answered:
+            self._answered = True
+            events.append(Connected(address))
+        try:
+            if memoryview(frame)[:1] == pieces.MARKER:
+                frame = self._on_piece(pieces.decode_piece(frame))
+                events.append(Progressed(address))
+            if frame is not None:
+                events += map(Answered, repeat(address), codec.decode_answers(frame))
+        except Malformed:
+            pass  # Treated as no response, so the core retries on another node.
         return events
 
     def send(self, messages: list[ClientRequest], *, may_send_pieces: bool = False) -> bool:
@@ -134,7 +133,7 @@ class Connection:
         sender = self._sender
         if sender.queue and now_ms() - sender.progress_at_ms >= pieces.STALL_MS:  # The node dropped a whole window.
             sender = self._sender = pieces.PieceSender()
-        for requests in cut([*map(self._with_token, messages)]):
+        for requests in cut(self._with_tokens(messages)):
             frame = codec.encode(requests)
             self._unanswered_bytes += REQUEST_BYTES + len(frame)
             is_busy = sender.queue or self._unanswered_bytes > pieces.DIRECT_BYTES_MAX
@@ -167,7 +166,7 @@ class Connection:
                 if time.monotonic() >= self._announce_at_s:
                     self.socket.send(pieces.ACCEPTS_PIECES, zmq.DONTWAIT | zmq.SNDMORE)
                     self._announce_at_s = time.monotonic() + pieces.ANNOUNCE_MS / 1000
-                self.socket.send(message, zmq.DONTWAIT)
+                zmq.backend.Socket.send(self.socket, message, DONTWAIT)  # Skips the wrapper in Python.
             except zmq.Again:
                 self.socket.getsockopt(zmq.EVENTS)  # Lets the socket see a connection that has only just been made.
             else:
@@ -179,11 +178,12 @@ class Connection:
         """The key that this connection uses in its CURVE handshake."""
         return self._credential.port_key
 
-    def _with_token(self, message: ClientRequest) -> ClientRequest:
-        """Attach the connection's token unless the request has one. Never send a token unencrypted."""
-        credential = self._credential
-        token = (message.token or credential.token) if credential.port_key and message.token != ANONYMOUS else b""
-        return message if token == message.token else replace(message, token=token)
+    def _with_tokens(self, messages: list[ClientRequest]) -> list[ClientRequest]:
+        """Attach the connection's token to the requests that have none. Never send a token unencrypted."""
+        if not self._credential.port_key:
+            return [replace(each, token=b"") if each.token else each for each in messages]
+        tokens = {b"": self._credential.token, ANONYMOUS: b""}
+        return [replace(each, token=tokens[each.token]) if each.token in tokens else each for each in messages]
 
 
 def cut(messages: list[ClientRequest]) -> list[list[ClientRequest]]:
@@ -192,12 +192,14 @@ def cut(messages: list[ClientRequest]) -> list[list[ClientRequest]]:
     frame_bytes = 0
     for message in messages:
         message_bytes = REQUEST_BYTES
-        if isinstance(message, DataRequest):
+        if type(message) is Put:
+            message_bytes += len(message.key) + len(message.context) + len(message.value)
+        elif type(message) is Get:
             message_bytes += len(message.key)
-            if isinstance(message, WITH_CONTEXT):
-                message_bytes += len(message.context)
-            if isinstance(message, ValueRequest):
-                message_bytes += len(message.value)
+        elif type(message) is Mutate or type(message) is Modify:
+            message_bytes += len(message.key) + len(message.value)
+        elif type(message) is Delete or type(message) is Touch:
+            message_bytes += len(message.key) + len(message.context)
         if not frames or frame_bytes + message_bytes > FRAME_BYTES:
             frames.append([])
             frame_bytes = 0

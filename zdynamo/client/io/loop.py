@@ -50,8 +50,8 @@ class IoLoop(Driver):
         self._timer_at_ms = 0  # When `_timer` fires.
         self._closed = False
 
-    def submit(self, event: Submission[Any] | Cancelled) -> None:
-        self._inbox.append(event)
+    def submit(self, *events: Submission[Any] | Cancelled) -> None:
+        self._inbox.extend(events)
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._run_once)
@@ -99,7 +99,10 @@ class IoLoop(Driver):
 
 
 class DirectDelivery(LoopDelivery):
-    """Delivers outcomes directly, because I/O runs on the same event loop."""
+    """Passes calls and outcomes directly, because I/O runs on the same event loop."""
+
+    def submit_soon(self, driver: Driver, submission: Submission[Any]) -> None:
+        driver.submit(submission)
 
     def wake(self) -> None:
         self._deliver()

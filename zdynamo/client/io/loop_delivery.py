@@ -1,19 +1,53 @@
-"""Delivery of outcomes to event loops, with one wake-up per loop and I/O thread iteration."""
+"""Passes calls from an event loop to I/O threads, and outcomes back, with one wake-up per iteration of either."""
 
 import asyncio
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
+from zdynamo.client.engine.calls import Submission, T
+from zdynamo.client.engine.driver import Driver
+from zdynamo.client.engine.outcomes import DriverEnded
 from zdynamo.client.io.completions import complete
 
 
 class LoopDelivery:
-    """The outcomes queued for one event loop."""
+    """The calls queued by one event loop, and the outcomes queued for it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self._arrived: deque[tuple[asyncio.Future[Any], Callable[[Any], Any], Any]] = deque()
+        self._unsent: defaultdict[Driver, list[Submission[Any]]] = defaultdict(list)
+        self._flush_due_ms: int | None = None  # The deadline of the last call for which a flush was scheduled.
+
+    def future_of(self, submission: Submission[T]) -> "asyncio.Future[T]":
+        """Return a future that the submission's outcome will resolve."""
+        future: asyncio.Future[T] = self.loop.create_future()
+        submission.completion = partial(self.add, future, submission.read)
+        return future
+
+    def submit_soon(self, driver: Driver, submission: Submission[Any]) -> None:
+        """Submit a call after the loop has run its other ready tasks, so that their calls are sent in one frame.
+
+        A call with another deadline schedules another flush, because a signal handler may have prevented the first.
+        """
+        if submission.due_ms != self._flush_due_ms:
+            self.loop.call_soon(self.flush)
+            self._flush_due_ms = submission.due_ms
+        self._unsent[driver].append(submission)
+
+    def flush(self) -> None:
+        """Submit the calls that `submit_soon` has queued."""
+        self._flush_due_ms = None
+        while self._unsent:
+            driver, submissions = self._unsent.popitem()
+            try:
+                driver.submit(*submissions)
+            except Exception as error:  # For example, the I/O thread cannot be started.
+                for submission in submissions:
+                    submission.completion(submission.outcome_at_end(DriverEnded(error)))
+                self.wake()
 
     def add(self, future: "asyncio.Future[Any]", read: Callable[[Any], Any], outcome: Any) -> Callable[[], None]:
         """Queue an outcome and return the function that wakes the loop."""

@@ -3,6 +3,10 @@
 ZeroMQ normally reconnects automatically. This module replaces the socket in the remaining cases: after a protocol error
 such as an oversized response, when an unreachable host resolves to a new address, and when an inproc pipe breaks.
 Requests are sent only to connected nodes.
+
+`wait` polls the sockets' descriptors, because polling the sockets themselves takes several system calls for each. A
+descriptor signals again only after its socket was found empty, and a send can consume the signal. Sockets in either
+state are therefore checked directly.
 """
 
 from collections import defaultdict
@@ -17,14 +21,18 @@ from zdynamo.client.io.connection import CONNECTED, Connection
 from zdynamo.protocol.client import ClientRequest
 from zdynamo.security.curve import HANDSHAKE_FAILED, KeyChoice, is_key_rejected
 from zdynamo.security.tokens import OPEN, Credential
+from zdynamo.system.connections import POLLIN, is_readable
 from zdynamo.system.monotonic import now_ms
 from zdynamo.system.resolver import LookUp, NameResolver, system_lookup
 from zdynamo.system.waker import Waker
 
+FRAMES_PER_READ = 64  # Maximum frames read from one node per iteration, for fairness.
+FOREVER = -1  # As the timeout of `zmq_poll`.
 RECONNECT_MS = 500  # If ZeroMQ reports no retry this long after a disconnect, it has stopped reconnecting.
 CLOSED_BY_NODE = "the connection was closed; check the token (ZDYNAMO_TOKEN), and that this is not the HTTP port"
 
 Watch = Callable[[int], None]
+Read = Callable[[], Iterable[Event] | None]
 
 
 class Sockets:
@@ -53,10 +61,12 @@ class Sockets:
         self._opened = opened
         self._closing = closing
         self._connections: dict[str, Connection] = {}
-        self._by_source: dict[Any, Callable[[], Iterable[Event] | None]] = {}  # By socket or file descriptor.
+        self._reads: dict[int, Read] = {}  # By file descriptor.
+        self._descriptors: dict[zmq.Socket[bytes] | int, int] = {}
+        self._polled: list[tuple[int, int]] = []  # The argument of `zmq_poll`.
+        self._unchecked: dict[zmq.Socket[bytes], None] = {}  # The sockets that may be readable without a signal.
         self._reconnect_at_ms: dict[str, int] = {}  # When to reconnect each address that ZeroMQ does not retry.
         self._events: list[Event] = []
-        self._poller = zmq.Poller()
         if waker is not None:
             self._watch(waker.fd, waker.drain)
         self._watch(self._names.fd, self._resolver_events)
@@ -85,7 +95,7 @@ class Sockets:
             return
         del self._reconnect_at_ms[address]
         self._connections[address] = connection
-        self._watch(connection.socket, connection.answers)  # Registered first, so responses precede a disconnect.
+        self._watch(connection.socket, partial(self._answers, connection))
         if connection.monitor is not None:
             self._watch(connection.monitor, partial(self._connection_events, connection))
 
@@ -100,8 +110,11 @@ class Sockets:
 
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         connection = self._connections.get(address)
-        if connection is None or connection.send(messages, may_send_pieces=self.may_send_pieces):
-            return  # A connection that could not be opened has already been reported.
+        if connection is None:  # A connection that could not be opened has already been reported.
+            return
+        self._unchecked[connection.socket] = None
+        if connection.send(messages, may_send_pieces=self.may_send_pieces):
+            return
         self._events.append(Disconnected(address))
         if connection.monitor is None:
             self.disconnect(address)
@@ -113,11 +126,26 @@ class Sockets:
             self._reconnect_due()
             timeout_ms = earliest(timeout_ms, self.connects_in_ms)
         events, self._events = self._events, []
-        for source, _ in self._poller.poll(0 if events else timeout_ms):
-            events += self._by_source[source]() or ()
+        if self._unchecked:
+            unchecked, self._unchecked = self._unchecked, {}
+            for socket in filter(is_readable, unchecked):
+                events += self._reads[self._descriptors[socket]]() or ()
+        timeout_ms = 0 if events or self._unchecked else FOREVER if timeout_ms is None else timeout_ms
+        for descriptor, _ in zmq.zmq_poll(self._polled, timeout_ms):
+            events += self._reads[descriptor]() or ()
+        return events
+
+    def _answers(self, connection: Connection) -> list[Event]:
+        events: list[Event] = []
+        for _ in range(FRAMES_PER_READ):
+            events += connection.receive()
+            if not is_readable(connection.socket):
+                return events
+        self._unchecked[connection.socket] = None
         return events
 
     def _connection_events(self, connection: Connection) -> Iterator[Event]:
+        yield from self._answers(connection)  # Responses precede a disconnect.
         address = connection.address
         for kind in connection.monitor_events():
             if connection.is_rejected:  # The connection is about to be replaced.
@@ -166,23 +194,28 @@ class Sockets:
             self.disconnect(address)
             self.connect(address)
 
-    def _watch(self, source: "zmq.Socket[bytes] | int", read: Callable[[], Iterable[Event] | None]) -> None:
-        self._by_source[source] = read
-        self._poller.register(source, zmq.POLLIN)
+    def _watch(self, source: "zmq.Socket[bytes] | int", read: Read) -> None:
+        if isinstance(source, int):
+            descriptor = source
+        else:
+            descriptor, self._unchecked[source] = int(source.getsockopt(zmq.FD)), None
+        self._descriptors[source], self._reads[descriptor] = descriptor, read
+        self._polled.append((descriptor, POLLIN))
         if self._opened is not None:
-            self._opened(descriptor(source))
+            self._opened(descriptor)
 
     def _unwatch(self, source: "zmq.Socket[bytes] | int") -> None:
-        if self._by_source.pop(source, None):
-            self._poller.unregister(source)
-            if self._closing is not None:
-                self._closing(descriptor(source))
-
-
-def descriptor(source: "zmq.Socket[bytes] | int") -> int:
-    return source if isinstance(source, int) else int(source.getsockopt(zmq.FD))
+        descriptor = self._descriptors.pop(source, None)
+        if descriptor is None:
+            return
+        del self._reads[descriptor]
+        self._polled.remove((descriptor, POLLIN))
+        if not isinstance(source, int):
+            self._unchecked.pop(source, None)
+        if self._closing is not None:
+            self._closing(descriptor)
 
 
 def earliest(one_ms: int | None, other_ms: int | None) -> int | None:
     """Return the earlier of two times, treating None as never."""
-    return min((ms for ms in (one_ms, other_ms) if ms is not None), default=None)
+    return other_ms if one_ms is None else one_ms if other_ms is None else min(one_ms, other_ms)

@@ -56,11 +56,11 @@ class IoThread(Driver):
         self._closing = False
         self._ended: DriverEnded | None = None  # Set before the final inbox check.
 
-    def submit(self, event: Submission[Any] | Cancelled) -> None:
+    def submit(self, *events: Submission[Any] | Cancelled) -> None:
         if sys.is_finalizing() or threading.get_ident() == self._ident or not (self._ident or self._begin()):
-            self._run_inline(event)
+            self._run_inline(*events)
             return
-        self._inbox.append(event)
+        self._inbox.extend(events)
         if self._is_waiting:
             self._waker.wake()
         if self._ended is not None:
@@ -103,8 +103,8 @@ class IoThread(Driver):
         self._is_waiting = False
         self._turn(events, now_ms(), sockets)
 
-    def _run_inline(self, event: Submission[Any] | Cancelled) -> None:
-        """Run a submission on the calling thread, over temporary connections.
+    def _run_inline(self, *events: Submission[Any] | Cancelled) -> None:
+        """Run submissions on the calling thread, over temporary connections.
 
         This is needed during interpreter shutdown, and when a finalizer makes a call from the I/O thread itself.
         """
@@ -113,7 +113,7 @@ class IoThread(Driver):
         other = IoThread(self._new_core, context=self._context, credentials=self._credentials)
         if threading.get_ident() != self._ident:
             self._core = other._core  # The I/O thread no longer uses the old core.
-        other._inbox.append(event)
+        other._inbox.extend(events)
         with other._connected() as sockets:
             while other._inbox or other._pending:
                 other._run_once(sockets)
