@@ -25,6 +25,7 @@ REDIS_SET = "application/x-redis-set"  # A sorted MessagePack array of bytes. On
 
 BIGGER = "an int exceeds 64 bits"
 NESTED_MAX = 100  # Maximum nesting depth of lists and dicts, so that every reader can decode and display a value.
+BYTES_LIKE = (bytes, bytearray, memoryview)
 NESTING = {list, dict}
 
 # The errors that unpackb raises for invalid data. Catching Exception would hide errors from signal handlers.
@@ -97,12 +98,15 @@ def no_resolver(siblings: list[Any]) -> NoReturn:
 
 def value_of(outcome: Outcome, resolver: Resolver | None = None) -> Value:
     """Convert the outcome of a get to a Value. Raises: RequestError, Malformed."""
+    if type(outcome) is Found and len(outcome.siblings) == 1:
+        (only,) = outcome.siblings
+        return Value([decode_value(only.content_type, only.value)], outcome.context, None, only.expires_ms)
     if isinstance(outcome, Absent):
         return Value([], outcome.context)
     if not isinstance(outcome, Found):
         fail(outcome)
     siblings = [decode_value(sibling.content_type, sibling.value) for sibling in outcome.siblings]
-    return Value(siblings, outcome.context, resolver if len(siblings) > 1 else None, ends_ms(outcome.siblings))
+    return Value(siblings, outcome.context, resolver, ends_ms(outcome.siblings))
 
 
 def ends_ms(siblings: Sequence[SiblingValue]) -> int:
@@ -113,7 +117,7 @@ def ends_ms(siblings: Sequence[SiblingValue]) -> int:
 
 def encode_value(value: object) -> tuple[str, bytes]:
     """Return the content type and encoded bytes. Raises: TypeError if the value could not be read back."""
-    if isinstance(value, bytes | bytearray | memoryview):
+    if isinstance(value, BYTES_LIKE):
         return OCTETS, bytes(value)
     try:
         if isinstance(value, str):

@@ -1,6 +1,6 @@
 """The request table: what nodes and clients need to know about each type of client request."""
 
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, get_args
 
 from msgspec import Struct
 
@@ -53,6 +53,9 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
     client.Compact: RequestType("compact", "write all", (client.CompactionProgress,), level=2),
 }
 
+# Sets of types, because `isinstance` tries the members of a union one by one.
+DATA_REQUESTS = frozenset(get_args(client.DataRequest))
+WRITE_REQUESTS = frozenset(get_args(client.WriteRequest))
 SUCCESS_RESPONSES = frozenset(response for row in REQUEST_TYPES.values() for response in row.responses)
 REQUESTS_WITH_DEADLINE = frozenset(kind for kind in REQUEST_TYPES if "deadline_ms" in kind.__struct_fields__)
 KEYED_REQUESTS = frozenset(kind for kind in REQUESTS_WITH_DEADLINE if "key" in kind.__struct_fields__)

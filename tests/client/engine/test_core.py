@@ -280,6 +280,22 @@ def test_a_call_fails_after_a_second_if_every_seed_refuses_the_connection():
     assert core.step(Tick(), 1_000) == [Complete(put, NoNodeReached((A,)))]
 
 
+def test_a_call_waits_for_a_restarting_node_that_has_served_calls_but_sent_no_topology():
+    core = ClientCore(["a:7400"], client=CLIENT)
+    first = submitted(core, GET, 5_000)
+    core.step(Connected(A), 0)
+    core.step(Answered(A, Absent(first.id, b"")), 1)
+    core.step(Disconnected(A), 2)
+    second = submitted(core, GET, 5_000, at_ms=2)
+
+    while_restarting = core.step(Tick(), 1_002)
+    core.step(Connected(A), 1_500)
+
+    assert core.topology is None
+    assert while_restarting == []
+    assert core.step(Answered(A, Absent(second.id, b"")), 1_501) == [Complete(second, Absent(second.id, b""))]
+
+
 def test_a_problem_that_several_seeds_share_is_reported_once():
     core = ClientCore(["a:7400", "b:7400"], client=CLIENT)
     put = submitted(core, PUT, 5_000)
@@ -636,9 +652,9 @@ def test_a_connection_to_a_non_member_stays_open_while_a_retry_is_pending():
 def test_timers_of_answered_calls_do_not_pile_up():
     core = core_that_knows(A)
 
-    for _ in range(10_000):
-        get = submitted(core, GET, 60_000)
-        core.step(Answered(A, Absent(get.id, b"")), 0)
+    for now_ms in range(3_000):
+        get = submitted(core, GET, 60_000, at_ms=now_ms)
+        core.step(Answered(A, Absent(get.id, b"")), now_ms)
 
     assert len(core.timers) <= 1_100
     assert core.timers.next_due_ms is None

@@ -1,9 +1,12 @@
 """Every call completes exactly once and by its deadline, under arbitrary node and network behaviour."""
 
+from random import Random
+
 from client.engine.test_core import CLIENT, GET, PUT, STATUS, A, B, C, D, call, question, topology
 from client.engine.test_core_batches import batch
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
@@ -21,14 +24,18 @@ from zdynamo.client.engine.events import (
 from zdynamo.protocol.client import (
     ClientRequest,
     ConditionFailed,
+    Delete,
     DescribeCluster,
     Done,
+    Modify,
+    Mutate,
     OutcomeUnknown,
     Overloaded,
     QuorumNotMet,
     Refused,
     Stale,
 )
+from zdynamo.protocol.levels import NEWEST
 
 ANSWERS = [
     lambda id: Done(id, b""),
@@ -59,9 +66,10 @@ moves = st.one_of(
 class World:
     """A model of the driver and the nodes."""
 
-    def __init__(self) -> None:
-        self.core = ClientCore([A, B], client=CLIENT, in_flight_max=WINDOW)
+    def __init__(self, core_type=ClientCore) -> None:
+        self.core = core_type([A, B], client=CLIENT, in_flight_max=WINDOW, wall_ms=lambda: 10**12 + self.now_ms)
         self.now_ms = 0
+        self.effects: list = []  # With the times, and with indexes in place of submissions.
         self.unanswered: list[Send] = []
         self.opened: set[str] = set()
         self.up: set[str] = set()
@@ -71,6 +79,8 @@ class World:
 
     def step(self, event) -> None:
         for effect in self.core.step(event, self.now_ms):
+            is_end = isinstance(effect, Complete)
+            self.effects += self.now_ms, (self.submitted.index(effect.submission), effect.outcome) if is_end else effect
             if isinstance(effect, Send):
                 assert effect.address in self.up, "only connected nodes are sent to"
                 self.unanswered.append(effect)
@@ -110,7 +120,8 @@ class World:
         if self.unanswered:
             sent = self.unanswered.pop(at % len(self.unanswered))
             id = sent.message.request
-            answer = topology(id, A, B, C) if isinstance(sent.message, DescribeCluster) else make(id)
+            is_topology = isinstance(sent.message, DescribeCluster)
+            answer = replace(topology(id, A, B, C), level=NEWEST) if is_topology else make(id)
             self.step(Answered(sent.address, answer))
 
     def connect(self, address: str) -> None:
@@ -145,3 +156,26 @@ def test_each_call_ends_exactly_once_by_its_deadline_unless_cancelled(script):
     assert world.core.in_flight == 0
     world.step(Answered(A, topology(question(1), A, B, C)))
     assert D not in world.opened, "nothing is kept for a call that is over"
+
+
+class CoreWithoutShortcut(ClientCore):
+    _send_first = ClientCore._route
+
+
+def test_the_shortcut_for_first_attempts_has_the_effects_of_the_general_path():
+    named = (bytes(16), "", 0, "default", b"cart")
+    requests = [PUT, GET, GET, replace(PUT, condition="absent"), Delete(*named), Mutate(*named, "put"), STATUS]
+    requests.append(Modify(*named, "counter", amount=1))
+    random, script = Random(0), []
+    for _ in range(250):
+        script += [("call", random.choice(requests)), ("connect", random.choice(ADDRESSES))]
+        script += [("answer", (random.randrange(50), random.choice([ANSWERS[0], *ANSWERS]))) for _ in range(3)]
+        script += random.choices([("wait", 40), ("call_many", 2), ("disconnect", random.choice(ADDRESSES))], [6, 1, 1])
+    worlds = World(), World(CoreWithoutShortcut)
+
+    for world in worlds:
+        for move, argument in script:
+            getattr(world, move)(argument)
+
+    assert worlds[0].effects == worlds[1].effects
+    assert {type(each.message) for each in worlds[0].effects if type(each) is Send} >= set(map(type, requests))

@@ -1,10 +1,13 @@
-"""Building a client's routes from a topology."""
+"""Building a client's routes from a topology, and choosing among the owners."""
+
+from copy import copy
+from random import Random
 
 import pytest
-from client.engine.test_core import A, B, topology
-from msgspec.structs import replace
+from client.engine.test_core import GET, PUT, A, B, topology
+from msgspec.structs import astuple, replace
 
-from zdynamo.client.engine.routing import Routes
+from zdynamo.client.engine.routing import RUN_BYTES_MAX, Link, Routes
 from zdynamo.protocol.cluster import MemberView
 
 
@@ -30,3 +33,21 @@ def test_a_layout_with_out_of_range_indexes_is_tolerated() -> None:
 
     assert seen.layout.owners[0] == ("a" * 16, "b" * 16)
     assert routes.topology is not None and routes.topology.owners == (("a" * 16,), (), (), ("b" * 16,))
+
+
+def test_the_shortcut_to_the_longest_run_chooses_like_the_comparison_of_all_owners() -> None:
+    random, routes = Random(0), Routes([])
+
+    def any_link(address: str) -> Link:
+        return Link(
+            address, member="alive", up=random.random() < 0.8, is_recovering=random.random() < 0.2,
+            distance_ms=random.choice([0, 0, 0, 10, 11, 40]), outstanding=random.choice([{}, {b"a": 0}, {b"a": 0}]),
+            run_requests_left=random.randrange(4), run_bytes_left=random.choice([0, RUN_BYTES_MAX, RUN_BYTES_MAX]),
+        )  # fmt: skip
+
+    for _ in range(1_000):
+        owners, request = tuple(map(any_link, "abc")), random.choice([GET, PUT])
+        twins = tuple(map(copy, owners))
+        chosen, expected = routes.pick(request, (), owners), routes._pick_near(request, (), twins)
+
+        assert (chosen and astuple(chosen)) == (expected and astuple(expected))

@@ -50,8 +50,8 @@ def make_put(
     condition: Literal["", "absent", "unchanged"] = ""
     if if_absent or if_context is not None:
         seen, condition = _condition(if_absent, if_context, context)
-    named = check_bucket(bucket), check_key(key)
-    return Put(UNSENT, "", 0, *named, value, content_type, 1, seen, copies, primary, lifetime_ms, condition)
+    bucket, key = check_bucket(bucket), check_key(key)
+    return Put(UNSENT, "", 0, bucket, key, value, content_type, 1, seen, copies, primary, lifetime_ms, condition)
 
 
 def make_delete(

@@ -3,13 +3,15 @@
 Timestamps are milliseconds on a monotonic clock.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.client.engine.direct_reads import DirectRead
+from zdynamo.client.engine.limits import value_bytes_of
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
 from zdynamo.client.engine.routing import Link
 from zdynamo.protocol.client import (
@@ -28,7 +30,7 @@ from zdynamo.protocol.client import (
     WriteRequest,
     WrongType,
 )
-from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES, REQUESTS_WITH_DEADLINE
+from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES, REQUESTS_WITH_DEADLINE, WRITE_REQUESTS
 
 MARGIN_MS = 50  # A node's deadline is shortened by 10%, up to this much, so that its response arrives in time.
 NODE_DEADLINE_MS_MAX = 60_000  # The longest deadline that a node accepts. The client enforces longer ones.
@@ -51,7 +53,7 @@ class Submission(Struct, Generic[T], eq=False, kw_only=True):
     due_ms: int = 0  # The absolute deadline, set on submission.
     read: Callable[[Any], T]  # Converts the outcome to a result or raises. Runs on the caller's side.
     completion: Completion = _ignore
-    timer: int = 0  # The ID of the latest timer, or 0 if none was set.
+    timer: dict[Any, None] | None = None  # While a timer is set, the submissions that are due at the same time.
 
     def outcome_at_end(self, end: Outcome) -> Any:
         """Return the submission's outcome, using `end` for every unfinished request."""
@@ -67,10 +69,11 @@ class Call(Submission[T], Generic[T], eq=False):
     position: int = 0  # The index in `batch`.
     # Only the core uses the remaining fields.
     id: bytes = b""  # The request ID, the same for every attempt.
+    value_bytes: int = 0
     bound_to: Link | None = None  # The link for `only_at`.
     link: Link | None = None  # The target of the latest attempt. None while waiting for a node or a retry.
-    tried: list[Link] = []  # The distinct targets of earlier attempts, most recent last.
-    stalled_at: list[Link] = []  # The nodes that have delayed the call or missed its quorum, earliest first.
+    tried: Sequence[Link] = ()  # The distinct targets of earlier attempts, most recent last.
+    stalled_at: Sequence[Link] = ()  # The nodes that have delayed the call or missed its quorum, earliest first.
     direct: DirectRead | None = None  # Set while the first attempt of a get is a direct read.
     issued_ms: int = 0  # The Unix time of a write's first attempt. It changes only together with `id`.
     attempts: int = 0
@@ -97,10 +100,10 @@ class Call(Submission[T], Generic[T], eq=False):
         return not self.attempts_open or type(self.request) is not Modify or self.request.is_repeatable
 
     def detach(self) -> None:
-        """Detach the call from its current node and record that node as tried."""
-        assert self.link, "the call must have been sent to a node"
-        self.tried = [*(link for link in self.tried if link is not self.link), self.link]
-        self.link = self.direct = None
+        """Detach the call from its current node, if it has one, and record that node as tried."""
+        if self.link:
+            self.tried = [*(link for link in self.tried if link is not self.link), self.link]
+            self.link = self.direct = None
 
     def stall_at(self, link: Link) -> None:
         """Record that a node has delayed the call or missed its quorum."""
@@ -110,25 +113,20 @@ class Call(Submission[T], Generic[T], eq=False):
     def message(self, cluster: str, now_ms: int, wall_ms: Callable[[], int] | None, attempt: int) -> ClientRequest:
         """Return the message for the next attempt. A write reports `attempt` as its attempt number."""
         request = self.request
-        if type(request) not in REQUESTS_WITH_DEADLINE:
+        kind = type(request)
+        if kind not in REQUESTS_WITH_DEADLINE:
             return replace(request, request=self.id, cluster=cluster)
-        left_ms = self.due_ms - now_ms
-        left_ms = min(NODE_DEADLINE_MS_MAX, max(1, left_ms - min(MARGIN_MS, left_ms // 10)))
-        if self.attempts_open > 1 and type(request) is Put and wall_ms:
+        left_ms = _node_deadline_ms(self.due_ms - now_ms)
+        if kind not in WRITE_REQUESTS:
+            return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms)
+        if kind is Modify:
+            return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms, attempt=attempt)
+        if self.attempts_open > 1 and kind is Put and wall_ms:
             elapsed_ms = now_ms - (self.due_ms - self.deadline_ms)
             request = replace(request, started_at_ms=wall_ms() - elapsed_ms, elapsed_ms=elapsed_ms)
-        if type(request) is Modify:
-            return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms, attempt=attempt)
-        if isinstance(request, WriteRequest):
-            return replace(
-                request,
-                request=self.id,
-                cluster=cluster,
-                deadline_ms=left_ms,
-                attempt=attempt,
-                issued_ms=self.issued_ms,
-            )
-        return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms)
+        return replace(
+            request, request=self.id, cluster=cluster, deadline_ms=left_ms, attempt=attempt, issued_ms=self.issued_ms
+        )
 
     def failure_outcome(self, unreached: NoNodeReached | None) -> Outcome:
         """Return the outcome of a call that did not succeed.
@@ -148,6 +146,12 @@ class Call(Submission[T], Generic[T], eq=False):
         detail = last.reason if isinstance(last, Refused) else OUTCOME_NAMES.get(type(last), "").replace("_", " ")
         is_read = self.attempts > 0 and not REQUEST_TYPES[type(self.request)].permission.startswith("write")
         return DeadlinePassed(self.deadline_ms, self.attempts, detail, is_read)
+
+
+@lru_cache
+def _node_deadline_ms(left_ms: int) -> int:
+    """Return the deadline to send to a node, for a call that has this much time left."""
+    return min(NODE_DEADLINE_MS_MAX, max(1, left_ms - min(MARGIN_MS, left_ms // 10)))
 
 
 class Batch(Submission[T], Generic[T], eq=False):
@@ -174,6 +178,7 @@ class Batch(Submission[T], Generic[T], eq=False):
             read=self.read,
             batch=self,
             position=position,
+            value_bytes=value_bytes_of(self.requests[position]),
         )
 
     def outcome_at_end(self, end: Outcome) -> list[Outcome]:

@@ -12,7 +12,7 @@ until the deadline, and a failed condition is the outcome of every attempt.
 """
 
 from collections.abc import Callable, Iterable
-from itertools import count, takewhile
+from itertools import count
 from typing import Any, cast
 
 from msgspec.structs import replace
@@ -32,9 +32,9 @@ from zdynamo.client.engine.events import (
     Send,
     Tick,
 )
-from zdynamo.client.engine.failover import Failover
+from zdynamo.client.engine.failover import BACKOFF_MS, Failover, take_backoff_ms
 from zdynamo.client.engine.health import HealthMonitor
-from zdynamo.client.engine.limits import Limits, ValueRequest
+from zdynamo.client.engine.limits import Limits, value_bytes_of
 from zdynamo.client.engine.outcomes import FULL, NOT_STARTED, NoNodeReached, Outcome
 from zdynamo.client.engine.polls import Poll, Polls
 from zdynamo.client.engine.routing import Link, Routes
@@ -44,7 +44,6 @@ from zdynamo.protocol.client import (
     OTHER_CLUSTER,
     Absent,
     ClientAnswer,
-    ClientRequest,
     ConditionFailed,
     DataRequest,
     Done,
@@ -58,26 +57,19 @@ from zdynamo.protocol.client import (
     Stale,
     Topology,
     Vote,
-    WriteRequest,
     WrongType,
 )
 from zdynamo.protocol.levels import PIECES_LEVEL
 from zdynamo.protocol.linearizable import FORMAT, version_in
-from zdynamo.protocol.request_types import REQUEST_TYPES, SUCCESS_RESPONSES
+from zdynamo.protocol.request_types import DATA_REQUESTS, REQUEST_TYPES, SUCCESS_RESPONSES, WRITE_REQUESTS
 from zdynamo.system.addresses import endpoint
 
 IN_FLIGHT_MAX = 10_000  # Above this many calls, or IN_FLIGHT_BYTES_MAX of values, new calls fail as overloaded.
 IN_FLIGHT_BYTES_MAX = 256 * 2**20
-BACKOFF_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
-BACKOFF_MAX_MS = 200
 OTHER_CLUSTER_RETRIES = 6  # About half a second, in which the client checks whether its cluster was restored.
 CONNECT_WAIT_MS = 1_000  # How long a call waits for the first connection while every bootstrap node is unreachable.
-RETRY_MS_MIN = 5  # Minimum remaining time for a retry.
-# A linearizable request that every node has refused is not retried in the last tenth of its deadline, up to this long.
-# A retry that cannot be answered in time would turn a definite failure into an unknown outcome.
-REFUSED_RETRY_MS_MIN = 250
 
-WITH_CONTEXT = Found | Absent | Done | ConditionFailed
+WITH_CONTEXT = frozenset({Found, Absent, Done, ConditionFailed})
 FIRST_INTERNAL_REQUEST = (1 << 63) + 1  # The first request counter for the core's internal requests.
 
 
@@ -166,15 +158,15 @@ class ClientCore:
         return len(self._calls)
 
     def _on_call(self, call: Call[Any], now_ms: int) -> list[Effect]:
-        if not self._has_capacity(call.request, self._in_flight_max):
+        call.value_bytes = value_bytes_of(call.request)
+        if not self._has_capacity(call.value_bytes, self._in_flight_max):
             return [Complete(call, FULL)]
-        effects: list[Effect] = []
         if call.only_at:
             call.bound_to = self._routes.at(endpoint(call.only_at))
-            effects += self._discovery.open([call.bound_to])
+            return self._discovery.open([call.bound_to]) + self._maintain(now_ms) + self._begin(call, now_ms)
         if now_ms >= self._health.check_at_ms or now_ms >= self._discovery.refresh_at_ms:
-            effects += self._maintain(now_ms)
-        return effects + self._begin(call, now_ms)
+            return self._maintain(now_ms) + self._begin(call, now_ms)
+        return self._begin(call, now_ms)
 
     def _on_batch(self, batch: Batch[Any], now_ms: int) -> list[Effect]:
         if not batch.requests:
@@ -193,22 +185,37 @@ class ClientCore:
             self._health.check(self._failover.calls, now_ms)
         return self._discovery.refresh(now_ms) if now_ms >= self._discovery.refresh_at_ms else []
 
-    def _has_capacity(self, request: ClientRequest, in_flight_max: int) -> bool:
-        """Return True if the request can start. A value that can never fit is admitted, to be refused promptly."""
-        size, bytes_max = len(request.value) if isinstance(request, ValueRequest) else 0, self._in_flight_bytes_max
+    def _has_capacity(self, size: int, in_flight_max: int) -> bool:
+        """Return True if a call with a value of this size can start. One that can never fit starts, and is refused."""
+        bytes_max = self._in_flight_bytes_max
         return len(self._calls) < in_flight_max and (self._bytes_in_flight + size <= bytes_max or size > bytes_max)
 
     def _begin(self, call: Call[Any], now_ms: int) -> list[Effect]:
-        request = call.request
-        call.id = self.next_request
-        size = len(request.value) if isinstance(request, ValueRequest) else 0
-        self._failover.begin(call, size, self._hedge_after_ms)
+        self._failover.begin(call, self._hedge_after_ms)
+        call.id = self._client + self._failover.calls.to_bytes(8)
         self._calls[call.id] = call
-        self._bytes_in_flight += size
-        if REQUEST_TYPES[type(request)].level > self._limits.level and self._limits.known:
+        self._bytes_in_flight += call.value_bytes
+        if now_ms < call.due_ms and not (call.bound_to or self._limits.violation(call.request, call.value_bytes)):
+            return self._send_first(call, now_ms)
+        if REQUEST_TYPES[type(call.request)].level > self._limits.level and self._limits.known:
             self._limits.known = False  # The upgrade may have been finalized since the last topology.
             return self._discovery.refresh(now_ms) + self._route(call, now_ms)
         return self._route(call, now_ms)
+
+    def _send_first(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Send the first attempt of a valid call. This shortcut omits the steps of `_route` that concern retries."""
+        request = call.request
+        link = self._routes.pick(request, ())
+        if link is None or not link.up:
+            return self._park(call, link, now_ms)
+        call.link = call.first_coordinator = link
+        call.attempts = call.attempts_open = 1
+        link.outstanding[call.id] = now_ms
+        self.timers.wake(call, self._failover.first_check_at_ms(call, link, now_ms))
+        if type(request) in WRITE_REQUESTS and self._wall_ms:
+            call.issued_ms = self._wall_ms() + self._clock_offset_ms
+        message = call.message(self._discovery.cluster, now_ms, self._wall_ms, 1)
+        return self._first_get(call, link, message) if type(message) is Get else [Send(link.address, message)]
 
     def _on_cancelled(self, event: Cancelled, _: int) -> list[Effect]:
         submission = event.submission
@@ -230,41 +237,55 @@ class ClientCore:
         link.received_at_ms = now_ms
         link.is_unresponsive = False
         call = self._calls.get(answer.request)
-        if call is None and answer.request in self._polls.by_id:
-            return [self._polls.finish(self._polls.by_id[answer.request], answer, now_ms)]
-        if call is None and self._health.is_probe(answer.request):
-            self._health.on_probe_response(link, answer, now_ms)
-            return self._on_topology(link, answer, None, now_ms) if isinstance(answer, Topology) else []
-        get = call or self._calls.get(paired_id(answer.request))
-        if get and get.direct and link is (get.direct.primary if call else get.direct.witness):
-            return self._advance_direct(get, get.direct, get.direct.on_response(answer), now_ms)
-        if type(answer) is Vote:  # The call has finished, fallen back or moved to another node.
-            if call and call.link is not link:
+        if call is None:
+            return self._on_other_response(link, answer, now_ms)
+        if call.direct and link is call.direct.primary:
+            return self._advance_direct(call, call.direct, call.direct.on_response(answer), now_ms)
+        kind = type(answer)
+        if kind in WITH_CONTEXT and answer.context[:1] == FORMAT:  # type: ignore[union-attr]
+            self._on_versioned_response(call)
+        if type(answer) is Found:
+            if answer.siblings:
+                self._routes.last_read_bytes = len(answer.siblings[0].value)
+        elif type(answer) is Topology:
+            return self._on_topology(link, answer, call, now_ms)
+        elif kind is Vote:  # The call has fallen back or moved to another node.
+            if call.link is not link:
                 link.outstanding.pop(call.id, None)
             return []
+        elif kind not in SUCCESS_RESPONSES:
+            return self._on_failure(call, link, cast("Failure", answer), now_ms)
+        return self._on_success(call, link, answer, now_ms)
+
+    def _on_other_response(self, link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
+        """Handle the response to a poll, a probe, a digest request, a topology request or a finished call."""
+        if answer.request in self._polls.by_id:
+            return [self._polls.finish(self._polls.by_id[answer.request], answer, now_ms)]
+        if self._health.is_probe(answer.request):
+            self._health.on_probe_response(link, answer, now_ms)
+            return self._on_topology(link, answer, None, now_ms) if isinstance(answer, Topology) else []
+        get = self._calls.get(paired_id(answer.request))
+        if get and get.direct and link is get.direct.witness:
+            return self._advance_direct(get, get.direct, get.direct.on_response(answer), now_ms)
         if isinstance(answer, Topology):
-            return self._on_topology(link, answer, call, now_ms)
+            return self._on_topology(link, answer, None, now_ms)
         if type(answer) is Found and answer.siblings:
             self._routes.last_read_bytes = len(answer.siblings[0].value)
-        if call and isinstance(answer, WITH_CONTEXT) and answer.context[:1] == FORMAT:
-            self._on_versioned_response(call)
-        if type(answer) in SUCCESS_RESPONSES:
-            return self._on_success(call, link, answer, now_ms) if call else []
         if get is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:
             self._limits.learn(None)  # The topology was refused. Send the calls that wait for it, to report the reason.
             return self._route_parked(now_ms)
-        return self._on_failure(call, link, cast("Failure", answer), now_ms) if call else []
+        return []
 
     def _on_success(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
-        if call.id in link.outstanding and (call.may_hedge or isinstance(call.request, DataRequest)):
-            self._health.on_success(link, type(call.request), link.outstanding[call.id], now_ms)
+        sent_at_ms, request_type = link.outstanding.get(call.id), type(call.request)
+        if sent_at_ms is not None and request_type in DATA_REQUESTS:
+            self._health.on_success(link, request_type, sent_at_ms, now_ms)
         if (hedge := call.hedged_to) and hedge is not link and call.id in hedge.outstanding and type(answer) is Done:
             return self._await_hedge(call, hedge, answer)
         if type(answer) is Modified and link is call.first_coordinator and call.attempts_open > 1:
             return [self._repeat_as_retry(call, link, now_ms)]
-        if call.stalled_at and (probe := self._routes.quorum_probe(call.request)):
-            for overtaken in takewhile(lambda stalled: stalled is not link, call.stalled_at):
-                self._health.on_overtaken(overtaken, probe, now_ms)
+        if call.stalled_at:
+            self._failover.on_overtaking(call, link, now_ms)
         return self._finish(call, answer)
 
     def _await_hedge(self, call: Call[Any], hedge: Link, done: Done) -> list[Effect]:
@@ -273,9 +294,8 @@ class ClientCore:
         The first attempt leaves no record of the request once it is overwritten, so a hedge that ran after the caller's
         next write would look new. And only the hedge's context covers both attempts.
         """
-        if call.link:
-            call.detach()
-        call.link, call.first_success, call.stalled_at = hedge, done, []
+        call.detach()
+        call.link, call.first_success, call.stalled_at = hedge, done, ()
         self.timers.wake(call, min(call.due_ms, hedge.outstanding[call.id] + call.timeout_ms))
         return []
 
@@ -284,8 +304,7 @@ class ClientCore:
 
         The retry may be stored much later. A key hides it after a remove only if it has recorded that there was one.
         """
-        if call.link:
-            call.detach()
+        call.detach()
         call.first_coordinator = None
         self._parked.pop(call.id, None)
         return self._send(call, link, now_ms)
@@ -303,9 +322,7 @@ class ClientCore:
 
     def _on_described(self, call: Call[Any], link: Link, topology: Topology, now_ms: int) -> list[Effect]:
         """Complete a topology request, unless its node is isolated and another bootstrap node may not be."""
-        seeds = [each for each in self._routes.links.values() if each.bootstrap]
-        has_hope = any(not (seed.failed or seed.is_isolated or seed.is_unresponsive) for seed in seeds)
-        if call.bound_to or not (link.is_isolated and has_hope):
+        if call.bound_to or not (link.is_isolated and self._routes.has_promising_seed):
             return self._finish(call, topology)
         call.isolated_view, call.due_ms = topology, min(call.due_ms, now_ms + call.timeout_ms)
         link.outstanding.pop(call.id, None)
@@ -412,19 +429,26 @@ class ClientCore:
             return self._finish(call)
         if call.attempts_open and not call.can_resend:
             return self._finish(call, call.last if type(call.last) is OutcomeUnknown else OutcomeUnknown(call.id, 1, 0))
-        violation = "" if call.attempts else self._limits.violation(call.request)
-        if violation and self._limits.refuses(call.request):
+        violation = "" if call.attempts else self._limits.violation(call.request, call.value_bytes)
+        if violation and self._limits.refuses(call.value_bytes):
             return self._finish(call, Refused(call.id, violation))
-        if call.link:
-            call.detach()
+        call.detach()
         link = None if violation else call.bound_to or self._routes.pick(call.request, call.tried)
-        if link and link.up:
-            send = self._send(call, link, now_ms)
-            if type(send.message) is Get and call.attempts == 1 and not (call.bound_to or call.batch):
-                read = call.direct = begin_direct_read(self._routes, send.message, link, self._calls.values())
-                if read:
-                    return [Send(link.address, read.get), Send(read.witness.address, read.get_digest)]
-            return [send]
+        if link is None or not link.up:
+            return self._park(call, link, now_ms)
+        send = self._send(call, link, now_ms)
+        return self._first_get(call, link, send.message) if type(send.message) is Get and call.attempts == 1 else [send]
+
+    def _first_get(self, call: Call[Any], link: Link, get: Get) -> list[Effect]:
+        """Send the first attempt of a get, as a direct read if possible."""
+        if not (call.bound_to or call.batch) and (
+            read := begin_direct_read(self._routes, get, link, self._calls.values())
+        ):
+            call.direct = read
+            return [Send(link.address, read.get), Send(read.witness.address, read.get_digest)]
+        return [Send(link.address, get)]
+
+    def _park(self, call: Call[Any], link: Link | None, now_ms: int) -> list[Effect]:
         self._parked[call.id] = call
         if link:
             link.outstanding[call.id] = now_ms  # Lets the call fail if its only permitted node is unreachable.
@@ -444,7 +468,7 @@ class ClientCore:
         return self._attempt(call, link, now_ms)
 
     def _attempt(self, call: Call[Any], link: Link, now_ms: int) -> Send:
-        if not call.attempts and self._wall_ms and isinstance(call.request, WriteRequest):
+        if not call.attempts and self._wall_ms and type(call.request) in WRITE_REQUESTS:
             call.issued_ms = self._wall_ms() + self._clock_offset_ms
         call.attempts += 1
         call.attempts_open += 1
@@ -462,15 +486,11 @@ class ClientCore:
         After a hedge, the first node still decides how the call fails.
         """
         timeout_at_ms = link.outstanding[call.id] + call.timeout_ms
-        is_early = now_ms < timeout_at_ms
-        if is_early:
-            decision = self._failover.on_late(call, link, now_ms) if call.may_hedge else timeout_at_ms
-        else:
-            decision = self._failover.on_timeout(call, link, now_ms)
+        decision = self._failover.on_unanswered(call, link, now_ms)
         if not isinstance(decision, Link):
             self.timers.wake(call, min(call.due_ms, decision))
             return []
-        if not is_early:
+        if now_ms >= timeout_at_ms:
             call.detach()
             return [self._send(call, decision, now_ms)]
         call.may_hedge, call.hedge_after_ms, call.hedged_to, call.tried = False, 0, decision, [*call.tried, decision]
@@ -526,7 +546,7 @@ class ClientCore:
         if call.has_retried_immediately:
             return self._back_off(call, now_ms)
         call.has_retried_immediately = True
-        return self._route(call, now_ms) if self._has_time(call, now_ms) else self._finish(call)
+        return self._route(call, now_ms) if self._failover.has_time(call, now_ms) else self._finish(call)
 
     def _reissue(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Restart a write that no node has applied. A new `issued_ms` requires a new request ID."""
@@ -539,16 +559,9 @@ class ClientCore:
         call.link, call.tried = None, []
         return self._retry_promptly(call, now_ms)
 
-    def _has_time(self, call: Call[Any], retry_at_ms: int) -> bool:
-        """Return True if enough of the deadline remains for a retry at this time."""
-        needed_ms = RETRY_MS_MIN
-        if not call.attempts_open and self._routes.is_linearizable(call.request):
-            needed_ms = max(needed_ms, min(REFUSED_RETRY_MS_MIN, call.deadline_ms // 10))
-        return call.due_ms - retry_at_ms >= needed_ms
-
     def _retry_elsewhere(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Continue a call whose node has missed the quorum on another node, or wait for an attempt in progress."""
-        may_retry = call.can_resend and self._has_time(call, now_ms)
+        may_retry = call.can_resend and self._failover.has_time(call, now_ms)
         decision = self._failover.on_missed_quorum(call, now_ms) if may_retry else None
         if isinstance(decision, Link):
             return [self._send(call, decision, now_ms)]
@@ -559,23 +572,21 @@ class ClientCore:
         return self._finish(call) if decision is None else self._retry_later(call, decision - now_ms, now_ms)
 
     def _back_off(self, call: Call[Any], now_ms: int) -> list[Effect]:
-        delay_ms = min(BACKOFF_MS << min(call.backoffs, 10), BACKOFF_MAX_MS)
-        call.backoffs += 1
-        return self._retry_later(call, delay_ms, now_ms)
+        return self._retry_later(call, take_backoff_ms(call), now_ms)
 
     def _retry_later(self, call: Call[Any], delay_ms: int, now_ms: int) -> list[Effect]:
-        if not self._has_time(call, now_ms + delay_ms):
+        if not self._failover.has_time(call, now_ms + delay_ms):
             return self._finish(call)
-        if call.link:
-            call.detach()
+        call.detach()
         self.timers.wake(call, now_ms + delay_ms)
         return []
 
     def _finish(self, call: Call[Any], outcome: Outcome | None = None) -> list[Effect]:
         """Complete the call with `outcome`, or by default with the failure that its attempts imply."""
         del self._calls[call.id]
-        self._parked.pop(call.id, None)
-        self._bytes_in_flight -= len(call.request.value) if isinstance(call.request, ValueRequest) else 0
+        if self._parked:
+            self._parked.pop(call.id, None)
+        self._bytes_in_flight -= call.value_bytes
         self.timers.forget(call)
         for link in (*call.tried, call.link, call.bound_to):  # An unsent call may be registered on `bound_to`.
             if link is not None:

@@ -10,12 +10,13 @@ Leaving a node for a healthier one that has no backlog is free, so a failed node
 Each decision is a `Link` to send the call to, or the time at which to decide again.
 """
 
+from functools import lru_cache
+from itertools import takewhile
 from typing import Any
 
 from zdynamo.client.engine.budget import Budget
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
 from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, SILENCE_MS_MIN, HealthMonitor
-from zdynamo.client.engine.limits import ValueRequest
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
 from zdynamo.protocol.client import Delete, Get, Put, Touch
 from zdynamo.protocol.levels import OLDEST_LEVEL
@@ -31,6 +32,12 @@ BACKLOG_MS_MIN = 50  # A node has a backlog if its oldest call has waited this l
 RECHECK_MS_MIN = 3  # A postponed decision is repeated after an eighth of the time waited, and at least this long.
 PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant node to connect or answer a probe.
 MISSED_QUORUM_NODES_MAX = 8  # After this many nodes have missed the quorum, the call fails.
+BACKOFF_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
+BACKOFF_MAX_MS = 200
+RETRY_MS_MIN = 5  # Minimum remaining time for a retry.
+# A linearizable request that every node has refused is not retried in the last tenth of its deadline, up to this long.
+# A retry that cannot be answered in time would turn a definite failure into an unknown outcome.
+REFUSED_RETRY_MS_MIN = 250
 
 
 class Failover:
@@ -44,20 +51,18 @@ class Failover:
         self._budget = Budget(RETRY_SHARE, RETRY_BURST, RETRIES_PER_SECOND)
         self._gets_budget = Budget(HEDGED_GETS_SHARE, RETRY_BURST)
 
-    def begin(self, call: Call[Any], size: int, hedge_after_ms: int) -> None:
-        """Count a new call with a value of `size` bytes, set its timeout, and decide whether it may be hedged.
+    def begin(self, call: Call[Any], hedge_after_ms: int) -> None:
+        """Count a new call, set its timeout, and decide whether it may be hedged.
 
         A second attempt would compete with the first in a linearizable bucket or for a conditional put, and would
         enlarge the record of a counter, set or map.
         """
         self.calls += 1
-        request, silence_ms = call.request, self._health.silence_ms
-        call.timeout_ms = min(call.deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE
-        if call.timeout_ms < silence_ms:
-            call.timeout_ms = max(SILENCE_MS_MIN, min(silence_ms, call.deadline_ms * 3 // 4))
+        request = call.request
+        call.timeout_ms = _timeout_ms(call.deadline_ms, self._health.silence_ms)
         if type(request) is Get or type(request) is Put or type(request) is Delete or type(request) is Touch:
             is_exclusive = request.bucket in self._routes.linearizable or (type(request) is Put and request.condition)
-            call.may_hedge = not (is_exclusive or call.bound_to) and size <= SMALL_BYTES_MAX
+            call.may_hedge = not (is_exclusive or call.bound_to) and call.value_bytes <= SMALL_BYTES_MAX
             if hedge_after_ms and call.may_hedge and type(request) is Get:
                 call.hedge_after_ms = hedge_after_ms
                 self._hedgeable_gets += 1
@@ -66,13 +71,22 @@ class Failover:
         """Return the earliest time at which a call that is sent to `link` now may need a decision."""
         wait_ms = call.timeout_ms
         if call.may_hedge:
-            if type(call.request) in link.peaks_ms:
-                wait_ms = LATE_MS_MIN + LATE_PEAKS * link.peaks_ms[type(call.request)]
+            peak_ms = link.peaks_ms.get(type(call.request))
+            if peak_ms is not None and (late_ms := LATE_MS_MIN + LATE_PEAKS * peak_ms) < wait_ms:
+                wait_ms = late_ms
             if 0 < call.hedge_after_ms < wait_ms:
                 wait_ms = call.hedge_after_ms
-        return min(call.due_ms, now_ms + wait_ms, now_ms + call.timeout_ms)
+        at_ms = now_ms + wait_ms
+        return at_ms if at_ms < call.due_ms else call.due_ms
 
-    def on_late(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
+    def on_unanswered(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
+        """Decide on a hedge before the call's timeout, and on a move after it."""
+        timeout_at_ms = link.outstanding[call.id] + call.timeout_ms
+        if now_ms >= timeout_at_ms:
+            return self._on_timeout(call, link, now_ms)
+        return self._on_late(call, link, now_ms) if call.may_hedge else timeout_at_ms
+
+    def _on_late(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Decide on the hedge of a call that `link` has not answered yet."""
         sent_at_ms = link.outstanding[call.id]
         waited_ms, timeout_at_ms = now_ms - sent_at_ms, sent_at_ms + call.timeout_ms
@@ -113,7 +127,7 @@ class Failover:
             self._health.on_silence(link, now_ms)
         return link.rank >= other.rank and self._can_leave(link, other, waited_ms, now_ms)
 
-    def on_timeout(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
+    def _on_timeout(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Move a call from an unresponsive node, or much later from a node that is only slow.
 
         A large put is expensive to repeat, so it moves only after its node has also ignored a probe.
@@ -125,7 +139,7 @@ class Failover:
             self._health.on_silence(link, now_ms)
         other = None if call.bound_to else self._routes.pick(call.request, [*call.tried, link])
         if call.can_resend and other and call.id not in other.outstanding:
-            if isinstance(call.request, ValueRequest) and len(call.request.value) > DIRECT_BYTES_MAX:
+            if call.value_bytes > DIRECT_BYTES_MAX:
                 should_move = now_ms - quiet_since_ms >= 2 * call.timeout_ms
             else:
                 is_overdue = now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_NODE_TIMEOUTS * call.timeout_ms
@@ -158,11 +172,38 @@ class Failover:
         is_free = len(call.tried) == 1 or not call.tried[-1].is_healthy
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
+    def on_overtaking(self, call: Call[Any], link: Link, now_ms: int) -> None:
+        """Avoid the nodes at which a call had stalled before it went to `link`, which has completed it."""
+        if probe := self._routes.quorum_probe(call.request):
+            for overtaken in takewhile(lambda stalled: stalled is not link, call.stalled_at):
+                self._health.on_overtaken(overtaken, probe, now_ms)
+
+    def has_time(self, call: Call[Any], retry_at_ms: int) -> bool:
+        """Return True if enough of the deadline remains for a retry at this time."""
+        needed_ms = RETRY_MS_MIN
+        if not call.attempts_open and self._routes.is_linearizable(call.request):
+            needed_ms = max(needed_ms, min(REFUSED_RETRY_MS_MIN, call.deadline_ms // 10))
+        return call.due_ms - retry_at_ms >= needed_ms
+
     def _can_leave(self, link: Link, other: Link, waited_ms: int, now_ms: int) -> bool:
         """Allow an attempt on `other` if it is healthier than `link` and keeps up, or else at the cost of a token."""
         backlog_ms = now_ms - next(iter(other.outstanding.values()), now_ms)
         is_free = link.rank > other.rank and backlog_ms <= max(BACKLOG_MS_MIN, waited_ms // 2)
         return is_free or self._budget.spend(self.calls, now_ms)
+
+
+def take_backoff_ms(call: Call[Any]) -> int:
+    """Count a backoff of the call, and return its delay."""
+    delay_ms = min(BACKOFF_MS << min(call.backoffs, 10), BACKOFF_MAX_MS)
+    call.backoffs += 1
+    return delay_ms
+
+
+@lru_cache
+def _timeout_ms(deadline_ms: int, silence_ms: int) -> int:
+    """Return how long a node may ignore a call. `silence_ms` is the shortest silence that is abnormal."""
+    timeout_ms = min(deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE
+    return timeout_ms if timeout_ms >= silence_ms else max(SILENCE_MS_MIN, min(silence_ms, deadline_ms * 3 // 4))
 
 
 def _is_pending(link: Link, now_ms: int) -> bool:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from zdynamo.client.engine.health import NEAR_MS, NEVER_MS, NodeHealth, Rank, nearest, recovered
 from zdynamo.client.engine.outcomes import NoNodeReached
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Modify, Mutate, Put, Topology
+from zdynamo.protocol.client import ClientRequest, DataRequest, Get, ListKeys, Modify, Mutate, Put, Topology
 from zdynamo.system.addresses import endpoint
 
 # At either limit, a new run starts at the least busy owner, so a slow node cannot attract all requests.
@@ -32,6 +32,11 @@ class Link(NodeHealth, eq=False):
     cluster: str = ""  # The cluster ID that the node has reported on the current connection.
     run_requests_left: int = 0
     run_bytes_left: int = 0
+
+    def extend_run(self, size: int) -> "Link":
+        self.run_requests_left -= 1
+        self.run_bytes_left -= size
+        return self
 
 
 class Routes:
@@ -80,6 +85,12 @@ class Routes:
         """True once a node has responded. A node that is starting may serve calls before it has sent a topology."""
         return self.topology is not None or any(link.received_at_ms != NEVER_MS for link in self.links.values())
 
+    @property
+    def has_promising_seed(self) -> bool:
+        """True if some bootstrap node is not known to be unreachable, isolated or unresponsive."""
+        seeds = (link for link in self.links.values() if link.bootstrap)
+        return any(not (seed.failed or seed.is_isolated or seed.is_unresponsive) for seed in seeds)
+
     def unopened(self) -> list[Link]:
         """Return the bootstrap nodes and members that the client has yet to connect to, even those reported as down."""
         return [link for link in self.links.values() if not link.opened and (link.bootstrap or link.member)]
@@ -93,6 +104,20 @@ class Routes:
         pass them.
         """
         owners = owners or self.owners(request)
+        if self._needs_first_owner(request):
+            for link in owners:
+                if link.is_healthy and link not in tried:
+                    return link
+            return self._pick_any(request, owners, list(tried))
+        if (type(request) is Put or type(request) is Get) and not tried:
+            # Shortcut: if the longest run is at a near, healthy owner, the other owners need not be compared.
+            size = len(request.value) if type(request) is Put else self.last_read_bytes
+            run = _longest_run(owners, size)
+            if run and run.distance_ms <= NEAR_MS and not run.is_recovering and run.is_healthy:
+                return run.extend_run(size)
+        return self._pick_near(request, tried, owners)
+
+    def _pick_near(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...]) -> Link | None:
         healthy: list[Link] = []
         has_worse = False
         for link in owners:
@@ -101,16 +126,13 @@ class Routes:
                 has_worse = has_worse or link.is_recovering or link.distance_ms > NEAR_MS
         if not healthy:
             return self._pick_any(request, owners, list(tried))
-        if self._needs_first_owner(request):
-            return healthy[0]
         near = recovered(nearest(healthy)) if has_worse else healthy
         if type(request) is Modify and request.is_repeatable:
             return near[0]
         if tried or type(request) is ListKeys:
             return _least_busy(near)
-        if type(request) is Modify:
-            return _extend_run(near, 0)
-        return _extend_run(near, len(request.value) if type(request) is Put else self.last_read_bytes)
+        size = len(request.value) if type(request) is Put else 0 if type(request) is Modify else self.last_read_bytes
+        return (_longest_run(near, size) or _begin_run(near)).extend_run(size)
 
     def candidates(self, request: ClientRequest) -> list[Link]:
         """Return all members and bootstrap nodes, by health, and with the owners first among equals."""
@@ -187,9 +209,9 @@ class Routes:
                 self.linearizable.add(bucket.settings.name)
 
     def _needs_first_owner(self, request: ClientRequest) -> bool:
-        if type(request) is Mutate or (type(request) is Put and request.condition):
-            return True
-        return isinstance(request, DataRequest) and request.bucket in self.linearizable
+        if type(request) is Put:
+            return request.condition != "" or request.bucket in self.linearizable
+        return type(request) is Mutate or (isinstance(request, DataRequest) and request.bucket in self.linearizable)
 
     def _pick_any(self, request: ClientRequest, owners: Sequence[Link], tried: list[Link]) -> Link | None:
         """Return the best node that is responsive, or else any, preferring the least recently tried."""
@@ -206,23 +228,20 @@ class Routes:
         return min(self.up(), key=preference, default=None)
 
 
-def _extend_run(owners: Sequence[Link], size: int) -> Link:
-    """Choose one of `owners` for a request of `size` bytes.
-
-    Concurrent requests go to the same owner, as a *run*, so that it can batch them. The longest run with capacity left
-    is extended. Otherwise a new run starts at the least busy owner.
-    """
+def _longest_run(owners: Sequence[Link], size: int) -> Link | None:
+    """Return the owner with the longest run that has capacity for a request of `size` bytes, if there is one."""
     best = None
     for link in owners:
         is_open = link.outstanding and link.run_requests_left and link.run_bytes_left >= size
         if is_open and (best is None or link.run_requests_left < best.run_requests_left):
             best = link
-    if best is None:
-        best = _least_busy(owners)
-        best.run_requests_left, best.run_bytes_left = RUN_REQUESTS_MAX, RUN_BYTES_MAX
-    best.run_requests_left -= 1
-    best.run_bytes_left -= size
     return best
+
+
+def _begin_run(owners: Sequence[Link]) -> Link:
+    link = _least_busy(owners)
+    link.run_requests_left, link.run_bytes_left = RUN_REQUESTS_MAX, RUN_BYTES_MAX
+    return link
 
 
 def _least_busy(owners: Sequence[Link]) -> Link:

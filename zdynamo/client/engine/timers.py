@@ -1,12 +1,13 @@
-"""A timer heap for calls. Stale entries are skipped and periodically removed."""
+"""The timers of calls. Calls that start together are due in the same millisecond, and share one heap entry."""
 
-from heapq import heapify, heappop, heappush
-from itertools import count
+from heapq import heappop, heappush
 from typing import Any
 
 from zdynamo.client.engine.calls import Batch, Call
 
-STALE_MAX = 1024  # The heap is rebuilt when it exceeds twice the active timers by this many entries.
+STALE_MAX = 1024  # Unused times are removed when the heap has grown by this many entries, and has also doubled.
+
+Timed = Call[Any] | Batch[Any]
 
 
 class Timers:
@@ -16,39 +17,48 @@ class Timers:
     """
 
     def __init__(self) -> None:
-        self._heap: list[tuple[int, int]] = []  # (due time, timer ID)
-        self._waiting: dict[int, Call[Any] | Batch[Any]] = {}  # By active timer ID.
-        self._numbers = count(1)
+        self._heap: list[int] = []  # The keys of `_waiting`.
+        self._waiting: dict[int, dict[Timed, None]] = {}  # Ordered sets by due time. A set may have become empty.
+        self._length_max = STALE_MAX
 
     def __len__(self) -> int:
         return len(self._heap)
 
-    def wake(self, submission: Call[Any] | Batch[Any], at_ms: int) -> None:
+    def wake(self, submission: Timed, at_ms: int) -> None:
         """Set the submission's timer, replacing any earlier timer."""
-        self._waiting.pop(submission.timer, None)
-        number = submission.timer = next(self._numbers)
-        self._waiting[number] = submission
-        heappush(self._heap, (at_ms, number))
-        if len(self._heap) > 2 * len(self._waiting) + STALE_MAX:
-            self._heap = [entry for entry in self._heap if entry[1] in self._waiting]
-            heapify(self._heap)
+        if submission.timer:
+            self.forget(submission)
+        if at_ms not in self._waiting:
+            self._add_time(at_ms)
+        timer = submission.timer = self._waiting[at_ms]
+        timer[submission] = None
 
-    def forget(self, submission: Call[Any] | Batch[Any]) -> None:
-        self._waiting.pop(submission.timer, None)
+    def forget(self, submission: Timed) -> None:
+        if submission.timer:
+            del submission.timer[submission]
+        submission.timer = None
 
-    def due(self, now_ms: int) -> list[Call[Any] | Batch[Any]]:
+    def due(self, now_ms: int) -> list[Timed]:
         """Remove and return the submissions whose timers are due."""
-        found = []
-        while self._heap and self._heap[0][0] <= now_ms:
-            submission = self._waiting.pop(heappop(self._heap)[1], None)
-            if submission is not None:
-                found.append(submission)
+        found: list[Timed] = []
+        while self._heap and self._heap[0] <= now_ms:
+            found += self._waiting.pop(heappop(self._heap))
+        for submission in found:
+            submission.timer = None
         return found
 
     @property
     def next_due_ms(self) -> int | None:
         """The time of the next timer, or None if no timer is set."""
         heap = self._heap
-        while heap and heap[0][1] not in self._waiting:
-            heappop(heap)
-        return heap[0][0] if heap else None
+        while heap and not self._waiting[heap[0]]:
+            del self._waiting[heappop(heap)]
+        return heap[0] if heap else None
+
+    def _add_time(self, at_ms: int) -> None:
+        if len(self._heap) >= self._length_max:
+            self._waiting = {due_ms: timer for due_ms, timer in self._waiting.items() if timer}
+            self._heap = sorted(self._waiting)
+            self._length_max = 2 * len(self._heap) + STALE_MAX
+        self._waiting[at_ms] = {}
+        heappush(self._heap, at_ms)

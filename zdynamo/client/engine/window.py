@@ -6,9 +6,9 @@ from typing import Any
 
 from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.events import Complete, Effect
+from zdynamo.client.engine.limits import value_bytes_of
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.engine.timers import Timers
-from zdynamo.protocol.client import ClientRequest
 
 WINDOW = 256  # Batches pause at this many calls in flight, including single calls. More would only queue on nodes.
 
@@ -25,9 +25,9 @@ class Window:
         self.batches.append(batch)
         self._timers.wake(batch, batch.due_ms)
 
-    def calls(self, has_capacity: Callable[[ClientRequest, int], bool]) -> Iterator[Call[Any]]:
-        """Yield calls while `has_capacity(request, window_size)` is True. Start each call before taking the next."""
-        while self.batches and has_capacity(self.batches[0].next_request, self._size):
+    def calls(self, has_capacity: Callable[[int, int], bool]) -> Iterator[Call[Any]]:
+        """Yield calls while `has_capacity(value_bytes, window_size)` is True. Start each before taking the next."""
+        while self.batches and has_capacity(value_bytes_of(self.batches[0].next_request), self._size):
             batch = self.batches[0]
             call = batch.next_call()
             if batch.is_fully_started:
