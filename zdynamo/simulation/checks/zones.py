@@ -106,7 +106,9 @@ class ZoneObserver:
         simulation, node = self._simulation, self._simulation.nodes.get(name)
         if node is None or node.node.placement is None:
             return False
-        zones = [simulation.zone_of(node.members.get(owner, "")) for owner in node.node.placement.readers_of(key)]
+        zone_of = {each.id: each.zone for each in node.node.placement.view.layout.members}  # Includes removed owners.
+        zone_of |= {member: simulation.zone_of(other) for member, other in node.members.items()}
+        zones = [zone_of[owner] for owner in node.node.placement.readers_of(key)]
         return max(1, zones.count(simulation.zone_of(name))) < min(simulation.limits.w, len(zones))
 
     def _has(self, name: str, replication: Replication) -> bool:
