@@ -12,8 +12,9 @@ import termios
 import time
 from collections import deque
 from contextlib import suppress
+from itertools import islice
 
-from zdynamo.cli.watch_state import Revision, StateFile
+from zdynamo.cli.watch_state import UNKNOWN, Revision, StateFile
 from zdynamo.errors import ZdynamoError
 
 READER_WAIT_S = 5.0  # If a reader takes no event for this long, later events accumulate in the pipe.
@@ -25,8 +26,8 @@ Changes = dict[bytes, Revision | None]  # None marks a deletion.
 class Consumer:
     """Prints lines, without a state file."""
 
-    def send(self, line: bytes) -> None:
-        """Pass on one line. Raises: BrokenPipeError, ZdynamoError."""
+    def send(self, line: bytes, key: bytes | None = None) -> None:
+        """Pass on one line, which is about `key` if it is a change. Raises: BrokenPipeError, ZdynamoError."""
         sys.stdout.buffer.write(line)
         sys.stdout.buffer.flush()
 
@@ -58,10 +59,12 @@ class Reader(Consumer):
         with suppress(OSError):  # The output has no file descriptor.
             self._mode = os.fstat(sys.stdout.fileno()).st_mode
 
-    def send(self, line: bytes) -> None:
+    def send(self, line: bytes, key: bytes | None = None) -> None:
         self._collect()
         if len(self._unread) == 1:  # With more, the reader has already exceeded the wait.
             self._wait()
+        if key:
+            self._state.announce(key)
         super().send(line)
         self._written += len(line)
         self._unread.append((self._written, {}))
@@ -92,7 +95,8 @@ class Reader(Consumer):
         delivered = self._written - self._count_unread()
         while self._unread and self._unread[0][0] <= delivered:
             for key, revision in self._unread[0][1].items():
-                self._state.record(key, revision)
+                is_sent_again = not revision and any(key in later for _, later in islice(self._unread, 1, None))
+                self._state.record(key, UNKNOWN if is_sent_again else revision)
             self._unread.popleft()
 
     def _count_unread(self) -> int:
@@ -114,7 +118,9 @@ class Command(Consumer):
         self._command = command
         self._state = state
 
-    def send(self, line: bytes) -> None:
+    def send(self, line: bytes, key: bytes | None = None) -> None:
+        if self._state and key:
+            self._state.announce(key)
         with tempfile.TemporaryFile() as file:  # Unlike a pipe, it has the whole line even if this process is killed.
             file.write(line)
             file.seek(0)

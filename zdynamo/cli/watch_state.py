@@ -1,7 +1,13 @@
-"""The file of `watch --state`, which lists the version of each key that has been delivered."""
+"""The file of `watch --state`, which lists the version of each key that has been delivered.
+
+The next run reports the deletion of a key only if the key is listed. A new key is therefore listed before its consumer
+receives it, in a *journal* next to the file. Each save takes over the journal's keys, and removes it.
+"""
 
 import json
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
@@ -34,6 +40,9 @@ class Revision(NamedTuple):
         return cls(version, content or version)
 
 
+UNKNOWN = Revision("", "")  # The consumer may have the key. It differs from every state, including absence.
+
+
 class SavedState(Struct, forbid_unknown_fields=True):
     """The content of the file. It is one JSON document, so a truncated file is never valid."""
 
@@ -60,6 +69,7 @@ class StateFile:
         """
         self._name = path
         self._path = Path(os.path.realpath(path))  # Replacing a symbolic link would leave its target outdated.
+        self._journal = self._path.with_name(f"{self._path.name}.journal")  # One hexadecimal key per line.
         self._empty = SavedState(bucket, [], json_value(key), json_value(prefix))
         self._is_watched = lambda each: each == key if prefix is None else each.startswith(prefix)
         self.is_saved = False
@@ -75,6 +85,13 @@ class StateFile:
         """The versions from which a watch resumes."""
         return {key: revision.version for key, revision in self.revisions.items()}
 
+    def announce(self, key: bytes) -> None:
+        """List a key that the consumer is about to receive. Raises: ZdynamoError."""
+        if key not in self.revisions:
+            with self._writing(), self._journal.open("a") as journal:
+                journal.write(f"{key.hex()}\n")
+            self.record(key, UNKNOWN)
+
     def record(self, key: bytes, revision: Revision | None) -> None:
         """Record a key's revision, or its deletion if `revision` is None."""
         self.is_saved = False
@@ -89,11 +106,17 @@ class StateFile:
             return
         known = [(json_value(key), str(revision)) for key, revision in self.revisions.items()]
         document = msgspec.structs.asdict(self._empty) | {"known": known}
-        try:
+        with self._writing():
             write_atomically(self._path, json.dumps(document).encode() + b"\n")
+            self._journal.unlink(missing_ok=True)
+        self.is_saved = True
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        try:
+            yield
         except OSError as error:
             raise ZdynamoError(f"cannot write the state file {self._name}: {error.strerror}") from None
-        self.is_saved = True
 
     def _load(self) -> dict[bytes, Revision]:
         if not self._path.exists():
@@ -107,7 +130,9 @@ class StateFile:
         saved = msgspec.json.decode(text, type=SavedState)
         if saved.selection != self._empty.selection:
             raise WrongUsage(f"{self._name} is the state of {saved.selection}, not {self._empty.selection}: {REMEDY}")
-        known = {decode_key(key): Revision.parse(text) for key, text in saved.known}
+        lines = self._journal.read_text().split("\n") if self._journal.exists() else []
+        known = {bytes.fromhex(line): UNKNOWN for line in lines[:-1]}  # The key of an incomplete line was not sent.
+        known |= {decode_key(key): Revision.parse(text) for key, text in saved.known}
         if not all(map(self._is_watched, known)):
             raise ValueError(f"a listed key is outside {saved.selection}")
         return known

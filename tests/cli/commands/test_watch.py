@@ -186,7 +186,7 @@ def test_a_change_that_could_not_be_sent_is_not_saved(cluster: IpcCluster, db: C
     with redirect_stdout(io.TextIOWrapper(Broken())), suppress(OSError):
         watch("unsent", nodes=[cluster.address("a")], state_path=tmp_path / "state")
 
-    assert StateFile(tmp_path / "state", "default", b"unsent", None).known == {}
+    assert StateFile(tmp_path / "state", "default", b"unsent", None).known == {b"unsent": ""}
 
 
 @pytest.mark.starts_process
@@ -202,6 +202,43 @@ def test_an_event_is_repeated_until_its_command_succeeds(cluster: IpcCluster, db
 
     put, delete = (tmp_path / "log").read_text().splitlines()
     assert (put, json.loads(delete)["type"]) == ('put exec "$(false)"', "delete")
+
+
+@pytest.mark.starts_process
+def test_the_deletion_of_a_key_whose_command_failed_is_reported(
+    cluster: IpcCluster, db: Client, tmp_path: Path
+) -> None:
+    arguments = ("half-done", "--state", str(tmp_path / "state"))
+    db.put("half-done", 1)
+    cluster.run("watch", *arguments, "--exec", "exit 1", "--count", "1")
+    db.delete("half-done")
+
+    assert cluster.run("watch", *arguments, "--count", "1", "--for", "10s").stdout == "delete half-done\n"
+
+
+def test_a_key_that_was_printed_since_the_last_save_is_listed_after_a_crash(saved: Path) -> None:
+    with redirect_stdout(io.TextIOWrapper(io.BytesIO())):
+        Reader(StateFile(saved, "default", None, b"a")).send(b"put", b"a\n")
+    with saved.with_name("state.journal").open("a") as journal:
+        journal.write("616")  # The crash has interrupted the next key.
+
+    StateFile(saved, "default", None, b"a").save()
+
+    assert list(saved.parent.iterdir()) == [saved]
+    assert StateFile(saved, "default", None, b"a").known == {b"a\n": "", b"a\xff": "v1"}
+
+
+def test_a_deleted_key_stays_listed_while_a_later_put_is_in_the_pipe(saved: Path) -> None:
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb"), os.fdopen(writing, "w") as output, redirect_stdout(output):
+        reader = Reader(StateFile(saved, "default", None, b"a"), wait_s=0)
+        for line, revision in ((b"delete", None), (b"put", Revision.parse("v2"))):
+            reader.send(line, b"a\xff")
+            reader.record(b"a\xff", revision)
+        os.read(reading, len(b"delete"))
+        reader.save()
+
+    assert StateFile(saved, "default", None, b"a").known == {b"a\xff": ""}
 
 
 def test_json_lines_have_a_type(cluster: IpcCluster, db: Client) -> None:
@@ -335,4 +372,4 @@ def test_a_closed_pipe_ends_the_watch_and_unwritten_events_are_not_saved(
             db.put(key, 1)
 
         assert (process.wait(WITHIN_S), process.stderr.read()) == (0, "")
-    assert StateFile(tmp_path / "state", "default", key.encode(), None).known == {}
+    assert not any(StateFile(tmp_path / "state", "default", key.encode(), None).known.values())

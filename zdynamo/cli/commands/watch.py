@@ -157,7 +157,7 @@ def _deliver(
             contents[event.key] = revision.content
         is_renewal = revision is not None and revision.content == previous
         if not is_hidden and (as_json or not is_renewal):
-            consumer.send(_format_event(event, as_json=as_json, exact=exact))
+            consumer.send(_format_event(event, as_json=as_json, exact=exact), event.key)
             printed += 1
         consumer.record(event.key, revision)
         if printed == count:
