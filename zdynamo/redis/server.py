@@ -13,6 +13,7 @@ from zdynamo.gateway.server import CHECK_S, GatewayServer
 from zdynamo.redis.replies import Error
 from zdynamo.redis.session.connection import Connection
 from zdynamo.redis.session.state import Gateway
+from zdynamo.redis.session.transactions import renew_watch
 
 FINISH_S = 0.9  # At shutdown, commands in progress get this long to finish.
 ISOLATED = Error(b"TRYAGAIN this gateway cannot serve keys: reconnect")
@@ -55,6 +56,7 @@ class Server(GatewayServer[Connection]):
         self._checks += 1
         for connection in list(self.connections):
             connection.close_if_stuck(self._checks * CHECK_S)
+            renew_watch(connection.pipeline.session)
 
     def _drain(self) -> None:
         for connection in list(self.connections):

@@ -5,7 +5,7 @@ import hashlib
 import pytest
 from structlog.testing import capture_logs
 from support.redis_gateway import RedisClient, RunningGateway, code_of, redis_gateway
-from support.redis_peers import Peer, in_event_loop, unbound_server
+from support.redis_peers import Peer, in_event_loop, unbound_server, until
 
 from zdynamo.core.settings import NodeLimits
 from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, Error
@@ -192,6 +192,11 @@ def test_exec_does_nothing_after_a_native_touch(cluster: InProcessCluster, clien
     assert run_block(client, f"SET {key} mine") == NULL_ARRAY
 
 
+def age_watch(peer: Peer, by_ms: int) -> None:
+    session = peer.pipeline.session
+    session.watch = session.watch._replace(read_at_ms=session.watch.read_at_ms - by_ms)
+
+
 @pytest.mark.parametrize(("first", "expected"), [("DEL {}", NULL_ARRAY), ("SET {} 1", [2])])
 @in_event_loop
 async def test_the_watch_of_an_absent_key_ends_before_nodes_forget_a_deletion(
@@ -201,12 +206,34 @@ async def test_the_watch_of_an_absent_key_ends_before_nodes_forget_a_deletion(
         peer = Peer(server)
         peer.send(first.format(key), f"WATCH {key}")
         await peer.replies()
-        session = peer.pipeline.session
-        session.watch = session.watch._replace(began_at_ms=session.watch.began_at_ms - NodeLimits().receipt_ms + 5_000)
+        age_watch(peer, NodeLimits().receipt_ms - 5_000)
 
         peer.send("MULTI", f"INCR {key}", "EXEC")
 
         assert (await peer.replies())[-1] == expected
+
+
+@in_event_loop
+async def test_the_watch_of_an_absent_key_is_renewed_while_the_key_is_unchanged(
+    cluster: InProcessCluster, key: str
+) -> None:
+    async with unbound_server(cluster) as server:
+        changed, unchanged = peers = Peer(server), Peer(server)
+        changed.send(f"WATCH {key}", f"SET {key} 1", f"DEL {key}")
+        await changed.replies()
+        unchanged.send(f"WATCH {key}")
+        await unchanged.replies()
+        for peer in peers:
+            age_watch(peer, 30_000)
+        watches = [peer.pipeline.session.watch for peer in peers]
+
+        server._close_slow()
+        await until(lambda: unchanged.pipeline.session.watch is not watches[1])
+        age_watch(unchanged, 30_000)
+        unchanged.send("MULTI", f"INCR {key}", "EXEC")
+
+        assert (await unchanged.replies())[-1] == [1]
+        assert changed.pipeline.session.watch is watches[0]
 
 
 def test_multi_key_blocks_are_counted_and_the_first_is_logged(cluster: InProcessCluster) -> None:

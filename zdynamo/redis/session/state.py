@@ -72,7 +72,7 @@ class Watch(NamedTuple):
     number: int
     key: bytes
     condition: Condition
-    began_at_ms: int  # Monotonic time.
+    read_at_ms: int  # The monotonic time of the latest read that found this state.
 
 
 @dataclass(slots=True)

@@ -1,5 +1,6 @@
 """MULTI blocks and WATCH. A block is atomic for each key, and can require that one key is unchanged."""
 
+import asyncio
 from collections.abc import Coroutine, Sequence
 from functools import partial
 from itertools import islice
@@ -7,6 +8,7 @@ from typing import Any
 
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
 from zdynamo.redis.commands.operations import EMPTY_KEY
+from zdynamo.redis.database.requests import Condition
 from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, CommandError, Error, Reply
 from zdynamo.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
 from zdynamo.redis.scripting.scripts import ScriptOperation, time_plan
@@ -15,8 +17,9 @@ from zdynamo.redis.session.steps import Barrier, Conditional, Step
 from zdynamo.redis.session.table import Kind, Row, find_row
 from zdynamo.system import monotonic
 
-# Nodes remember a deletion for a minute (`NodeLimits.receipt_ms`), so an older watch of an absent key counts as broken.
+# Nodes remember a deletion for a minute (`NodeLimits.receipt_ms`), so the watch of an absent key needs renewals.
 ABSENT_WATCH_MS = 50_000
+RENEW_AFTER_MS = 25_000
 UNWATCHED = Error(b"EXECABORT Transaction discarded because the preceding WATCH failed.")
 STRICT = "CROSSSLOT redis.strict forbids {} with several keys, which is not atomic: use one key at a time"
 
@@ -62,6 +65,25 @@ async def _begin_watch(session: Session, keys: set[bytes]) -> Watch:
     return Watch(number, key, await session.gateway.database.condition(session.token, number, key), now_ms)
 
 
+def renew_watch(session: Session) -> None:
+    """Read a watched absent key again if that is due, and extend the watch if it is unchanged. Call this often."""
+    watched, now_ms = session.watch, monotonic.now_ms()
+    if not watched or watched.condition.version or now_ms < watched.read_at_ms + RENEW_AFTER_MS or _has_lapsed(watched):
+        return
+
+    def on_read(read: "asyncio.Future[Condition]") -> None:
+        is_unchanged = not read.cancelled() and not read.exception() and read.result() == watched.condition
+        if is_unchanged and session.watch is watched and not _has_lapsed(watched):
+            session.watch = watched._replace(read_at_ms=now_ms)
+
+    session.gateway.database.condition(session.token, watched.number, watched.key).add_done_callback(on_read)
+
+
+def _has_lapsed(watched: Watch) -> bool:
+    """Return True if the key may have been created, deleted and reaped since it was read."""
+    return not watched.condition.version and monotonic.now_ms() - watched.read_at_ms > ABSENT_WATCH_MS
+
+
 def enqueue(block: Block, row: Row, arguments: Arguments) -> Reply:
     """Add a command to the block. Raises: CommandError, after which the caller must abort the block."""
     if not row.is_allowed_in_block:
@@ -96,7 +118,7 @@ def execute(session: Session, arguments: Arguments) -> Step:
         return Error(b"EXECABORT Transaction discarded because of previous errors.")
     if has_failed_watch:
         return UNWATCHED
-    if watched and not watched.condition.version and monotonic.now_ms() - watched.began_at_ms > ABSENT_WATCH_MS:
+    if watched and _has_lapsed(watched):
         return NULL_ARRAY
     plans = [_plan_without_io(session, command) for command in block.commands]
     ready = [each for each in plans if each is not None]
