@@ -18,7 +18,7 @@ from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.cluster import FIRST
 from zdynamo.protocol.levels import BUCKETS_LEVEL
-from zdynamo.simulation.availability.phase import AvailabilityPhase
+from zdynamo.simulation.availability.phase import PREPARED_MS, AvailabilityPhase
 from zdynamo.simulation.backups import SimulatedBackup
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -193,6 +193,8 @@ class Run(ABC):
         random, has_short_faults = self._fork(), len(kinds) < len(self.plan.faults)
         kinds = [name for name in kinds if self._zones or name not in SITE_FAULTS]
         if not kinds or (has_short_faults and self._random.random() >= self.availability_ratio):
+            return
+        if not self._until([cluster_invariants.have_left], PREPARED_MS):  # A client might know only that node.
             return
         usual = replace(self.simulation.limits, **{name: getattr(NodeLimits(), name) for name in REFUSING_LIMITS})
         if usual != self.simulation.limits:

@@ -118,6 +118,14 @@ def _follows_priorities(view: View) -> bool:
     return all(priorities.get(first, 0) >= priorities.get(second, 0) for first, second in pairs)
 
 
+def have_left(simulation: Simulation) -> Iterator[Violation]:
+    """Check that no node is still running after it has given up its partitions in order to leave."""
+    for name, node in sorted(simulation.nodes.items()):
+        view = node.view
+        if view and view.me.status in ("leaving", "removed") and view.me.id not in view.layout.voters:
+            yield Violation("owners-follow", f"{name} owns nothing, but has not left")
+
+
 def settled(simulation: Simulation) -> Iterator[Violation]:
     """Check that every node has finished recovering from possible data loss."""
     for name, node in sorted(simulation.nodes.items()):
