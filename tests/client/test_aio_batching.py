@@ -14,12 +14,19 @@ IN_FLIGHT = 64
 PUTS_PER_TASK = 5
 
 
+class JitteryDriver(VirtualDriver):
+    """Delays each frame separately, so that calls reach a node together only if they are sent together."""
+
+    def send(self, address, messages):
+        self.simulation.at(self.simulation.time_ms + self._random.randrange(3), super().send, address, messages)
+
+
 class SimulatedAsyncClient(AsyncClient):
     """Sends each submission immediately, like an I/O thread that never has to wait for a processor."""
 
-    def __init__(self, sim):
+    def __init__(self, sim, driver_type=VirtualDriver):
         super().__init__("simulated:7400")
-        self.virtual = VirtualDriver(sim.simulation, sim.names, random=Random(0))
+        self.virtual = driver_type(sim.simulation, sim.names, random=Random(0))
         self._now_ms = lambda: sim.time_ms
 
     def _open(self):
@@ -39,7 +46,7 @@ async def complete(sim, *awaitables):
 def test_64_concurrent_puts_need_at_most_one_peer_frame_per_ten_puts():
     sim, frames = simulate(), Counter()
     sim.disturb(delay_ms=(1, 1))  # Random delays would separate the responses of one frame.
-    client = SimulatedAsyncClient(sim)
+    client = SimulatedAsyncClient(sim, JitteryDriver)
 
     async def put_in_turn(task):
         for number in range(PUTS_PER_TASK):
