@@ -6,7 +6,7 @@ from support.tombstones import run, sole_owner, store_records
 
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.tombstone_gc.pace import CREDIT_MAX, KEY_BYTES, KEYS_PER_STEP_MAX
-from zdynamo.core.tombstone_gc.stripping import OVERDUE_MS
+from zdynamo.core.tombstone_gc.stripping import BACKLOG_MS, OVERDUE_MS
 
 KEYS_PER_S = 100
 THROTTLED = NodeLimits(reap_interval_ms=500, background_bytes_per_s=KEYS_PER_S * KEY_BYTES)
@@ -53,3 +53,15 @@ def test_stripping_ignores_the_throttle_only_when_the_disk_is_nearly_full():
 
     assert CREDIT_MAX <= throttled < WAVE
     assert node.counter("expired.stripped") == WAVE
+
+
+def test_an_old_backlog_is_stripped_although_reaping_makes_progress():
+    node = sole_owner(limits=THROTTLED)
+    store_records(node, b"deleted", 1, tombstone=True)
+    run(node, 2_000)
+    assert node.counter("tombstones.reaped") == 1
+
+    store_records(node, b"backlog", WAVE, expires_ms=WALL_MS - BACKLOG_MS - 10_000)
+    run(node, 2_500)
+
+    assert node.counter("expired.stripped") > 0

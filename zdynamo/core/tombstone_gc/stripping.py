@@ -18,6 +18,7 @@ from zdynamo.protocol.levels import STRIPPING_LEVEL
 
 SWEEP_MS = 2_000
 OVERDUE_MS = 20_000  # A healthy cluster reaps a value sooner than this, which saves the extra write.
+BACKLOG_MS = 300_000  # Replaces `OVERDUE_MS` while reaping makes progress, because it may never catch up.
 KEYS_PER_MS = 5  # The rest after a step is proportional to its work.
 ENTRIES_PER_MS = 20
 BYTES_PER_MS = 128 * 2**10
@@ -33,20 +34,20 @@ class Stripper(Service):
         self._reaping_until_ms = 0  # Until this monotonic time, reaping counts as making progress.
         self._is_enabled = False
         self._step_at_ms = 0
-        self._partitions: list[int] = []  # The rest of the current sweep. The last partition is in progress.
+        self._remaining: list[int] = []  # The rest of the current sweep. The last partition is in progress.
         self._after = b""  # The position of the last entry visited in that partition.
         self._since_ms = 0  # Earlier sweeps have visited that partition's entries that were due before this time.
 
     @property
     def due_ms(self) -> int:
         """The monotonic time of the next step."""
-        return self._step_at_ms if self._is_enabled and (self._expiring or self._partitions) else NEVER
+        return self._step_at_ms if self._is_enabled and (self._expiring or self._remaining) else NEVER
 
     def on_view_changed(self, placement: Placement) -> None:
         self._is_enabled = placement.level >= STRIPPING_LEVEL
 
     def on_reaped(self, now_ms: int) -> None:
-        """Leave a backlog to reaping while that makes progress. Stripping would double the work, and disturb passes."""
+        """Leave a recent backlog to reaping. Stripping would double the work, and disturb its passes."""
         self._reaping_until_ms = now_ms + OVERDUE_MS
 
     def step(self, placement: Placement, now_ms: int) -> None:
@@ -58,19 +59,18 @@ class Stripper(Service):
         if not replica.clock.is_confirmed or replica.store.disk_space == "none":
             return
         is_urgent = placement.down or replica.store.disk_space == "little"
-        if not is_urgent and now_ms < self._reaping_until_ms:
-            return
-        cutoff_ms = replica.safe_wall_ms - phase_ms - (0 if is_urgent else OVERDUE_MS)
-        if not self._partitions:
-            self._partitions = sorted(number for number, ends_ms in self._expiring.items() if ends_ms <= cutoff_ms)
-        if self._partitions and replica.store.disk_space == "enough" and (delay_ms := self._pace.delay_ms(now_ms)):
+        overdue_ms = BACKLOG_MS if now_ms < self._reaping_until_ms else OVERDUE_MS
+        cutoff_ms = replica.safe_wall_ms - phase_ms - (0 if is_urgent else overdue_ms)
+        if not self._remaining:
+            self._remaining = sorted(number for number, ends_ms in self._expiring.items() if ends_ms <= cutoff_ms)
+        if self._remaining and replica.store.disk_space == "enough" and (delay_ms := self._pace.delay_ms(now_ms)):
             self._step_at_ms = now_ms + delay_ms
             return
         work = Work()
-        while self._partitions and not work.is_at_limit:
-            self._sweep(self._partitions[-1], cutoff_ms, work)
+        while self._remaining and not work.is_at_limit:
+            self._sweep(self._remaining[-1], cutoff_ms, work)
         self._pace.charge(work, copies=1)
-        if self._partitions:
+        if self._remaining:
             rest_ms = work.keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS + work.bytes // BYTES_PER_MS
             self._step_at_ms = now_ms + rest_ms
 
@@ -89,7 +89,7 @@ class Stripper(Service):
                 self._strip(entry, cutoff_ms, work)
             if work.is_at_limit:
                 return
-        self._partitions.pop()
+        self._remaining.pop()
         self._after = b""
 
     def _strip(self, entry: Entry, cutoff_ms: int, work: Work) -> None:
