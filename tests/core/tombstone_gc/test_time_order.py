@@ -149,6 +149,15 @@ def test_before_level_3_the_index_is_stored_as_release_0_3_reads_it():
     assert node.describe().counters["tombstones.waiting"] == 1
 
 
+def test_a_node_that_abandons_its_empty_cluster_for_one_at_level_2_keeps_the_index_in_key_order():
+    node = LoneNode(view(others="", layout="a", min_members=3))
+    node.step(ViewChanged(replace(view(number=2), level=LEVEL_2)))
+
+    (deleted,) = store_records(node, b"deleted", 1, tombstone=True)
+
+    assert by_key(node.store) == {deleted: 0}
+
+
 def test_the_migration_survives_a_power_cut_after_every_batch():
     node = LoneNode(replace(view(down="c"), level=LEVEL_2), store=SimulatedStore())
     store_records(node, b"long", 40, expires_ms=WALL_MS + WEEK_MS)

@@ -25,7 +25,8 @@ class IndexMigration(Service):
         self._after = b""  # The position of the last entry moved. Partitions are visited in ascending order.
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
-        self._index.is_by_time |= placement.level >= TIME_INDEX_LEVEL
+        if not placement.forming:  # A node may still abandon a forming cluster for one at a lower level.
+            self._index.is_by_time |= placement.level >= TIME_INDEX_LEVEL
         if self._index.is_by_time and self._index.by_key:
             self._timer.by(now.monotonic_ms)
 
