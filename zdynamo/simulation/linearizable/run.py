@@ -157,7 +157,7 @@ class LinearizableRun(Run):
         self.violations += self.administrator.violations()
         registers = (decode_register(stored[BIRTH_BYTES:]) for *_, stored in self._commits if stored)
         self._skip_future(max((each.kept_until_ms for each in registers), default=0))
-        return self._until([partial(no_registers, bucket=BUCKET)], REAPED_MS)
+        return self._until([partial(no_registers, bucket=BUCKET), cluster_invariants.indexed], REAPED_MS)
 
     def begin_from_backup(self) -> None:
         """Restore the backup. The new cluster must continue the history from a point during the backup."""
