@@ -12,7 +12,7 @@ from zdynamo.protocol import peer
 from zdynamo.protocol.background import SwapRecords
 from zdynamo.protocol.client import GetDigest, Modify, Mutate
 from zdynamo.protocol.levels import NEWEST
-from zdynamo.protocol.linearizable import Accept, Prepare
+from zdynamo.protocol.linearizable import Accept, Ballots, Prepare
 from zdynamo.storage.memory import MemoryStore
 
 KEY = storage_key(b"default", b"k", 16)
@@ -61,6 +61,7 @@ def test_the_keys_of_peer_messages_are_announced():
         peer.Forward(5, 1000, 1, get()),
         Prepare(6, 1, 0, KEY, 1, False, 0),
         Accept(7, 1, 0, KEY, 1, record()),
+        Ballots(9, (Prepare(0, 1, 0, KEY, 1, True, 0),)),
         SwapRecords(8, KEY[1], 0, ((KEY, record()),)),
     ]
 

@@ -121,7 +121,16 @@ from zdynamo.protocol.layouts import (
     LayoutStatusResponse,
     MemberStatusChange,
 )
-from zdynamo.protocol.linearizable import Accept, FetchRegisters, NotVoting, Prepare, RegisterPage, RegisterVote
+from zdynamo.protocol.linearizable import (
+    Accept,
+    Ballots,
+    BallotVotes,
+    FetchRegisters,
+    NotVoting,
+    Prepare,
+    RegisterPage,
+    RegisterVote,
+)
 from zdynamo.protocol.peer import (
     BatchedKey,
     BatchedRecord,
@@ -429,6 +438,10 @@ PEER: dict[PeerMessage, str] = {
     FetchRegisters(
         9, 5, 1, b"after", False, ((b"last", 7),), 4096
     ): "9835090501c4056166746572c29192c4046c61737407cd1000",
+    Ballots(
+        9, (Prepare(0, 5, 2, b"k", 300, True, 7), Accept(0, 5, 2, b"l", 300, b"record"))
+    ): "933a09929832000502c4016bcd012cc3079733000502c4016ccd012cc4067265636f7264",
+    BallotVotes(9, (None, RegisterVote(0, "outbid", 301))): "933b0992c0983400a66f7574626964cd012d0000c40000",
     NotVoting((3, 17)): "9237920311",
     RegisterPage(
         9, True, 2, 300, 1000, ((b"key", b"record"),), True, b"last"
@@ -566,7 +579,7 @@ def test_tags_never_change() -> None:
             "CompareRecords": 44,
             "RecordsCompared": 45, "MemberStatusChange": 46, "StoreReplicas": 47, "FetchReplicas": 48,
             "ReplicasAgreed": 49, "Prepare": 50, "Accept": 51, "RegisterVote": 52, "FetchRegisters": 53,
-            "RegisterPage": 54, "NotVoting": 55,
+            "RegisterPage": 54, "NotVoting": 55, "Ballots": 58, "BallotVotes": 59,
             "BucketStatusRequest": 57, "BucketStatusResponse": 56,
         },
     }  # fmt: skip

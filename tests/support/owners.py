@@ -17,13 +17,21 @@ from zdynamo.protocol.client import Absent, Found, Get, Mutate
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, LayoutMember, MemberView
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.levels import NEWEST_LEVEL
-from zdynamo.protocol.linearizable import Accept, FetchRegisters, Prepare, RegisterPage, RegisterVote
+from zdynamo.protocol.linearizable import (
+    Accept,
+    Ballots,
+    BallotVotes,
+    FetchRegisters,
+    Prepare,
+    RegisterPage,
+    RegisterVote,
+)
 from zdynamo.protocol.peer import ClockReading, Forward, Forwarded, Frame, Hello, Pong
 from zdynamo.simulation.disk import SimulatedStore
 
 BUCKET = "exact"
 KEY = storage_key(BUCKET.encode(), b"k", 1)
-VOTING = (Prepare, Accept, RegisterVote, Forward, Forwarded)
+VOTING = (Prepare, Accept, RegisterVote, Ballots, BallotVotes, Forward, Forwarded)
 CATCH_UP = (FetchRegisters, RegisterPage)
 
 
@@ -161,7 +169,7 @@ class Owners:
         """Let a node measure the clocks of these peers."""
         for peer in peers:
             if peer != name:
-                pong = Pong(1, ClockReading(self.time_ms, self._now(peer).wall_ms, False))
+                pong = Pong(1, ClockReading(self.time_ms, self.now(peer).wall_ms, False))
                 self.step(name, FromPeer(Frame(CLUSTER, peer, 1, name, 1, (pong,))))
 
     def catch_up(self, name, sources):
@@ -187,7 +195,7 @@ class Owners:
         return request_id(next(self._numbers))
 
     def step(self, name, event):
-        effects = self.nodes[name].step(event, self._now(name))
+        effects = self.nodes[name].step(event, self.now(name))
         self.stores[name].commit()
         for effect in effects:
             if type(effect) is ToRouter:
@@ -201,7 +209,7 @@ class Owners:
                 else:
                     self.in_flight.append((name, effect.to, message))
 
-    def _now(self, name):
+    def now(self, name):
         return Now(self.time_ms, WALL_MS + self.time_ms + self.clock_offsets_ms[name])
 
     def _other(self, name):
@@ -210,7 +218,7 @@ class Owners:
     def _start(self, name, *, had_data):
         store, seed = self.stores[name], next(self._numbers)
         self.nodes[name] = Node(
-            store=store, limits=self.limits, random=Random(seed), now=self._now(name),
+            store=store, limits=self.limits, random=Random(seed), now=self.now(name),
             had_data=had_data, machine_boot=f"boot {seed}", place=store.place,
         )  # fmt: skip
         store.commit()

@@ -223,8 +223,11 @@ class Node:
                 if budget.reserved:
                     budget.begin_turn()
             if self._clock.update(now) and self.placement:
-                return self.clock_monitor.evaluate(self.placement, now) + self._steps[type(event)](event, now)
-        return self._steps[type(event)](event, now)
+                return self.clock_monitor.evaluate(self.placement, now) + self.step(event, now)
+        effects: list[Effect] = self._steps[type(event)](event, now)
+        if self._proposer.bundles.unsent and self.placement:
+            return effects + self._proposer.bundles.flush(self.placement, now)
+        return effects
 
     def commit_clean_stop(self) -> None:
         """Make the last commit, with the clean-stop mark, and save the Merkle trees. Raises: StoreFailed."""

@@ -11,7 +11,7 @@ from msgspec import Struct
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import BUCKET_BYTES_MAX, looks_like_storage_key, partition_of_storage_key, storage_key
 from zdynamo.protocol.client import ClientRequest, GetDigest
-from zdynamo.protocol.linearizable import Accept, Prepare
+from zdynamo.protocol.linearizable import Accept, Ballots, Prepare
 from zdynamo.protocol.peer import (
     FetchReplica,
     FetchReplicas,
@@ -42,7 +42,7 @@ class KeysToRead(Struct, gc=False):
             for message in frame.messages:
                 if isinstance(message, StoreReplica | FetchReplica | StoreHint | ReplayHint | Prepare | Accept):
                     yield from _valid([message.key], self.placement)
-                elif isinstance(message, StoreReplicas | FetchReplicas):
+                elif isinstance(message, StoreReplicas | FetchReplicas | Ballots):
                     yield from _valid([entry.key for entry in message.group], self.placement)
                 elif isinstance(message, Forward):
                     yield from _owned([message.message], self.placement)

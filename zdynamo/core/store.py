@@ -53,13 +53,16 @@ class Store(Protocol):
 
     def delete(self, key: bytes) -> None: ...
 
-    def want_sync(self) -> None:
-        """Make the next commit fsync all writes, regardless of the durability setting and even if none is staged."""
+    def want_sync(self, *, may_overlap: bool = False) -> None:
+        """Make the next commit fsync all writes, regardless of the durability setting and even if none is staged.
+
+        Like a `synced` write, this holds back every message until the commit, unless `may_overlap` is set.
+        """
         ...
 
     @property
     def can_overlap_commit(self) -> bool:
-        """True if the next commit fsyncs only because of the durability setting, not for `synced` or `want_sync`."""
+        """True if the next commit fsyncs, and no `synced` write or `want_sync` holds back messages until then."""
         ...
 
     def commit(self) -> None:

@@ -2,7 +2,8 @@
 
 If the commit fsyncs, requests to replicas leave before it, so that all disks sync concurrently. This is safe because
 their acknowledgements are read in a later turn, after the commit. A crash in between leaves an unacknowledged write on
-the replicas only, and its dot is never generated again (see `records/dots.py`).
+the replicas only, and its dot is never generated again (see `records/dots.py`). `linearizable/proposer.py` gives the
+same argument for ballots.
 
 The server and the simulator share this code, and each supplies its own sockets, disks and clocks.
 """
@@ -32,6 +33,7 @@ from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import View
+from zdynamo.protocol.linearizable import Accept, Ballots, Prepare
 from zdynamo.protocol.peer import (
     FetchReplica,
     FetchReplicas,
@@ -45,7 +47,9 @@ from zdynamo.protocol.peer import (
 )
 
 # The peer messages that may precede the commit. Never add a message that implies anything about the sender's disk.
-SENT_BEFORE_COMMIT = frozenset({StoreReplica, StoreReplicas, StoreHint, FetchReplica, FetchReplicas, Forward})
+SENT_BEFORE_COMMIT = frozenset(
+    {StoreReplica, StoreReplicas, StoreHint, FetchReplica, FetchReplicas, Forward, Prepare, Accept, Ballots}
+)
 
 
 class Incoming(Struct):

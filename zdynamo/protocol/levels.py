@@ -26,6 +26,7 @@ TIME_INDEX_LEVEL = 3  # The tombstone index is ordered by time; see `core/replic
 REBUILD_LEVEL = 3  # Nodes rebuild their Merkle trees on request.
 SCAN_LEVEL = 3  # A Redis cursor may point into a partition. A gateway of release 0.3 would end the scan there.
 LIFETIMES_LEVEL = 3  # Counters record when they were created; see `core/records/lifetimes.py`.
+BUNDLES_LEVEL = 3  # The ballots of several keys share a message; see `core/linearizable/bundles.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
 # The levels of client requests are in `protocol/request_types.py`.
@@ -33,6 +34,7 @@ MESSAGE_LEVELS: dict[str, int] = {
     **dict.fromkeys(("BucketStatusRequest", "BucketStatusResponse"), BUCKETS_LEVEL),
     **dict.fromkeys(("Prepare", "Accept", "RegisterVote", "FetchRegisters", "RegisterPage"), BUCKETS_LEVEL),
     "NotVoting": BUCKETS_LEVEL,
+    **dict.fromkeys(("Ballots", "BallotVotes"), BUNDLES_LEVEL),
 }
 
 

@@ -16,6 +16,8 @@ TERM_MAX = 2**33 - 1  # Keeps versions below 2**53, so that JSON clients can rep
 TIME_MS_MAX = 2**46
 FORMAT = b"\x02"
 CONTEXT_BYTES = 13
+BUNDLE_BALLOTS_MAX = 128  # Once a bundle reaches either limit, the next ballot starts a new bundle.
+BUNDLE_BYTES_MAX = 2**18  # This also limits the records in the response to a bundle.
 
 TermNumber = Annotated[int, Meta(ge=0, le=TERM_MAX)]
 UnixMs = Annotated[int, Meta(ge=0, le=TIME_MS_MAX)]
@@ -35,6 +37,7 @@ class Prepare(Struct, array_like=True, tag=50, frozen=True):
     known_stamp: int  # The response omits a register with this stamp or a lower one.
 
 
+@final
 class Accept(Struct, array_like=True, tag=51, frozen=True):
     """Store a proposed register, unless a higher term has been promised."""
 
@@ -56,6 +59,27 @@ class RegisterVote(Struct, array_like=True, tag=52, frozen=True):
     horizon_ms: UnixMs = 0  # The partition's horizon.
     record: bytes = b""
     partition: int = 0  # The partition of `promised`, for a refusal that arrives after its round has ended.
+
+
+Ballot = Prepare | Accept
+
+
+class Ballots(Struct, array_like=True, tag=58, frozen=True):
+    """A bundle of ballots for different keys. The voter decides each as if it had arrived alone."""
+
+    request: int
+    group: tuple[Ballot, ...]  # Their own `request` fields are zero.
+
+
+class BallotVotes(Struct, array_like=True, tag=59, frozen=True):
+    """The response to `Ballots`, with one vote for each ballot.
+
+    None grants a ballot with nothing to report: the register is stored, or the voter has the `known_stamp`. A vote
+    omits its record if the response would exceed `BUNDLE_BYTES_MAX`, and the proposer then repeats that ballot alone.
+    """
+
+    request: int
+    votes: tuple[RegisterVote | None, ...]
 
 
 class FetchRegisters(Struct, array_like=True, tag=53, frozen=True):
@@ -89,7 +113,21 @@ class NotVoting(Struct, array_like=True, tag=55, frozen=True):
     partitions: tuple[int, ...]
 
 
-LinearizableMessage = Prepare | Accept | RegisterVote | FetchRegisters | RegisterPage | NotVoting
+LinearizableMessage = Ballot | RegisterVote | Ballots | BallotVotes | FetchRegisters | RegisterPage | NotVoting
+
+
+def ballots_in(message: object) -> tuple[Ballot, ...]:
+    """Return the ballots that a peer message carries, alone or in a bundle."""
+    if isinstance(message, Ballot):
+        return (message,)
+    return message.group if isinstance(message, Ballots) else ()
+
+
+def votes_in(message: object) -> tuple[RegisterVote | None, ...]:
+    """Return the votes that a peer message carries, alone or in a bundle."""
+    if isinstance(message, RegisterVote):
+        return (message,)
+    return message.votes if isinstance(message, BallotVotes) else ()
 
 
 def version_context(version: int, key: bytes) -> bytes:

@@ -13,6 +13,7 @@ class StagingStore(ABC):
     """The base class of all engines. Subclasses implement committing and reading committed data."""
 
     durability: str
+    durable: bool
     _get: Callable[[bytes], bytes | None]  # Returns the committed value of a key, or None.
 
     def __init__(self) -> None:
@@ -22,6 +23,7 @@ class StagingStore(ABC):
         self.compaction = CompactionStatus()
         self._staged: dict[bytes, bytes | None] = {}  # None marks a deletion.
         self._synced = False  # True if the next commit must fsync.
+        self._barrier = -1  # While `commits` has this value, no message may precede the commit.
 
     @abstractmethod
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -35,17 +37,21 @@ class StagingStore(ABC):
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
         self._staged[key] = value
-        self._synced |= synced
+        if synced:
+            self._synced, self._barrier = True, self.commits
 
     def delete(self, key: bytes) -> None:
         self._staged[key] = None
 
-    def want_sync(self) -> None:
+    def want_sync(self, *, may_overlap: bool = False) -> None:
         self._synced = True
+        if not may_overlap:
+            self._barrier = self.commits
 
     @property
     def can_overlap_commit(self) -> bool:
-        return self.durability == "always" and bool(self._staged) and not self._synced
+        will_sync = self.durability == "always" or (self._synced and self.durable)
+        return will_sync and bool(self._staged) and self._barrier != self.commits
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs in [start, end) in key order, including the changes staged so far."""

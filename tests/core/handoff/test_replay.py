@@ -338,7 +338,7 @@ class SyncTrackingStore(MemoryStore):
 
     wanted = 0
 
-    def want_sync(self) -> None:
+    def want_sync(self, *, may_overlap: bool = False) -> None:
         self.wanted += 1
 
 

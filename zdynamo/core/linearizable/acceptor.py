@@ -4,18 +4,29 @@ A vote is sent only after the turn's commit, which fsyncs every promise and regi
 setting.
 """
 
+from msgspec.structs import replace
+
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.fencing import outdated
-from zdynamo.core.records.record import decode_stored
+from zdynamo.core.records.record import decode_record, decode_stored
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
+from zdynamo.errors import Malformed
 from zdynamo.keyspace import looks_like_storage_key
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.linearizable import Accept, Prepare, RegisterVote, VoteResult
-from zdynamo.protocol.peer import ReplicaRefused
+from zdynamo.protocol.linearizable import (
+    BUNDLE_BYTES_MAX,
+    Accept,
+    Ballot,
+    Ballots,
+    BallotVotes,
+    Prepare,
+    RegisterVote,
+    VoteResult,
+)
 
 
 class Acceptor(Service):
@@ -27,44 +38,79 @@ class Acceptor(Service):
         self._votes = self._replica.votes
 
     def handlers(self) -> Handlers:
-        return {Prepare: self.on_request, Accept: self.on_request}
+        return {Prepare: self.on_ballot, Accept: self.on_ballot, Ballots: self.on_ballots}
 
-    def on_request(self, sender: NodeId, message: Prepare | Accept, placement: Placement, now: Now) -> list[Effect]:
-        """Vote, or report the reason for a refusal."""
-        key = message.key
-        if not looks_like_storage_key(key, placement.partitions):
-            self._counters["replica.refused"] += 1
+    def on_ballot(self, sender: NodeId, ballot: Ballot, placement: Placement, now: Now) -> list[Effect]:
+        """Vote on one key."""
+        effects = self._inspect(sender, (ballot,), placement)
+        if effects is None:
             return []
-        number = key[0] << 8 | key[1]
-        effects = [outdated(sender, placement)] if message.layout > placement.layout else []
-        if message.round > self._partitions[number].round + 1:
-            effects += self._on_peer_round(sender, number, message.round, placement)
-        result = self._check(message, number, placement)
-        if result == "granted":
-            self._votes.promise(number, message.term)
-            if type(message) is Prepare:
-                return [*effects, Send(sender, self._report(message, number))]
-            if not self._store_register(message):
-                result = "unavailable"
-        vote = RegisterVote(message.request, result, self._votes.promised(number), partition=number)
+        known_stamp = ballot.known_stamp if type(ballot) is Prepare else 0
+        vote = self._vote(ballot, placement) or RegisterVote(ballot.request, "granted", ballot.term, known_stamp)
         return [*effects, Send(sender, vote)]
 
-    def _check(self, message: Prepare | Accept, number: int, placement: Placement) -> VoteResult:
+    def on_ballots(self, sender: NodeId, message: Ballots, placement: Placement, now: Now) -> list[Effect]:
+        """Vote on each key of a bundle."""
+        effects = self._inspect(sender, message.group, placement)
+        if effects is None:
+            return []
+        votes, size = [], 0
+        for ballot in message.group:
+            vote = self._vote(ballot, placement)
+            if vote is not None and (size := size + len(vote.record)) > BUNDLE_BYTES_MAX:
+                size, vote = size - len(vote.record), replace(vote, record=b"")
+            votes.append(vote)
+        return [*effects, Send(sender, BallotVotes(message.request, tuple(votes)))]
+
+    def _inspect(self, sender: NodeId, ballots: tuple[Ballot, ...], placement: Placement) -> list[Effect] | None:
+        """React to a sender that is ahead in its layout or in tombstone GC. Return None if a key is invalid."""
+        effects = [outdated(sender, placement)] if ballots and ballots[0].layout > placement.layout else []
+        for ballot in ballots:
+            key = ballot.key
+            if not looks_like_storage_key(key, placement.partitions):
+                self._counters["replica.refused"] += 1
+                return None
+            if ballot.round > self._partitions[key[0] << 8 | key[1]].round + 1:
+                effects += self._on_peer_round(sender, key[0] << 8 | key[1], ballot.round, placement)
+        return effects
+
+    def _vote(self, ballot: Ballot, placement: Placement) -> RegisterVote | None:
+        """Decide a ballot. Return None if it is granted and there is nothing to report."""
+        key = ballot.key
+        number = key[0] << 8 | key[1]
+        promised = self._votes.promised(number)
+        result = self._check(ballot, number, promised, placement)
+        if result == "granted":
+            if ballot.term > promised:
+                self._votes.promise(number, ballot.term)
+            if type(ballot) is Prepare:
+                return self._report(ballot, number)
+            if self._store_register(ballot):
+                return None
+            result = "unavailable"
+        return RegisterVote(ballot.request, result, self._votes.promised(number), partition=number)
+
+    def _check(self, message: Ballot, number: int, promised: int, placement: Placement) -> VoteResult:
         if message.layout != placement.layout:
             return "other layout"
         if not self._votes.can_vote(number, placement) or self._partitions[number].state == "quarantining":
             return "unavailable"
-        promised = self._votes.promised(number)
         is_claim = type(message) is Prepare and not message.is_held
         if message.term < promised or (is_claim and message.term == promised):
             return "outbid"
         return "unavailable" if message.term > promised and self._store.disk_space == "none" else "granted"
 
-    def _report(self, message: Prepare, number: int) -> RegisterVote:
+    def _report(self, message: Prepare, number: int) -> RegisterVote | None:
+        """Report a register that differs from the proposer's. The horizon matters only for a key without one."""
         encoded = self._replica.fetch(message.key)
         stamp = stamp_of(decode_stored(encoded)) if encoded else 0
+        if stamp == message.known_stamp and (stamp or not self._votes.horizon_ms(number)):
+            return None
         record = encoded if stamp > message.known_stamp else b""
         return RegisterVote(message.request, "granted", message.term, stamp, self._votes.horizon_ms(number), record)
 
     def _store_register(self, message: Accept) -> bool:
-        return type(self._replica.merge(0, message.key, message.record, message.round)) is not ReplicaRefused
+        try:
+            return not self._replica.accept(message.key, decode_record(message.record), message.record, message.round)
+        except Malformed:
+            return False

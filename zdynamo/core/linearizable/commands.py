@@ -74,10 +74,6 @@ class Command(Struct):
     may_be_applied: bool = False  # The command has entered an `Accept`, on this node or on another.
     response: DataAnswer | None = None  # Valid once the current proposal commits.
 
-    @property
-    def size(self) -> int:
-        return len(self.mutate.value) if self.mutate else 0
-
 
 def read(register: Register, key: bytes, request: bytes) -> Found | Absent:
     """Return the response to a get. The caller has ruled out expiry."""

@@ -1,25 +1,47 @@
-"""The proposer's memory: the term of each partition, and the proposal of each busy key."""
+"""The proposer's memory: the term of each partition, the proposal of each busy key, and the bundles in flight."""
 
+from functools import cache
 from typing import Literal
 
 from zdynamo.core.linearizable.commands import Command
 from zdynamo.core.pending import Operation
 from zdynamo.core.records.register import SEQUENCE_BITS, Register
-from zdynamo.core.ring.majorities import voting_sets
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.linearizable import Accept, Prepare, RegisterVote
+from zdynamo.protocol.linearizable import Ballot, Ballots, RegisterVote
 
-SEQUENCE_MAX = 2 ** (
-    SEQUENCE_BITS - 1
-)  # No proposal starts beyond this. The other half suffices for those in progress.
+# No proposal starts beyond this. The other half suffices for those in progress.
+SEQUENCE_MAX = 2 ** (SEQUENCE_BITS - 1)
+
+Nodes = frozenset[NodeId]
+ReplicaSets = tuple[tuple[NodeId, ...], ...]
+
+
+class VoterSet:
+    """The voters of all partitions that have the same owners, under one view."""
+
+    def __init__(self, replica_sets: ReplicaSets, placement: Placement) -> None:
+        self.replica_sets = replica_sets
+        self.is_quorum = cache(self._is_quorum)  # One entry for each subset of the voters that has occurred.
+        self.me = frozenset((placement.me,))
+        self.peers = tuple(sorted(set().union(*replica_sets) - self.me))
+        self.peers_up = tuple(peer for peer in self.peers if not placement.is_down(peer))
+        self.has_quorum = self.is_quorum(self.me.union(self.peers_up))
+        self.needs_peers = self.has_quorum and not self.is_quorum(self.me)
+        self.fastest: tuple[NodeId, ...] = ()  # The peers that recently were the first to complete a quorum.
+        self.fastest_until_ms = 0  # They must prove that again after this time.
+        self.asks_all_until_ms = 0  # Set when they have failed to respond.
+
+    def _is_quorum(self, nodes: Nodes) -> bool:
+        return all(2 * len(nodes.intersection(owners)) > len(owners) for owners in self.replica_sets)
 
 
 class Term:
     """This node's claim to a partition. The claim exists only in memory, so a restart ends it."""
 
-    def __init__(self, partition: int, placement: Placement) -> None:
+    def __init__(self, partition: int, voters: VoterSet) -> None:
         self.partition = partition
+        self.voters = voters
         self.number = 0  # Zero while this node neither holds nor claims a term.
         self.is_held = False  # A quorum has granted the term.
         self.sequence = 0
@@ -28,21 +50,6 @@ class Term:
         self.latency_ms = 0  # The response time of the latest vote.
         self.retry_at_ms = 0  # No term is claimed before this time.
         self.proposals: dict[bytes, Proposal] = {}  # By storage key.
-        self.adopt(placement)
-
-    def adopt(self, placement: Placement) -> None:
-        """Use a view's voters."""
-        self.replica_sets = voting_sets(placement.view.layout, self.partition)
-        self.peers = tuple(sorted(set().union(*self.replica_sets) - {placement.me}))
-        self.peers_up = tuple(peer for peer in self.peers if not placement.is_down(peer))
-        self.has_quorum = self.is_quorum({placement.me, *self.peers_up})
-        self.needs_peers = self.has_quorum and not self.is_quorum({placement.me})
-
-    def is_quorum(self, nodes: set[NodeId]) -> bool:
-        for owners in self.replica_sets:  # noqa: SIM110 - a generator would double the cost of this hot path
-            if 2 * len(nodes.intersection(owners)) <= len(owners):
-                return False
-        return True
 
     def draw(self) -> int:
         """Return the next stamp or version."""
@@ -50,28 +57,45 @@ class Term:
         return self.number << SEQUENCE_BITS | self.sequence
 
 
-class Proposal(Operation):
-    """The commands for one key. At most one batch of them is in progress, and each phase has a new request number."""
+class Proposal:
+    """The commands for one key. At most one batch of them is in progress."""
 
-    answer_type = RegisterVote
-    requests = 0  # Commands count against the admission limits individually, also while they are queued.
-    phase: Literal["waiting", "preparing", "accepting"] = "waiting"
-    message: Prepare | Accept
+    phase: Literal["waiting", "preparing", "accepting"]
+    index: int  # Its place in `bundle`.
     register: Register  # The highest stamp reported so far, or the proposed register.
-    votes: set[NodeId]
-    holders: set[NodeId]  # The voters that have reported the stamp of `register`.
-    horizon_ms = 0  # The highest partition horizon that a voter has reported.
-    reaping_round = 0  # As of the start of the proposal, so that a delayed `Accept` cannot restore a reaped key.
-    started_ms = 0
-    retry_at_ms = 0  # When to resend the message, or to stop waiting.
-    resends = 0
-    has_other_layout = False  # A voter has refused because of its layout, which is a temporary condition.
+    votes: Nodes
+    holders: Nodes  # The voters that have reported the stamp of `register`.
+    has_writes: bool  # The batch has a command other than a read.
+    horizon_ms: int  # The highest partition horizon that a voter has reported.
+    reaping_round: int  # As of the start of the proposal, so that a delayed `Accept` cannot restore a reaped key.
+    started_ms: int
+    has_other_layout: bool  # A voter has refused because of its layout, which is a temporary condition.
 
-    def __init__(self, key: bytes, term: Term) -> None:
+    def __init__(self, term: Term, command: Command) -> None:
+        self.key = command.key
+        self.term = term
+        self.queue = [command]  # A command never joins a started proposal, which could return an older value.
+        self.batch: list[Command] = []
+        self.bundle: Bundle | None = None  # Carries the current phase.
+
+
+class Bundle(Operation):
+    """Proposals that share one message to each voter, one response from each, and one timer.
+
+    A bundle without ballots only times the wait of a proposal that cannot start yet.
+    """
+
+    answer_type: type = RegisterVote  # `BallotVotes` for several ballots.
+    requests = 0  # Commands count against the admission limits individually, also while they are queued.
+    message: Ballot | Ballots
+    retry_at_ms = 0  # When to ask the spares, to resend the message, or to stop waiting.
+    resends = 0
+    value_bytes = 0  # The size of the value, if the bundle has one large proposal.
+
+    def __init__(self, voters: VoterSet) -> None:
+        self.voters = voters
         self.waiting = set()
         self.number = 0
-        self.votes = set()
-        self.key = key
-        self.term = term
-        self.queue: list[Command] = []  # A command never joins a started proposal, which could return an older value.
-        self.batch: list[Command] = []
+        self.spares: tuple[NodeId, ...] = ()  # The live voters that have not been asked.
+        self.ballots: list[Ballot] = []
+        self.proposals: dict[int, Proposal] = {}  # By the index of their ballots, until they leave the bundle.

@@ -9,35 +9,43 @@ election and no lease. The holder of a term needs one round trip for most operat
   on an older stamp proves nothing, because anti-entropy also copies uncommitted registers. Such a register, like an
   expired one, is first rewritten under a new stamp.
 
+Ballots leave before the proposer's own fsync, so that all disks sync concurrently. This is safe for three reasons:
+
+- A turn that stores a promise sends nothing early. The term is therefore durable before its first ballot leaves, and a
+  restarted proposer claims a higher one. It never repeats the stamp of a register that it has lost.
+- The proposer counts its own vote only together with a peer's, which arrives in a later turn, after the commit.
+- A crash in between leaves an uncommitted register on other voters, as any failed proposal may.
+
 A majority of a key's owners can be a minority of the members, all with wrong clocks. A proposer whose clock is not
 trusted therefore refuses the keys that have, or would get, an expiry time.
 """
 
 from zdynamo.core.component import Handlers
-from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS, SMALL_BYTES
+from zdynamo.core.congestion import RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Randomness, Send
+from zdynamo.core.events import Effect, Now, Randomness
+from zdynamo.core.linearizable.bundles import Bundles
 from zdynamo.core.linearizable.commands import Command, Executor, read
-from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Proposal, Term
+from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Bundle, Nodes, Proposal, ReplicaSets, Term, VoterSet
 from zdynamo.core.pending import answer
-from zdynamo.core.records.register import decode_register, encode_register
+from zdynamo.core.records.record import encode_record
+from zdynamo.core.records.register import decode_register, record_of
 from zdynamo.core.records.terms import clock_term
-from zdynamo.core.ring.majorities import majority_of
+from zdynamo.core.ring.majorities import majority_of, voting_sets
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import DISK_FULL, Found, OutcomeUnknown, Overloaded, QuorumNotMet, Refused, Stale
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.levels import REVISIONS_LEVEL
-from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVote
-from zdynamo.protocol.peer import DataAnswer, ReplicaRefused
+from zdynamo.protocol.levels import BUNDLES_LEVEL, REVISIONS_LEVEL
+from zdynamo.protocol.linearizable import TERM_MAX, Accept, Ballot, BallotVotes, Prepare, RegisterVote, votes_in
+from zdynamo.protocol.peer import DataAnswer
 
 BATCH_COMMANDS_MAX = 128  # Further commands wait for the next proposal.
 BACKOFF_MS_MIN = 2  # The shortest random delay before a claim, after two consecutive terms were lost.
 BACKOFF_LATENCIES_MAX = 10  # The longest, as a multiple of the latency of a vote.
 LATENCY_MS_MIN, LATENCY_MS_MAX = 10, 200  # A measured latency is clamped to this range, plus the round trip.
-STORED_BYTES_PER_MS = 8 * 2**10  # Assumed speed at which a busy voter merges and fsyncs a large value.
 LOSSES_KEPT_MS = 1_000
 REWRITES_MAX = 256  # Concurrent rewrites for tombstone GC. Further ones are left to a later pass.
 REWRITE_DEADLINE_MS = 5_000
@@ -57,10 +65,12 @@ class Proposer(Service):
         self._votes = self._replica.votes
         self._executor = Executor(self._clock, self._limits)
         self._terms: dict[int, Term] = {}  # By partition.
+        self._voter_sets: dict[ReplicaSets, VoterSet] = {}
         self._rewrites = 0
+        self.bundles = Bundles(context, self)  # The node flushes them after each step.
 
     def handlers(self) -> Handlers:
-        return {RegisterVote: self._on_vote}
+        return {RegisterVote: self._on_votes, BallotVotes: self._on_votes}
 
     def can_propose(self, partition: int, placement: Placement) -> bool:
         """Return True if this node is a voting owner. Incoming owners vote but do not propose."""
@@ -69,18 +79,20 @@ class Proposer(Service):
 
     def submit(self, command: Command, placement: Placement, now: Now) -> list[Effect]:
         """Queue a command. It receives exactly one response, by its deadline."""
-        key, partition = command.key, command.partition
-        term = self._terms.get(partition) or self._terms.setdefault(partition, Term(partition, placement))
+        term = self._terms.get(command.partition)
+        if term is None:
+            voters = self._voters_of(command.partition, placement)
+            term = self._terms[command.partition] = Term(command.partition, voters)
         self._pending.unanswered += 1
-        self._pending.bytes_in_flight += command.size
-        proposal = term.proposals.get(key)
+        if command.mutate:
+            self._pending.bytes_in_flight += len(command.mutate.value)
+        proposal = term.proposals.get(command.key)
         if proposal is None:
-            proposal = term.proposals[key] = Proposal(key, term)
-            proposal.queue.append(command)
+            proposal = term.proposals[command.key] = Proposal(term, command)
             return self._start(proposal, placement, now)
         proposal.queue.append(command)
-        if command.deadline_at_ms < proposal.due_ms:
-            self._pending.reschedule(proposal, command.deadline_at_ms)
+        if (bundle := proposal.bundle) and bundle.number and command.deadline_at_ms < bundle.due_ms:
+            self._pending.reschedule(bundle, command.deadline_at_ms)
         return []
 
     def rewrite(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
@@ -102,8 +114,9 @@ class Proposer(Service):
         """Give up all terms on a new layout, because votes count only under one layout number."""
         effects: list[Effect] = []
         self._executor.has_revisions = placement.level >= REVISIONS_LEVEL
+        self._voter_sets = {}
         for term in self._terms.values():
-            term.adopt(placement)
+            term.voters = self._voters_of(term.partition, placement)
         if before is None or before.layout == placement.layout:
             return effects
         for term in self._terms.values():  # End all terms first: a failed command may submit others.
@@ -113,44 +126,50 @@ class Proposer(Service):
             effects += self._resume(term, placement, now)
         return effects
 
+    def _voters_of(self, partition: int, placement: Placement) -> VoterSet:
+        replica_sets = tuple(tuple(sorted(owners)) for owners in voting_sets(placement.view.layout, partition))
+        if replica_sets not in self._voter_sets:
+            self._voter_sets[replica_sets] = VoterSet(replica_sets, placement)
+        return self._voter_sets[replica_sets]
+
     # Step 1: start a proposal, with a claim if this node has no term.
 
     def _start(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
         """Start the next proposal of a key that has none in progress, or forget the key if no command is queued."""
         term, partition = proposal.term, proposal.term.partition
-        self._pending.drop(proposal)
+        if proposal.bundle:
+            self.bundles.remove(proposal)
         if not proposal.queue:
             del term.proposals[proposal.key]
             return []
         is_outbid = term.number < term.highest_seen or term.number < self._votes.promised(partition)
         if term.number and (is_outbid or term.sequence > SEQUENCE_MAX):
             return self._give_up(term, placement, now)
+        proposal.votes = proposal.holders = term.voters.me
         if not term.is_held and (term.number or now.monotonic_ms < term.retry_at_ms):
-            proposal.phase, proposal.waiting, proposal.votes, proposal.size = "waiting", set(), {placement.me}, 0
-            self._track(proposal, NEVER if term.number else term.retry_at_ms)
+            proposal.phase = "waiting"
+            self.bundles.wait(proposal, NEVER if term.number else term.retry_at_ms)
             return []
         proposal.batch, proposal.queue = proposal.queue[:BATCH_COMMANDS_MAX], proposal.queue[BATCH_COMMANDS_MAX:]
-        proposal.votes, proposal.started_ms = {placement.me}, now.monotonic_ms
+        proposal.started_ms = now.monotonic_ms
         if not self.can_propose(partition, placement):
             return self._fail(proposal, placement, now, NOT_VOTING)
-        if not term.has_quorum:
+        if not term.voters.has_quorum:
             return self._fail(proposal, placement, now)
         encoded = self._replica.fetch(proposal.key)
-        proposal.register, proposal.size = decode_register(encoded), len(encoded)
+        proposal.register = decode_register(encoded)
         if not self._clock.is_trusted and _needs_clock(proposal):
             return self._fail(proposal, placement, now, UNTRUSTED_CLOCK)
-        proposal.horizon_ms, proposal.reaping_round = (
-            self._votes.horizon_ms(partition),
-            self._partitions[partition].round,
-        )
-        if term.is_held and proposal.register.term == term.number and _has_writes(proposal):
+        proposal.horizon_ms = self._votes.horizon_ms(partition)
+        proposal.reaping_round = self._partitions[partition].round
+        proposal.has_writes = _has_writes(proposal.batch)
+        if term.is_held and proposal.has_writes and proposal.register.term == term.number:
             return self._accept(proposal, placement, now)
         if not term.number:
             if self._store.disk_space == "none":
                 return self._fail(proposal, placement, now, NO_SPACE)
             self._claim(term)
-        proposal.phase, proposal.holders = "preparing", {placement.me}
-        return self._broadcast(proposal, b"", placement, now)
+        return self._prepare(proposal, len(encoded), placement, now, may_share=term.is_held)
 
     def _claim(self, term: Term) -> None:
         highest = max(term.highest_seen, self._votes.promised(term.partition))
@@ -159,59 +178,80 @@ class Proposer(Service):
         self._votes.promise(term.partition, term.number)
         self._counters["linearizable.claims"] += 1
 
-    def _broadcast(self, proposal: Proposal, encoded: bytes, placement: Placement, now: Now) -> list[Effect]:
-        """Send an `Accept` with the `encoded` register to the other voters, or a `Prepare` if `encoded` is empty."""
-        term = proposal.term
-        peers = term.peers_up
-        proposal.waiting, proposal.resends, proposal.has_other_layout = set(peers), 0, False
-        self._track(proposal, now.monotonic_ms + 2 * self._timeout_ms(proposal))
-        header = proposal.number, placement.layout, proposal.reaping_round, proposal.key, term.number
-        proposal.message = (
-            Accept(*header, encoded) if encoded else Prepare(*header, term.is_held, proposal.register.stamp)
-        )
-        effects: list[Effect] = [Send(peer, proposal.message) for peer in peers]
-        return effects if term.needs_peers else effects + self._advance(proposal, placement, now)
+    def _prepare(
+        self, proposal: Proposal, size: int, placement: Placement, now: Now, *, may_share: bool
+    ) -> list[Effect]:
+        """Ask the voters for their registers. A claim travels alone, because a bundled ballot may need repeating."""
+        term, proposal.phase, stamp = proposal.term, "preparing", proposal.register.stamp
+        ballot = Prepare(0, placement.layout, proposal.reaping_round, proposal.key, term.number, term.is_held, stamp)
+        return self._broadcast(proposal, ballot, size, placement, now, may_share=may_share)
 
-    def _timeout_ms(self, proposal: Proposal) -> int:
-        """Return the time in which the awaited voters should respond. A resend would delay a voter of a large value."""
-        storing_ms = max(0, len(proposal.register.value) - LARGE_BYTES) // STORED_BYTES_PER_MS
-        return self._peer_timeouts.timeout_ms(proposal.waiting, proposal.size) + storing_ms
-
-    def _track(self, proposal: Proposal, retry_at_ms: int) -> None:
-        proposal.retry_at_ms, proposal.answered, proposal.extended_ms = retry_at_ms, False, 0
-        proposal.deadline_at_ms = min([command.deadline_at_ms for command in proposal.batch + proposal.queue])
-        proposal.due_ms = min(retry_at_ms, proposal.deadline_at_ms)
-        self._pending.add(proposal, self)
+    def _broadcast(
+        self, proposal: Proposal, ballot: Ballot, size: int, placement: Placement, now: Now, *, may_share: bool
+    ) -> list[Effect]:
+        """Start the vote on a ballot whose record has `size` bytes."""
+        if proposal.bundle:
+            self.bundles.remove(proposal)
+        proposal.has_other_layout = False
+        if not proposal.term.voters.needs_peers:
+            return self._advance(proposal, placement, now)
+        self.bundles.add(proposal, ballot, size, may_share=may_share and placement.level >= BUNDLES_LEVEL)
+        return []
 
     # Step 2: count the votes.
 
-    def _on_vote(self, voter: NodeId, vote: RegisterVote, placement: Placement, now: Now) -> list[Effect]:
+    def _on_votes(
+        self, voter: NodeId, message: RegisterVote | BallotVotes, placement: Placement, now: Now
+    ) -> list[Effect]:
         """Note a higher promise even if the proposal has ended, or the slowest voter could refuse every `Accept`."""
-        if vote.result == "outbid" and (term := self._terms.get(vote.partition)):
-            term.highest_seen = max(term.highest_seen, vote.promised)
-        return self._pending.on_response(voter, vote, placement, now)
+        for vote in filter(None, votes_in(message)):
+            if vote.result == "outbid" and (term := self._terms.get(vote.partition)):
+                term.highest_seen = max(term.highest_seen, vote.promised)
+        return self._pending.on_response(voter, message, placement, now)
 
     def on_response(
-        self, voter: NodeId, vote: RegisterVote, proposal: Proposal, placement: Placement, now: Now
+        self, voter: NodeId, message: RegisterVote | BallotVotes, bundle: Bundle, placement: Placement, now: Now
     ) -> list[Effect]:
-        if not self._pending.stop_waiting(proposal, voter):
+        votes = votes_in(message)
+        if len(votes) != len(bundle.ballots) or not self.bundles.on_response(voter, bundle, now):
             return []
-        latency_ms = proposal.term.latency_ms = now.monotonic_ms - proposal.began_ms
-        if vote.result == "outbid":
+        effects: list[Effect] = []
+        voted, latency_ms = frozenset((voter,)), now.monotonic_ms - bundle.began_ms
+        for index, proposal in list(bundle.proposals.items()):
+            if proposal.bundle is bundle:  # An earlier vote may have ended its term.
+                proposal.term.latency_ms = latency_ms
+                effects += self._count(proposal, bundle.ballots[index], voted, votes[index], placement, now)
+        return effects if bundle.waiting else effects + self.bundles.ask_spares(bundle, now)
+
+    def _count(
+        self,
+        proposal: Proposal,
+        ballot: Ballot,
+        voter: Nodes,
+        vote: RegisterVote | None,
+        placement: Placement,
+        now: Now,
+    ) -> list[Effect]:
+        """Count one vote, which is None if the voter has granted the ballot and has nothing to report."""
+        if vote is None:
+            proposal.votes |= voter
+            if type(ballot) is Prepare and ballot.known_stamp == proposal.register.stamp:
+                proposal.holders |= voter
+        elif vote.result == "outbid":
             self._counters["linearizable.outbid"] += 1
             return self._back_off(proposal.term, placement, now)
-        if latency_ms > self._peer_timeouts.quick_ms:
-            self._peer_timeouts.answered(voter, latency_ms)
-        if vote.result != "granted":
+        elif vote.result != "granted":
             proposal.has_other_layout |= vote.result == "other layout"
+        elif vote.stamp > proposal.register.stamp and not vote.record and proposal.term.is_held:  # It did not fit.
+            return self._prepare(proposal, 0, placement, now, may_share=False)
         elif proposal.phase == "accepting" or _merge_report(proposal, voter, vote):
-            proposal.votes.add(voter)
+            proposal.votes |= voter
         return self._advance(proposal, placement, now)
 
     def _advance(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
-        term = proposal.term
-        if not term.is_quorum(proposal.votes):
-            if term.is_quorum(proposal.votes | proposal.waiting):
+        term, bundle = proposal.term, proposal.bundle
+        if not term.voters.is_quorum(proposal.votes):
+            if bundle and term.voters.is_quorum(proposal.votes.union(bundle.waiting, bundle.spares)):
                 return []
             return (
                 self._back_off(term, placement, now)
@@ -224,10 +264,10 @@ class Proposer(Service):
             return self._commit(proposal, placement, now)
         is_new_term, term.is_held = not term.is_held, True
         register = proposal.register
-        is_committed = not register.stamp or (register.term == term.number and term.is_quorum(proposal.holders))
+        is_committed = not register.stamp or (register.term == term.number and term.voters.is_quorum(proposal.holders))
         if not self._clock.is_trusted and _needs_clock(proposal):  # A voter may have reported an expiry time.
             effects = self._fail(proposal, placement, now, UNTRUSTED_CLOCK)
-        elif is_committed and not _has_writes(proposal) and not register.has_expired(self._clock.wall_ms):
+        elif is_committed and not proposal.has_writes and not register.has_expired(self._clock.wall_ms):
             for command in proposal.batch:
                 command.response = read(register, proposal.key, command.request)
             effects = self._commit(proposal, placement, now)
@@ -245,57 +285,66 @@ class Proposer(Service):
             register.horizon_ms = proposal.horizon_ms
         self._executor.execute(proposal.batch, register, proposal.key, term.draw)
         register.stamp = term.draw()
-        encoded = encode_register(register)
-        stored = self._replica.merge(0, proposal.key, encoded, proposal.reaping_round)
-        if type(stored) is ReplicaRefused:
-            if stored.reason == "disk":
-                return self._fail(proposal, placement, now, NO_SPACE)
-            proposal.queue, proposal.batch = (
-                proposal.batch + proposal.queue,
-                [],
-            )  # Tombstone GC has outdated the reports.
+        record = record_of(register)
+        encoded = encode_record(record)
+        refusal = self._replica.accept(proposal.key, record, encoded, proposal.reaping_round, register)
+        if refusal == "disk":
+            return self._fail(proposal, placement, now, NO_SPACE)
+        if refusal:  # Tombstone GC has outdated the reports.
+            proposal.queue, proposal.batch = proposal.batch + proposal.queue, []
             return self._start(proposal, placement, now)
-        self._pending.drop(proposal)
         self._counters["linearizable.proposals"] += 1
-        proposal.phase, proposal.votes, proposal.size = "accepting", {placement.me}, len(encoded)
-        return self._broadcast(proposal, encoded, placement, now)
+        proposal.phase, proposal.votes = "accepting", term.voters.me
+        ballot = Accept(0, placement.layout, proposal.reaping_round, proposal.key, term.number, encoded)
+        return self._broadcast(proposal, ballot, len(encoded), placement, now, may_share=True)
 
     def _commit(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
         batch, proposal.batch, proposal.term.losses = proposal.batch, [], 0
+        is_durable = proposal.bundle is not None  # The votes of peers arrive after this node's commit.
         self._throttle.answered(now.monotonic_ms - proposal.started_ms, now.monotonic_ms, len(batch))
         effects = self._start(proposal, placement, now)
         for command in batch:
             response = command.response
             assert response is not None
             if type(response) is Stale and command.may_be_applied:
-                response = OutcomeUnknown(command.request, majority_of(proposal.term.replica_sets[0]), 0)
-            effects += self._respond(command, response)
+                response = OutcomeUnknown(command.request, majority_of(proposal.term.voters.replica_sets[0]), 0)
+            effects += self._respond(command, response, is_committed=is_durable)
         return effects
 
-    def _respond(self, command: Command, response: DataAnswer) -> list[Effect]:
+    def _respond(self, command: Command, response: DataAnswer, *, is_committed: bool = False) -> list[Effect]:
         self._pending.unanswered -= 1
-        self._pending.bytes_in_flight -= command.size
+        if command.mutate:
+            self._pending.bytes_in_flight -= len(command.mutate.value)
         origin = command.origin
         size = len(response.siblings[0].value) if type(response) is Found and not callable(origin) else 0
         if size > SMALL_BYTES and not self._congestion.clients.reserve(origin, size, self._limits.in_flight_bytes_max):
             self._counters["requests.overloaded"] += 1
             response = Overloaded(command.request, RETRY_READ_MS)
-        return answer(origin, response)
+        return answer(origin, response, is_committed=is_committed)
 
     # Failures. The register of a failed proposal stays, so a later proposal may still commit its commands.
 
     def on_failure(
-        self, voter: NodeId, proposal: Proposal, placement: Placement, now: Now, *, unavailable: bool = False
+        self, voter: NodeId, bundle: Bundle, placement: Placement, now: Now, *, unavailable: bool = False
     ) -> list[Effect]:
-        if self._pending.get(proposal.number) is not proposal or not self._pending.stop_waiting(proposal, voter):
+        if not bundle.proposals or not self._pending.stop_waiting(bundle, voter):
             return []
-        return self._advance(proposal, placement, now)
+        effects = self.bundles.ask_spares(bundle, now)
+        for proposal in list(bundle.proposals.values()):
+            if proposal.bundle is bundle:
+                effects += self._advance(proposal, placement, now)
+        return effects
 
-    def on_timeout(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, bundle: Bundle, placement: Placement, now: Now) -> list[Effect]:
         """Fail the commands that have reached their deadlines, and resend the message or end the backoff."""
+        effects: list[Effect] = []
+        for proposal in list(bundle.proposals.values()):
+            if proposal.bundle is bundle:
+                effects += self._expire(proposal, placement, now)
+        return effects + self.bundles.retry(bundle, now) if bundle.proposals else effects
+
+    def _expire(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
         now_ms = now.monotonic_ms
-        if self._pending.get(proposal.number) is not proposal:
-            return []
         late = [command for command in proposal.batch + proposal.queue if command.deadline_at_ms <= now_ms]
         proposal.batch = [command for command in proposal.batch if command.deadline_at_ms > now_ms]
         proposal.queue = [command for command in proposal.queue if command.deadline_at_ms > now_ms]
@@ -305,13 +354,6 @@ class Proposer(Service):
             effects = self._start(proposal, placement, now)
         elif not proposal.batch:
             effects = self._abandon(proposal, placement, now)
-        else:
-            if now_ms >= proposal.retry_at_ms:
-                proposal.resends += 1
-                proposal.retry_at_ms = now_ms + (self._timeout_ms(proposal) << proposal.resends)
-                effects = [Send(peer, proposal.message) for peer in sorted(proposal.waiting)]
-            proposal.deadline_at_ms = min(command.deadline_at_ms for command in proposal.batch + proposal.queue)
-            self._pending.reschedule(proposal, min(proposal.retry_at_ms, proposal.deadline_at_ms))
         for command, failure in failures:
             effects += self._respond(command, failure)
         return effects
@@ -333,13 +375,13 @@ class Proposer(Service):
 
     def _failure(self, command: Command, proposal: Proposal, placement: Placement, refusal: str = "") -> DataAnswer:
         term = proposal.term
-        needed = majority_of(term.replica_sets[0])
+        needed = majority_of(term.voters.replica_sets[0])
         got = min(needed - 1, len(proposal.votes))
         if command.may_be_applied:
             return OutcomeUnknown(command.request, needed, got)
         if refusal:
             return Refused(command.request, refusal, retry=True)
-        absent = placement.names(peer for peer in term.peers if peer not in proposal.votes)
+        absent = placement.names(peer for peer in term.voters.peers if peer not in proposal.votes)
         return QuorumNotMet(command.request, needed, got, f"no vote from: {absent}" if absent else "")
 
     def _back_off(self, term: Term, placement: Placement, now: Now) -> list[Effect]:
@@ -348,7 +390,7 @@ class Proposer(Service):
         The delay must let a competitor finish two round trips, or slow proposers would outbid each other indefinitely.
         """
         latency_ms = min(
-            max(LATENCY_MS_MIN, term.latency_ms), LATENCY_MS_MAX + self._round_trips.longest_ms(term.peers)
+            max(LATENCY_MS_MIN, term.latency_ms), LATENCY_MS_MAX + self._round_trips.longest_ms(term.voters.peers)
         )
         if now.monotonic_ms - term.retry_at_ms > LOSSES_KEPT_MS + 4 * latency_ms:
             term.losses, term.retry_at_ms = 0, now.monotonic_ms
@@ -366,7 +408,7 @@ class Proposer(Service):
         """End the term and all its proposals, and queue their commands again."""
         term.number, term.is_held = 0, False
         for proposal in term.proposals.values():
-            self._pending.drop(proposal)
+            self.bundles.remove(proposal)
             proposal.phase, proposal.queue, proposal.batch = "waiting", proposal.batch + proposal.queue, []
 
     def _resume(self, term: Term, placement: Placement, now: Now) -> list[Effect]:
@@ -377,8 +419,11 @@ class Proposer(Service):
         return effects
 
 
-def _has_writes(proposal: Proposal) -> bool:
-    return any([command.mutate or command.is_rewrite for command in proposal.batch])  # noqa: C419 - faster
+def _has_writes(batch: list[Command]) -> bool:
+    for command in batch:  # noqa: SIM110 - a generator would double the cost of this hot path
+        if command.mutate or command.is_rewrite:
+            return True
+    return False
 
 
 def _needs_clock(proposal: Proposal) -> bool:
@@ -386,7 +431,7 @@ def _needs_clock(proposal: Proposal) -> bool:
     return proposal.register.expires_ms > 0 or any(each.sets_expiry for each in writes)
 
 
-def _merge_report(proposal: Proposal, voter: NodeId, vote: RegisterVote) -> bool:
+def _merge_report(proposal: Proposal, voter: Nodes, vote: RegisterVote) -> bool:
     """Merge a voter's response to `Prepare`. Return False if its register is invalid."""
     if vote.stamp > proposal.register.stamp:
         try:
@@ -395,8 +440,8 @@ def _merge_report(proposal: Proposal, voter: NodeId, vote: RegisterVote) -> bool
             return False
         if register.stamp != vote.stamp:
             return False
-        proposal.register, proposal.holders = register, set()
+        proposal.register, proposal.holders = register, frozenset()
     if vote.stamp == proposal.register.stamp:
-        proposal.holders.add(voter)
+        proposal.holders |= voter
     proposal.horizon_ms = max(proposal.horizon_ms, vote.horizon_ms)
     return True

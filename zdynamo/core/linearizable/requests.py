@@ -23,7 +23,6 @@ from zdynamo.protocol.client import (
     DataRequest,
     Delete,
     Get,
-    Modify,
     Mutate,
     OutcomeUnknown,
     Put,
@@ -33,6 +32,8 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.linearizable import TIME_MS_MAX, VALUE_BYTES_MAX, version_context, version_in
 
+WITH_VALUE = (Put, Mutate)
+WRITES = (*WITH_VALUE, Delete, Touch)
 CONTENT_TYPE_MAX = 1_024
 NO_QUORUMS = "a linearizable bucket always uses a majority: omit r, w, pr and pw"
 OLD_CLIENT = "writes to a linearizable bucket need issued_ms: upgrade the client to zdynamo 0.3 or later"
@@ -100,25 +101,24 @@ class LinearizableRequests(Service):
         return self._propose(command, message, placement, now)
 
     def _propose(self, command: Command, message: DataRequest, placement: Placement, now: Now) -> list[Effect]:
-        if isinstance(message, Get):
+        if type(message) is Get:
             self._counters["linearizable.reads"] += 1
             return self._proposer.submit(command, placement, now)
-        assert not isinstance(message, Modify), "the dispatcher refuses it"
-        mutate = message if isinstance(message, Mutate) else _as_mutate(message)
+        assert isinstance(message, WRITES), "the dispatcher refuses other requests"
+        ttl_ms = getattr(message, "ttl_ms", 0)
+        mutate = _as_mutate(message, self._buckets.of(message.bucket).expiry_ms if ttl_ms < 0 else ttl_ms)
         if self._store.disk_space != "enough" and mutate.operation not in ("delete", "touch"):
             refusal = Refused(message.request, NEARLY_FULL, retry=True)
             return answer(command.origin, OutcomeUnknown(message.request, 1, 0) if command.may_be_applied else refusal)
-        if mutate.ttl_ms < 0:
-            mutate = replace(mutate, ttl_ms=self._buckets.of(mutate.bucket).expiry_ms)
         self._counters["linearizable.writes"] += 1
         command.mutate, command.expects_done = mutate, type(message) is not Mutate
         return self._proposer.submit(command, placement, now)
 
     def _error(self, message: DataRequest, key: bytes) -> str:
         """Check the fields whose limits differ in a linearizable bucket."""
-        if isinstance(message, Get):
+        if type(message) is Get:
             return NO_QUORUMS if message.r or message.pr else ""
-        assert not isinstance(message, Modify), "the dispatcher refuses it"
+        assert isinstance(message, WRITES), "the dispatcher refuses other requests"
         if not isinstance(message, Mutate):
             if message.w or (message.pw if isinstance(message, Put) else message.r):
                 return NO_QUORUMS
@@ -126,25 +126,26 @@ class LinearizableRequests(Service):
                 return BAD_CONTEXT
         if not 0 < message.issued_ms < TIME_MS_MAX:
             return f"issued_ms is {message.issued_ms}: use the Unix time in ms" if message.issued_ms else OLD_CLIENT
-        if isinstance(message, Put | Mutate) and len(message.value) > VALUE_BYTES_MAX:
-            return f"the value has {len(message.value)} bytes: use at most {VALUE_BYTES_MAX} in a linearizable bucket"
-        if isinstance(message, Put | Mutate) and len(message.content_type) > CONTENT_TYPE_MAX:
-            return f"the content type has {len(message.content_type)} characters: use at most {CONTENT_TYPE_MAX}"
-        is_touch = isinstance(message, Touch) or (isinstance(message, Mutate) and message.operation == "touch")
+        if isinstance(message, WITH_VALUE):
+            if len(message.value) > VALUE_BYTES_MAX:
+                return (
+                    f"the value has {len(message.value)} bytes: use at most {VALUE_BYTES_MAX} in a linearizable bucket"
+                )
+            if len(message.content_type) > CONTENT_TYPE_MAX:
+                return f"the content type has {len(message.content_type)} characters: use at most {CONTENT_TYPE_MAX}"
+        is_touch = message.operation == "touch" if type(message) is Mutate else type(message) is Touch
         has_no_ttl = is_touch and getattr(message, "ttl_ms", 0) < 0 and not self._buckets.of(message.bucket).expiry_ms
         return NO_EXPIRY if has_no_ttl else ""
 
 
-def _as_mutate(message: Put | Delete | Touch) -> Mutate:
-    """Convert an ordinary write, whose context is a condition on the version."""
+def _as_mutate(message: Mutate | Put | Delete | Touch, ttl_ms: int) -> Mutate:
+    """Convert a write, with its resolved TTL. The context of an ordinary write is a condition on the version."""
+    if isinstance(message, Mutate):
+        return message if message.ttl_ms == ttl_ms else replace(message, ttl_ms=ttl_ms)
     version = version_in(message.context) if message.context else ANY_VERSION
     assert version is not None, "the context has been validated"
     header = message.request, message.cluster, message.deadline_ms, message.bucket, message.key
-    if isinstance(message, Delete):
-        return Mutate(*header, "delete", message.issued_ms, version)
-    if isinstance(message, Touch):
-        return Mutate(*header, "touch", message.issued_ms, version, ttl_ms=message.ttl_ms)
-    version = 0 if message.condition == "absent" else version
-    return Mutate(
-        *header, "put", message.issued_ms, version, message.value, message.content_type, ttl_ms=message.ttl_ms
-    )
+    if isinstance(message, Put):
+        version = 0 if message.condition == "absent" else version
+        return Mutate(*header, "put", message.issued_ms, version, message.value, message.content_type, ttl_ms=ttl_ms)
+    return Mutate(*header, "touch" if type(message) is Touch else "delete", message.issued_ms, version, ttl_ms=ttl_ms)

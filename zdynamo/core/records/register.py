@@ -23,14 +23,15 @@ from zdynamo.errors import Malformed
 from zdynamo.protocol.linearizable import TERM_MAX, UnixMs
 
 SEQUENCE_BITS = 20
+STAMPS = range(1 << SEQUENCE_BITS, (TERM_MAX + 1) << SEQUENCE_BITS)
 RECEIPT_BYTES = 41
 TIME_BYTES = 8  # A receipt starts with its request's `issued_ms`, big-endian, so that receipts sort by time.
 
 Receipt = Annotated[bytes, Meta(min_length=RECEIPT_BYTES, max_length=RECEIPT_BYTES)]
 
 
-class Register(Struct, array_like=True):
-    """The state of a key. The default instance stands for a key without a record."""
+class Header(Struct, array_like=True, gc=False):
+    """The first fields of a register, which suffice to order and index it."""
 
     stamp: int = 0
     version: Annotated[int, Meta(ge=0)] = 0  # Zero if the key has no value.
@@ -38,19 +39,10 @@ class Register(Struct, array_like=True):
     expires_ms: Annotated[int, Meta(ge=0)] = 0  # Wall time. If zero, the value never expires.
     horizon_ms: UnixMs = 0  # A request issued by this time may have been applied even if it has no receipt.
     kept_until_ms: UnixMs = 0  # A tombstone is kept until then, because retries need its receipts.
-    receipts: list[Receipt] = []  # The results of recent write requests, sorted.
-    content_type: str = ""
-    value: bytes = b""
-    revision: Annotated[int, Meta(ge=0)] = 0  # Zero below `REVISIONS_LEVEL`.
 
     @property
     def term(self) -> int:
         return self.stamp >> SEQUENCE_BITS
-
-    @property
-    def last_issued_ms(self) -> int:
-        """The latest `issued_ms` of any request that the register may have applied."""
-        return max(self.horizon_ms, issued_ms_of(self.receipts[-1]) if self.receipts else 0)
 
     @property
     def reap_at_ms(self) -> int | None:
@@ -60,14 +52,29 @@ class Register(Struct, array_like=True):
     def has_expired(self, wall_ms: int) -> bool:
         return 0 < self.expires_ms <= wall_ms
 
+
+class Register(Header):
+    """The state of a key. The default instance stands for a key without a record."""
+
+    receipts: list[Receipt] = []  # The results of recent write requests, sorted.
+    content_type: str = ""
+    value: bytes = b""
+    revision: Annotated[int, Meta(ge=0)] = 0  # Zero below `REVISIONS_LEVEL`.
+
+    @property
+    def last_issued_ms(self) -> int:
+        """The latest `issued_ms` of any request that the register may have applied."""
+        return max(self.horizon_ms, issued_ms_of(self.receipts[-1]) if self.receipts else 0)
+
     def clear(self) -> None:
         """Remove the value and keep the receipts and the revision."""
         self.version = self.written_ms = self.expires_ms = 0
         self.content_type, self.value = "", b""
 
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Register)
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(Register).decode
+_decode_header = msgspec.msgpack.Decoder(Header).decode
 
 
 def issued_ms_of(receipt: bytes) -> int:
@@ -90,13 +97,19 @@ def register_in(record: Record) -> Register:
     stamp = stamp_of(record)
     if not stamp:
         return Register()
+    sibling = record.siblings[0]
     try:
-        register = _decoder.decode(record.siblings[0].value)
+        register = _decode(sibling.value)
     except (msgspec.DecodeError, UnicodeDecodeError, IndexError) as error:
         raise Malformed(f"the register is damaged: {error}") from None
-    if register.stamp != stamp or not 0 < register.term <= TERM_MAX or record.clock.entries != ((0, 0, stamp),):
+    if register.stamp != stamp or stamp not in STAMPS or record.clock.entries != ((0, 0, stamp),) or sibling.time:
         raise Malformed("the register has an invalid stamp")
     return register
+
+
+def header_in(record: Record) -> Header:
+    """Return the header of a stored register without decoding its receipts and value, or else an empty header."""
+    return _decode_header(record.siblings[0].value) if stamp_of(record) else Header()
 
 
 def decode_register(encoded: bytes) -> Register:
@@ -104,9 +117,13 @@ def decode_register(encoded: bytes) -> Register:
     return register_in(decode_stored(encoded)) if encoded else Register()
 
 
-def encode_register(register: Register) -> bytes:
-    """Encode a register as a record."""
+def record_of(register: Register) -> Record:
+    """Return the record that stores a register."""
     dot = (0, 0, register.stamp)
     fields = register if register.revision else astuple(register)[:-1]  # As release 0.3 stores it.
-    sibling = Sibling(dot, 0, 0, not register.version, "", _encoder.encode(fields), b"")
-    return encode_record(Record(VersionVector((dot,)), (sibling,)))
+    return Record(VersionVector((dot,)), (Sibling(dot, 0, 0, not register.version, "", _encode(fields), b""),))
+
+
+def encode_register(register: Register) -> bytes:
+    """Encode a register as a record."""
+    return encode_record(record_of(register))

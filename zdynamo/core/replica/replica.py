@@ -6,7 +6,7 @@ the copy. Dropping a copy also drops its birth, so an actor's clock entry never 
 
 from collections.abc import Mapping, Sequence
 from itertools import islice, pairwise
-from typing import Protocol
+from typing import Literal, Protocol
 
 from msgspec import Struct
 
@@ -25,7 +25,7 @@ from zdynamo.core.records.record import (
     merge,
     uncovered,
 )
-from zdynamo.core.records.register import RECEIPT_BYTES, register_in, stamp_of
+from zdynamo.core.records.register import RECEIPT_BYTES, SEQUENCE_BITS, Header, header_in, register_in, stamp_of
 from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import TreeBuilder
 from zdynamo.core.replica.partitions import Partitions
@@ -41,6 +41,8 @@ from zdynamo.errors import Malformed
 from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored, SiblingSummary
 
 NO_BIRTH = bytes(BIRTH_BYTES)
+
+RegisterRefusal = Literal["", "stale round", "malformed", "disk"]  # Empty if the register is stored or superseded.
 
 
 class StoredRecord(Struct, frozen=True):
@@ -216,9 +218,10 @@ class Replica:
             if sibling.time >= TIME_MAX:
                 return ReplicaRefused(request, "malformed")
             self.clock.observe(sibling.time)
-        local = EMPTY if stored is None else decode_stored(local_encoded)
         if not sibling.dot[1] and stamp_of(record):
-            return self._merge_register(request, key, record, encoded, StoredRecord(0, local, local_encoded))
+            reason = self._merge_register(key, record, encoded, local_encoded)
+            return ReplicaRefused(request, reason) if reason else ReplicaStored(request)
+        local = EMPTY if stored is None else decode_stored(local_encoded)
         if self.buckets.register_buckets and self.buckets.is_linearizable_key(key):
             return ReplicaRefused(request, "malformed")
         merged = merge(local, record)
@@ -232,27 +235,42 @@ class Replica:
             self._put(key, NO_BIRTH if stored is None else stored[:BIRTH_BYTES], local, local_encoded, merged, new)
         return ReplicaStored(request) if merged is record else self._acknowledge(request, record, merged)
 
+    def accept(
+        self, key: bytes, record: Record, encoded: bytes, round: int, header: Header | None = None
+    ) -> RegisterRefusal:
+        """Stage a proposed register like `merge`, in a partition that votes. The proposer passes its own `header`."""
+        if self.partitions[key[0] << 8 | key[1]].is_stale_round(round):
+            return "stale round"
+        return self._merge_register(key, record, encoded, (self.store.get(key) or b"")[BIRTH_BYTES:], header)
+
     def _merge_register(
-        self, request: int, key: bytes, record: Record, encoded: bytes, local: StoredRecord
-    ) -> ReplicaStored | ReplicaRefused:
+        self, key: bytes, record: Record, encoded: bytes, local_encoded: bytes, new: Header | None = None
+    ) -> RegisterRefusal:
         """Keep the register with the higher stamp.
 
         A copy is stored like an accepted proposal, because a later vote reports it: the copy is fsynced, and raises the
         promise so that no proposer of an earlier term builds on it.
         """
         try:
-            register = register_in(record)
+            new = new or register_in(record)
         except Malformed:
-            return ReplicaRefused(request, "malformed")
-        if register.stamp > stamp_of(local.record):
-            grows = register.version and len(encoded) > len(local.encoded) + 2 * RECEIPT_BYTES
-            if self.store.disk_space == "none" or (self.store.disk_space == "little" and grows):
-                return ReplicaRefused(request, "disk")
-            self.votes.promise(key[0] << 8 | key[1], register.term)
-            has_ttl = bool(register.expires_ms or register_in(local.record).expires_ms)
-            self._put(key, NO_BIRTH, local.record, local.encoded, record, encoded, has_ttl=has_ttl)
-            self.store.want_sync()
-        return ReplicaStored(request)
+            return "malformed"
+        local = decode_stored(local_encoded) if local_encoded else EMPTY
+        old = header_in(local)
+        if new.stamp <= old.stamp:
+            return "" if new.stamp else "malformed"
+        if self.store.disk_space != "enough":
+            grows = new.version and len(encoded) > len(local_encoded) + 2 * RECEIPT_BYTES
+            if grows or self.store.disk_space == "none":
+                return "disk"
+        self.votes.promise(key[0] << 8 | key[1], new.stamp >> SEQUENCE_BITS)
+        self._write(key, NO_BIRTH, local, local_encoded, record, encoded)
+        if not old.stamp and local_encoded:  # An ordinary record that predates the bucket.
+            self.tombstones.replace(key, local, record)
+        elif new.expires_ms or old.expires_ms or not new.version or not old.version:
+            self.tombstones.move(key, old.reap_at_ms if old.stamp else None, new.reap_at_ms)
+        self.store.want_sync(may_overlap=True)
+        return ""
 
     def _acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:
         """Acknowledge a record, and report local siblings that it does not cover but that its writer may overwrite."""
@@ -280,10 +298,19 @@ class Replica:
         return self.store.get(key)
 
     def _put(
-        self, key: bytes, birth: bytes, local: Record, local_encoded: bytes, record: Record, encoded: bytes,
-        *, has_ttl: bool = False,
-    ) -> None:  # fmt: skip
-        """Stage a record in place of `local`. `has_ttl` reports a TTL that the siblings do not show: a register's."""
+        self, key: bytes, birth: bytes, local: Record, local_encoded: bytes, record: Record, encoded: bytes
+    ) -> None:
+        """Stage an ordinary record in place of `local`."""
+        self._write(key, birth, local, local_encoded, record, encoded)
+        for sibling in record.siblings + local.siblings:
+            if sibling.tombstone or sibling.expires_ms > 0:
+                self.tombstones.replace(key, local, record)
+                break
+
+    def _write(
+        self, key: bytes, birth: bytes, local: Record, local_encoded: bytes, record: Record, encoded: bytes
+    ) -> None:
+        """Stage a record in place of `local`. The caller updates the tombstone index."""
         self.store.put(key, birth + encoded)
         self.store.garbage[key[:2]] += len(local_encoded)
         tree = self.partitions[key[0] << 8 | key[1]].tree
@@ -291,7 +318,3 @@ class Replica:
             tree.replace(key, local, local_encoded, record, encoded)
         if self.observer:
             self.observer.on_changed(key, local, record)
-        for sibling in record.siblings + local.siblings:
-            if sibling.tombstone or sibling.expires_ms > 0 or has_ttl:
-                self.tombstones.replace(key, local, record)
-                break

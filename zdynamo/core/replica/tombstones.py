@@ -25,7 +25,7 @@ from typing import NamedTuple
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.types import LAST_WRITE_WINS, LINEARIZABLE, SIBLINGS, BucketType
 from zdynamo.core.records.hybrid_clock import wall_ms_of
-from zdynamo.core.records.record import Record
+from zdynamo.core.records.record import EMPTY, Record
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.time_queue import END_OF_TIME, TimeQueue, first_entries
 from zdynamo.core.store import OWN_KEYS, Store
@@ -72,8 +72,23 @@ class Tombstones:
         new, possible = self._entry_of(key, after), self._possible_entries(key, before)
         if possible == {new} and after.siblings:
             return
+        self._change(key, possible, new, is_certain=len(before.siblings) <= 1 and len(after.siblings) <= 1)
+
+    def move(self, key: bytes, before_ms: int | None, after_ms: int | None) -> None:
+        """Stage the change of entry for a register, given its old and new `reap_at_ms`."""
+        if before_ms == after_ms:
+            return
+        partition = partition_of_storage_key(key)
+        if before_ms and after_ms and self.is_by_time and partition not in self.by_key:  # The count stays the same.
+            self._store.delete(self._expiring.entry(key, before_ms))
+            self._expiring.add(partition, self._expiring.entry(key, after_ms))
+            self._announce(partition, after_ms)
+        else:
+            self._change(key, {self._entry_at(key, before_ms)}, self._entry_at(key, after_ms), is_certain=True)
+
+    def _change(self, key: bytes, possible: set[Entry | None], new: Entry | None, *, is_certain: bool) -> None:
+        """Replace whichever of the `possible` entries is stored. If `is_certain`, no lookup is needed."""
         self.created += possible == {None} and new is not None
-        is_certain = len(before.siblings) <= 1 and len(after.siblings) <= 1  # If true, no lookup is needed.
         if partition_of_storage_key(key) in self.by_key:
             self._store.delete(BY_KEY + key)
             is_certain = False
@@ -151,14 +166,16 @@ class Tombstones:
         return self._entry_under(self._buckets.type_of_key(key), key, record) if record.siblings else None
 
     def _entry_under(self, bucket_type: BucketType, key: bytes, record: Record) -> Entry | None:
-        due_ms = bucket_type.dead_at_ms(record)
+        return self._entry_at(key, bucket_type.dead_at_ms(record), record)
+
+    def _entry_at(self, key: bytes, due_ms: int | None, record: Record = EMPTY) -> Entry | None:
         if due_ms is None:
             return None
         if not self.is_by_time:
             return Entry(BY_KEY + key, key, due_ms)
         if due_ms:
             return Entry(self._expiring.entry(key, due_ms), key, due_ms)
-        written_ms = wall_ms_of(max(0, *(sibling.time for sibling in record.siblings)))
+        written_ms = wall_ms_of(max([0, *(sibling.time for sibling in record.siblings)]))
         return Entry(self._deleted.entry(key, written_ms), key, 0)
 
     def _has(self, entry: Entry) -> bool:
@@ -172,11 +189,15 @@ class Tombstones:
         else:
             self._store.put(entry.position, entry.due_ms.to_bytes(8, "big"))
             self.by_key.add(partition)
+        self._announce(partition, entry.due_ms)
+
+    def _announce(self, partition: int, due_ms: int) -> None:
+        """Notify tombstone GC of a new entry."""
         if not self.dirty:
             self._timer.by(0)
         self.dirty.add(partition)
-        if 0 < entry.due_ms < self.expiring.get(partition, NEVER):
-            self.expiring[partition] = entry.due_ms
+        if 0 < due_ms < self.expiring.get(partition, NEVER):
+            self.expiring[partition] = due_ms
 
     def _forget(self, entry: Entry) -> None:
         self._store.delete(entry.position)

@@ -83,7 +83,7 @@ class Votes:
         if not (self._is_admitted and placement.view.is_verified):
             return False
         if partition in placement.read_here:
-            return self.is_complete(partition)
+            return self._partitions[partition].majority > 0
         return placement.takes_over(partition)
 
     def incomplete(self, placement: Placement) -> list[int]:
