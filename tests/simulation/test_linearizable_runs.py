@@ -127,6 +127,15 @@ def test_a_forged_proposal_is_detected(sender: str, invariant: str) -> None:
     assert done.observer.violations[0].promise == invariant
 
 
+@pytest.mark.slow
+def test_most_ballots_of_the_bundled_workload_travel_in_bundles() -> None:
+    done = LinearizableRun(plan(2, seconds=8))
+
+    assert done.form() and done.work()
+
+    assert done.observer.ballots["in bundles"] > done.observer.ballots["alone"] > 0
+
+
 def test_the_trace_of_a_key_shows_operations_registers_and_faults() -> None:
     lines = story(plan(1, "kill", seconds=20), (BUCKET, b"counter"))
 

@@ -22,6 +22,8 @@ class Scripts:
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
         self._running: list[Steps] = []
+        self.beat_ms = 0  # If set, calls wait for a multiple of this time, so that clients send them together.
+        self._held: dict[VirtualDriver, list[Call[Any]]] = {}
 
     def start(self, steps: Steps, driver: VirtualDriver, observer: Observer | None = None) -> None:
         self._running.append(steps)
@@ -57,7 +59,14 @@ class Scripts:
             simulation.at(simulation.time_ms, self._resume, steps, driver, observer, outcome)
 
         step.completion = complete
-        driver.submit(step)
+        if not self.beat_ms:
+            driver.submit(step)
+        elif driver in self._held:
+            self._held[driver].append(step)
+        else:
+            self._held[driver] = [step]
+            beat_at_ms = (simulation.time_ms // self.beat_ms + 1) * self.beat_ms
+            simulation.at(beat_at_ms, lambda: driver.submit(*self._held.pop(driver)))
 
 
 def call(request: ClientRequest, deadline_ms: int) -> Call[Any]:

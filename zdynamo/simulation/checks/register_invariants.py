@@ -17,7 +17,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
 from zdynamo.protocol.client import ClientAnswer, ConditionFailed, Done, Found, Mutated, WrongType
 from zdynamo.protocol.cluster import Layout
-from zdynamo.protocol.linearizable import Accept, version_context, version_in
+from zdynamo.protocol.linearizable import Accept, ballots_in, version_context, version_in
 from zdynamo.protocol.peer import PeerMessage
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import place_of, records
@@ -33,6 +33,8 @@ class RegisterObserver:
     def __init__(self, simulation: Simulation, cluster: str) -> None:
         self.violations: list[Violation] = []
         self.counts: Counter[str] = Counter()
+        self.ballots: Counter[str] = Counter()  # By the way in which they were sent.
+        self.proposed: set[tuple[str, bytes, bytes]] = set()  # The proposer, storage key and record of each `Accept`.
         self._simulation = simulation
         self.cluster = cluster
         self._holders: dict[tuple[int, int], SimulatedNode] = {}  # By partition and term.
@@ -47,15 +49,27 @@ class RegisterObserver:
         self._newest: Placement | None = None
 
     def on_message(self, sender: str, message: PeerMessage) -> None:
-        """Check a proposal: its term has one holder, and the highest stamp includes all answered writes."""
-        node = self._simulation.nodes.get(sender)
-        if type(message) is not Accept or node is None or not self._is_member(node):
+        """Count and check the ballots in a message."""
+        node, ballots = self._simulation.nodes.get(sender), ballots_in(message)
+        if not ballots or node is None or not self._is_member(node):
             return
+        self.ballots["in bundles" if len(ballots) > 1 else "alone"] += len(ballots)
+        for ballot in ballots:
+            if _durable_vote(node, partition_of_storage_key(ballot.key)).promised < ballot.term:
+                self._report("one-holder", f"{sender} used term {ballot.term} before it was durable", ballot.key)
+            if type(ballot) is Accept:
+                self._check_proposal(node, ballot)
+
+    def _check_proposal(self, node: SimulatedNode, message: Accept) -> None:
+        """Check that a proposal's term has one holder, and that the highest stamp includes all answered writes."""
         key, register = message.key, decode_register(message.record)
+        self.proposed.add((node.name, key, message.record))
         partition = partition_of_storage_key(key)
         holder = self._holders.setdefault((partition, message.term), node)
         if holder is not node:
-            self._report("one-holder", f"two processes, of {holder.name} and {sender}, hold term {message.term}", key)
+            self._report(
+                "one-holder", f"two processes, of {holder.name} and {node.name}, hold term {message.term}", key
+            )
         self._terms[partition] = max(self._terms.get(partition, 0), message.term)
         if (known := self._proposals.get((key, register.stamp))) is not None:
             if known != message.record:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 
-from zdynamo.protocol.linearizable import Accept, RegisterVote
+from zdynamo.protocol.linearizable import Accept, ballots_in, votes_in
 from zdynamo.protocol.peer import PeerMessage
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultKind, FaultSchedule, FaultSkipped
 from zdynamo.simulation.simulator import FrameFilter
@@ -19,7 +19,7 @@ def _stall_accepts(faults: FaultSchedule) -> ActiveFault:
     most_ms = faults.random.choice((150, 600, 3_000))
 
     def delay_ms(sender: str, messages: list[PeerMessage]) -> int:
-        is_stalled = any(type(message) is Accept for message in messages) and faults.random.random() < STALLED_RATIO
+        is_stalled = _has_accept(messages) and faults.random.random() < STALLED_RATIO
         return faults.random.randint(most_ms // 2, most_ms) if is_stalled else 0
 
     return ActiveFault(f"up to {most_ms} ms", faults.span(1_000, 6_000), _filter_frames(faults, delay_ms))
@@ -37,7 +37,7 @@ def _lose_disk_after_vote(faults: FaultSchedule) -> ActiveFault:
             faults.up(name)
 
     def delay_ms(sender: str, messages: list[PeerMessage]) -> int:
-        has_voted = any(type(message) is RegisterVote and message.result == "granted" for message in messages)
+        has_voted = any(not vote or vote.result == "granted" for message in messages for vote in votes_in(message))
         if not has_voted or simulation.nodes.get(sender) is not node:
             return 0
         simulation.at(simulation.time_ms, erase)
@@ -71,6 +71,10 @@ def _lose_majority(faults: FaultSchedule) -> ActiveFault:
         simulation.kill(name)
         simulation.disks[name] = simulation.make_disk(name)
     return ActiveFault(", ".join(sorted(names)), faults.span(100, 2_000), partial(_restart, faults, names))
+
+
+def _has_accept(messages: list[PeerMessage]) -> bool:
+    return any(type(ballot) is Accept for message in messages for ballot in ballots_in(message))
 
 
 def _restart(faults: FaultSchedule, names: list[str]) -> None:

@@ -13,6 +13,7 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import SEQUENCE_BITS, decode_register
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import DataRequest
+from zdynamo.protocol.levels import BUNDLES_LEVEL
 from zdynamo.simulation.checks import cluster_invariants, linearizability
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, Audit, place_of
@@ -25,7 +26,7 @@ from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS
 from zdynamo.simulation.faults.schedule import FaultSchedule, FaultSkipped
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.linearizable.administrator import Administrator
-from zdynamo.simulation.linearizable.workload import BUCKET, KEYS, LinearizablePlan, LinearizableWorkload
+from zdynamo.simulation.linearizable.workload import BUCKET, BUNDLED, LinearizablePlan, LinearizableWorkload
 from zdynamo.simulation.run_base import CONVERGENCE_MS, REAPED_MS, SHORT_KINDS, Run, RunPlan, RunResult
 from zdynamo.simulation.scripts import until_answered
 from zdynamo.simulation.simulator import Simulation
@@ -37,6 +38,8 @@ KINDS_RATIO = 0.35  # Each run uses a random subset of the faults, so that some 
 EARLY_FAULTS_RATIO = 0.15  # The share of runs whose faults begin before the bucket is created.
 SLOW_GOSSIP_RATIO = 0.6  # These runs are cheaper, and their faults usually end before a node is marked down.
 SETTINGS_RATIO = 0.25
+BUNDLED_EVERY = 3  # One in this many seeds runs the `BUNDLED` workload.
+BUNDLED_COMMIT_MS = (1, 20)  # Its commits take this long, so that crashes and power cuts interrupt some of them.
 LONG_TTL_MS = 600_000  # Outlasts the run, but not the error of a minority's clocks.
 MARGIN_MS = 1_000  # The sessions work this long before and after that error.
 UNAVAILABLE_MS = 3_000  # How long a run that has lost a majority keeps trying to read.
@@ -77,10 +80,12 @@ class LinearizableRun(Run):
         kinds = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
         chosen = {name: SHORT_KINDS[name] for name in kinds}
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=n // 2, lanes=LANES, pace=PACE)
+        if is_bundled := plan.seed % BUNDLED_EVERY == BUNDLED_EVERY - 1:
+            self.oldest_level = BUNDLES_LEVEL
         super().__init__(plan, random, simulation, faults, count)
         self.durability = random.choice(("always", "interval", "never"))
         load = LinearizablePlan(think_ms=random.choice((250, 500, 1_000)))
-        self.workload = LinearizableWorkload(simulation, self._fork(), load)
+        self.workload = LinearizableWorkload(simulation, self._fork(), BUNDLED if is_bundled else load)
         self.administrator = Administrator(simulation, self._fork())
         self.history: list[Operation] = []
         self.observer = RegisterObserver(simulation, "")
@@ -116,6 +121,8 @@ class LinearizableRun(Run):
                 self._run_for(DETECTED_WITHIN_MS)
         if not self._until([self.workload.scripts.finished], CONVERGENCE_MS):
             return False
+        for disk in self.simulation.disks.values() if workload.plan is BUNDLED else ():
+            disk.slow_ms = BUNDLED_COMMIT_MS
         workload.begin(for_ms, cluster)
         self._begin_faults(for_ms)
         if random.random() < SETTINGS_RATIO:
@@ -126,6 +133,8 @@ class LinearizableRun(Run):
             workload.start(put, workload.connect(cluster, is_faulty=True), "racer")
         self._run_for(for_ms)
         self.faults.end_all()
+        if workload.plan is BUNDLED:
+            self.coverage.update({f"bundled workload, ballots {how}": n for how, n in self.observer.ballots.items()})
         return self._until([self.workload.scripts.finished], CONVERGENCE_MS) and not self.violations
 
     def work_with_wrong_clocks(self) -> bool:
@@ -193,7 +202,7 @@ class LinearizableRun(Run):
 
     def _start_on_all_keys(self, requests: Callable[[bytes], list[DataRequest]]) -> None:
         driver = self.workload.connect(self.observer.cluster)
-        for key in KEYS:
+        for key in self.workload.plan.keys:
             self.workload.start(until_answered(*requests(key)), driver, "final")
 
     def _observe(self) -> str:
@@ -233,6 +242,8 @@ class LinearizableRun(Run):
                 reaped.remove(key)
                 coverage["keys recreated after reaping"] += 1
         coverage.update(self.observer.counts)
+        committed = {(name, key, stored[BIRTH_BYTES:]) for _, name, key, stored in self._commits if stored}
+        coverage["proposals sent but lost in a crash"] += len(self.observer.proposed - committed)
         coverage["runs that lost a majority"] += self._has_lost_majority
         coverage["leases"] += len(self.workload.leases)
         coverage["bucket changes"] += self.administrator.changes

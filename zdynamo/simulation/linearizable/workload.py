@@ -34,7 +34,6 @@ BUCKET = "exact"
 HOT_KEYS = (b"hot-0", b"hot-1")
 COUNTER, LOG, LOCK = b"counter", b"log", b"lock"
 IDLE_KEYS = (b"idle-0", b"idle-1", b"idle-2")  # Used rarely and soon deleted, so that they are reaped and recreated.
-KEYS = (*HOT_KEYS, COUNTER, LOG, LOCK, *IDLE_KEYS)
 TTLS_MS = (50, 300, 1_500)
 
 
@@ -44,10 +43,22 @@ class LinearizablePlan(Struct, kw_only=True):
     clients: int = 3
     sessions: int = 2  # of each client
     think_ms: int = 500  # twice the mean pause between two actions of a session
+    beat_ms: int = 0  # If set, all sessions send their calls at the multiples of this time.
+    hot_keys: tuple[bytes, ...] = HOT_KEYS
     deadlines_ms: tuple[int, ...] = (150, 400, 1_000)
     ttls_ms: tuple[int, ...] = TTLS_MS  # of new values
     ttl_ratio: float = 0.15  # the share of new values that expire
     is_ordinary: bool = False  # Use only the operations that an eventually consistent bucket also accepts.
+
+    @property
+    def keys(self) -> tuple[bytes, ...]:
+        return (*self.hot_keys, COUNTER, LOG, LOCK, *IDLE_KEYS)
+
+
+# Many sessions send their calls together and to different keys, so that most ballots travel in bundles.
+BUNDLED = LinearizablePlan(
+    clients=1, sessions=32, think_ms=100, beat_ms=200, hot_keys=tuple(b"hot-%d" % number for number in range(24))
+)
 
 
 class LinearizableWorkload:
@@ -63,6 +74,7 @@ class LinearizableWorkload:
         self.overlaps: list[tuple[int, int, int]] = []  # The time and both tokens whenever two leases were valid.
         self.numbers = count(1)
         self.scripts = Scripts(simulation)
+        self.scripts.beat_ms = plan.beat_ms
 
     def begin(self, for_ms: int, cluster: str) -> None:
         """Start the sessions. After `for_ms`, each stops when its current action completes."""
@@ -97,7 +109,7 @@ class LinearizableWorkload:
         if isinstance(request, DataRequest) and request.bucket == BUCKET:
             yield request, outcome
         elif isinstance(request, ListKeys) and isinstance(outcome, KeysListed) and not outcome.more:
-            for key in KEYS:
+            for key in self.plan.keys:
                 if partition_of(BUCKET.encode(), key, self.simulation.partitions) == request.partition:
                     absent = Absent(UNSENT, version_context(0, key))
                     yield from () if key in outcome.keys else [(make_get(key, BUCKET), absent)]
@@ -109,6 +121,7 @@ class _Session:
     def __init__(self, workload: LinearizableWorkload) -> None:
         self._workload = workload
         self._simulation = workload.simulation
+        self._hot_keys = workload.plan.hot_keys
         self._random = Random(workload.random.getrandbits(64))
         self._actions: dict[Callable[[], Steps], int] = {self._read: 25, self._put: 8, self._create: 6, self._delete: 4}
         if not workload.plan.is_ordinary:
@@ -132,7 +145,7 @@ class _Session:
             yield from action()
 
     def _read(self) -> Steps:
-        key = self._random.choice((*HOT_KEYS, *KEYS))
+        key = self._random.choice((*self._hot_keys, *self._workload.plan.keys))
         for _ in range(self._random.randint(1, 2)):  # The second read may be served by another quorum.
             yield self._call(make_get(key, BUCKET))
 
@@ -143,7 +156,7 @@ class _Session:
         yield self._call(make_put(self._hot_key(), self._unique(), BUCKET, ttl_ms=self._ttl_ms(), if_absent=True))
 
     def _delete(self) -> Steps:
-        yield self._call(make_delete(self._random.choice((*HOT_KEYS, *HOT_KEYS, COUNTER, LOG)), BUCKET))
+        yield self._call(make_delete(self._random.choice((*self._hot_keys, *self._hot_keys, COUNTER, LOG)), BUCKET))
 
     def _update(self) -> Steps:
         """Read a key, and then write it on the condition that it is unchanged."""
@@ -188,11 +201,11 @@ class _Session:
         yield self._call(make_get(key, BUCKET))
 
     def _increment(self) -> Steps:
-        key = self._random.choices((COUNTER, self._hot_key()), (9, 1))[0]
+        key = self._key_or_hot(COUNTER, weight=9)
         yield self._call(make_increment(key, BUCKET, by=self._random.randint(1, 3), ttl_ms=self._ttl_ms()))
 
     def _append(self) -> Steps:
-        key = self._random.choices((LOG, self._hot_key()), (3, 1))[0]
+        key = self._key_or_hot(LOG, weight=3)
         yield self._call(make_append(key, self._unique(), BUCKET, ttl_ms=self._ttl_ms()))
 
     def _touch(self) -> Steps:
@@ -238,7 +251,11 @@ class _Session:
         return call(request, self._random.choice(self._workload.plan.deadlines_ms))
 
     def _hot_key(self) -> bytes:
-        return self._random.choice(HOT_KEYS)
+        return self._random.choice(self._hot_keys)
+
+    def _key_or_hot(self, key: bytes, *, weight: int) -> bytes:
+        """Return `key` or a hot key. Many concurrent appends to one key would exhaust the history checker's search."""
+        return self._random.choices((key, self._hot_key()), (weight, len(self._hot_keys) - 1))[0]
 
     def _ttl_ms(self) -> int | None:
         plan = self._workload.plan
