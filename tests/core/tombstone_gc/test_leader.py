@@ -739,6 +739,23 @@ def test_a_slow_pass_delays_the_next_one() -> None:
     assert rests[1] == 200
 
 
+def test_the_round_trips_to_another_site_do_not_delay_the_next_pass() -> None:
+    node = node_with(*((key, TOMBSTONE) for key in keys_of(KEYS_PER_STEP_MAX + 5)))
+    advance_clocks(node, 80)
+    node.receive_clock("c", node.wall_ms - 40, round_trip_ms=80)
+    ask = start_pass(node)
+    both_respond(node, held_by(ask))
+    advance_clocks(node, 4 * 80 + 30)
+    for number in (1, 2):
+        both_respond(node, RoundBegun(ask.request, PARTITION, number, ""))
+    both_respond(node, Reaped(ask.request, PARTITION, ()))
+    ended_ms = node.monotonic_ms
+
+    start_pass(node)
+
+    assert node.monotonic_ms - ended_ms == 2 * 30
+
+
 def test_the_delay_after_a_pass_is_at_most_one_second() -> None:
     node = node_with(*((key, TOMBSTONE) for key in keys_of(KEYS_PER_STEP_MAX + 5)))
     ask = start_pass(node)

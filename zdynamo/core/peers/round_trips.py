@@ -62,10 +62,14 @@ class RoundTrips(Component):
         """Return the longest round trip to any of these peers."""
         return max([self.far_ms.get(peer, 0) for peer in peers], default=0)
 
+    def distance_ms(self, peers: Iterable[NodeId]) -> int:
+        """Return the round trip to the farthest of these peers, without the delays that load or a slow disk adds."""
+        distance_ms = max([self._distance_ms.get(peer, 0) for peer in peers], default=0)
+        return distance_ms if distance_ms > NEAR_MS else 0
+
     def window(self, peers: Iterable[NodeId]) -> int:
         """Return how many pages of background copying must be in flight to keep the links to these peers busy."""
-        distance_ms = max([self._distance_ms.get(peer, 0) for peer in peers], default=0)
-        return min(WINDOW_MAX, 1 + distance_ms // WINDOW_STEP_MS) if distance_ms > NEAR_MS else 1
+        return min(WINDOW_MAX, 1 + self.distance_ms(peers) // WINDOW_STEP_MS)
 
     def nearest_first(self, peers: Iterable[NodeId]) -> tuple[NodeId, ...]:
         """Sort peers by round trip. Those about as near as the nearest keep their order, which spreads the load."""

@@ -42,6 +42,7 @@ SCANS_MAX = 32  # Partitions scanned per step.
 KEYS_PER_MS = 10  # Paces the scans, because each dead key creates work for all owners.
 ENTRIES_PER_MS = 50
 PAUSE_MS_MAX = 1_000  # Caps the pause after a pass, which is twice its duration and so adapts to slow disks.
+ROUND_TRIPS = 4  # Per pass. Their time on distant links is no load, and does not count towards that duration.
 TIMEOUT_MS = 5_000  # Minimum timeout of each step of a pass.
 RESPONSES: dict[Step, type] = {"ask": ReapHeld, "begin": RoundBegun, "reap": Reaped}
 
@@ -331,7 +332,8 @@ class Reaper(Service):
     def _end(self, current: Pass, reason: str, placement: Placement, now: Now) -> list[Effect]:
         now_ms = now.monotonic_ms
         del self._passes[current.partition]
-        self._scan_at_ms = max(self._scan_at_ms, now_ms + min(PAUSE_MS_MAX, 2 * (now_ms - current.began_ms)))
+        busy_ms = now_ms - current.began_ms - ROUND_TRIPS * self._round_trips.distance_ms(placement.layout_members)
+        self._scan_at_ms = max(self._scan_at_ms, now_ms + min(PAUSE_MS_MAX, 2 * busy_ms))
         sweep = self._schedule.of(current.partition)
         if sweep is not None:
             sweep.reason = reason
