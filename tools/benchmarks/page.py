@@ -86,10 +86,10 @@ and etcd a minimal client. Only the first row acknowledges puts before fsync."""
 WATCH_COSTS = """{watches:,} idle key watches changed a node's CPU use from {without:.1f}% to {watched:.1f}%
 of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s and {puts:,} puts, resident memory was:"""
 VOLUME = """`tools/bench.py volume` stores {keys:,} keys on each node, and keeps {in_flight} requests for random keys in
-flight. A put completes after fsync on two nodes. For the uncached rows, zdynamo's files are evicted from the page cache
-ten times per second, but its own cache stays in use. Only zdynamo restarts with an empty page cache. The restarted etcd
-member is a follower. Rows other than gets and puts are measured once. See [Data size](../operations/data-size.md) for
-larger stores."""
+flight. A put completes after fsync on two nodes, and only etcd's reads are linearizable. For the uncached rows,
+zdynamo's files are evicted from the page cache ten times per second, but its own cache stays in use. Only zdynamo
+restarts with an empty page cache. The restarted etcd member is a follower. Rows other than gets and puts are measured
+once. See [Data size](../operations/data-size.md) for larger stores."""
 FAILOVER = """`tools/bench.py failover` runs zdynamo and Redis {version} with Sentinel (`down-after-milliseconds
 {down_after_ms}`, `appendfsync always`) on three servers. The server with the primary, or the key's first owner, is
 killed or cut off. Four clients each send INCR every 20 ms, and switch to another server's sentinel or gateway after an
