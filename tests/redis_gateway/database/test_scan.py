@@ -70,7 +70,8 @@ async def scan_all(relay: Relay, callers: Iterable[Caller], options: str, each=l
         requests.clear()
         cursor, page = await scan(caller, cursor, options, 0)
         pages.append(page)
-        costs.append(sum(getattr(request, "partition", 0) == 0 for request in requests) - 1)  # Less the topology.
+        reads = [request for request in requests if hasattr(request, "bucket")]  # Probes depend on timing.
+        costs.append(len({read.request for read in reads if getattr(read, "partition", 0) == 0}))
         assert int(cursor) < 2**53
         assert not any(isinstance(request, WriteRequest) for request in requests)  # A read-only token suffices.
         if cursor == b"0":
