@@ -28,7 +28,9 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     buckets: Literal["any", "named"] = "any"  # Which buckets accept puts.
     background_bytes_per_s: int = 32 * 2**20
     reap_interval_ms: int = 10_000
-    receipt_ms: int = 60_000  # How long a register remembers a request, and therefore how long its tombstone is kept.
+    receipt_ms: int = (
+        60_000  # How long a register remembers a request, and a tombstone that recognizes retries is kept.
+    )
     receipts_max: int = 512  # Per register. A retry of a request whose receipt was evicted has an unknown outcome.
     hint_count_max: int = 1_000_000
     hint_bytes_max: int = 2**30

@@ -29,6 +29,7 @@ from support.tombstones import (
 )
 
 from zdynamo.core.events import Effect, FromPeer, LogEvent, PeerUnreachable, Send, Tick, ViewChanged
+from zdynamo.core.records.markers import MARKER
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.startup_check import LOST_DISK
 from zdynamo.core.ring.placement import Placement
@@ -906,3 +907,13 @@ def test_a_fallback_with_a_tombstone_neither_leads_nor_scans() -> None:
 
     assert sent(effects, ReapAsk) == []
     assert (node.counter("reap.passes"), node.counter("reap.blocked")) == (0, 0)
+
+
+@pytest.mark.parametrize(("retried", "ahead_ms", "is_kept"), [(1, 0, True), (0, 0, False), (1, 3_600_000, False)])
+def test_an_emptied_key_outlasts_the_attempts_of_its_retried_updates(retried, ahead_ms, is_kept) -> None:
+    tombstone = sibling(2, tombstone=True, ahead_ms=ahead_ms)
+    marker = replace(tombstone, content_type=MARKER, value=retried.to_bytes(4, "big"), gone=(bytes(24),))
+    node = node_with((KEY, record_of(marker)))
+
+    assert bool(until_next_pass(node, LIMITS.receipt_ms)) != is_kept
+    assert not is_kept or start_pass(node).items == ((KEY, digest(record_of(marker))),)

@@ -11,6 +11,7 @@ other IDs. An update replaces the record's markers with a new one, except that a
 
 from collections.abc import Collection, Iterable
 
+from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import GONE_MAX, Record, Sibling
 from zdynamo.protocol.cluster import Dot
 
@@ -26,6 +27,12 @@ def is_sealed(sibling: Sibling) -> bool:
 def retried_count(record: Record) -> int:
     """Return the number of retried IDs in a record's markers."""
     return sum(_retried_count(sibling) for sibling in record.siblings if sibling.content_type == MARKER)
+
+
+def has_recent_retries(record: Record, wall_ms: int, within_ms: int) -> bool:
+    """Return True if a marker with retried IDs was written near `wall_ms`. One far in the future had a wrong clock."""
+    markers = (sibling for sibling in record.siblings if sibling.content_type == MARKER and _retried_count(sibling))
+    return any(abs(wall_ms - wall_ms_of(marker.time)) < within_ms for marker in markers)
 
 
 def marker_contents(

@@ -218,7 +218,7 @@ class Reaper(Service):
             self._counters["reap.blocked"] += 1
             return []
         sweep.reason = ""
-        items = dead_records(self._replica, partition, sweep, work, self._replica.safe_wall_ms)
+        items = dead_records(self._replica, partition, sweep, work, self._limits.receipt_ms)
         if not items:
             self._schedule.reschedule(partition, placement, now.monotonic_ms, self._replica.safe_wall_ms)
             return []

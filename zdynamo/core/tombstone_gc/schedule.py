@@ -8,6 +8,7 @@ import xxhash
 from msgspec import Struct
 
 from zdynamo.core.events import Randomness
+from zdynamo.core.records.markers import has_recent_retries
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
@@ -171,11 +172,12 @@ def prefetched(replica: Replica, entries: Iterator[Entry], until_ms: int) -> Ite
         yield from batch
 
 
-def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, safe_wall_ms: int) -> tuple[Item, ...]:
+def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, receipt_ms: int) -> tuple[Item, ...]:
     """Return the partition's next batch of deleted or expired records, and correct any outdated index entries found.
 
-    `safe_wall_ms` is the expiry cutoff, which every node's clock has passed.
+    A record that remembers retried updates is kept for `receipt_ms`, because another attempt may still be in progress.
     """
+    safe_wall_ms = replica.safe_wall_ms
     items: list[Item] = []
     if not sweep.after:
         sweep.begin()
@@ -192,11 +194,12 @@ def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, saf
             continue
         copy = replica.load(entry.key)
         work.bytes += len(entry.key) + len(copy.encoded)
-        if copy.encoded and replica.is_dead(entry.key, copy.record, at_ms=safe_wall_ms):
-            items.append((entry.key, xxhash.xxh3_64_intdigest(copy.encoded)))
-            sweep.found_dead = True
-        else:
+        if not copy.encoded or not replica.is_dead(entry.key, copy.record, at_ms=safe_wall_ms):
             replica.tombstones.renew(entry, copy.record)
+        else:
+            sweep.found_dead = True
+            if not has_recent_retries(copy.record, safe_wall_ms, receipt_ms):
+                items.append((entry.key, xxhash.xxh3_64_intdigest(copy.encoded)))
         if len(items) == keys_max or work.bytes >= BYTES_MAX:
             break
     else:

@@ -27,6 +27,7 @@ from zdynamo.simulation.convergent.consumer import Consumer
 from zdynamo.simulation.convergent.recorder import BURST, KEYS, KINDS, SHORT_COUNTERS, TypeRecorder
 from zdynamo.simulation.convergent.workload import (
     LINEARIZABLE,
+    LONG_DEADLINE_MS,
     PLAIN_BUCKETS,
     PLAIN_PLACES,
     TTLS_MS,
@@ -80,7 +81,7 @@ class ConvergentRun(Run):
             w=w,
             reap_interval_ms=random.choice((100, 1_000, LATE_REAPING_MS)),
             repair_interval_ms=random.choice((300, 1_000)),
-            receipt_ms=400,
+            receipt_ms=LONG_DEADLINE_MS,
         )
         simulation = Simulation(
             random.getrandbits(64), n=n, partitions=random.choice((2, 4)), min_members=count, limits=limits
