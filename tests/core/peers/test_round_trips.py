@@ -129,7 +129,7 @@ def test_a_write_is_forwarded_to_the_nearest_owner_and_waits_for_its_quorum():
     assert [recipients(each, Forward) for each in (first, early, late)] == [["c"], [], ["d"]]
 
 
-def test_the_copying_window_follows_the_distance_but_not_the_load():
+def test_the_copying_window_follows_the_distance_and_grows_little_under_load():
     node = measure(measure(LoneNode(), b=2, c=40), b=60)
 
-    assert [node.node._peer_timeouts.round_trips.window([peer]) for peer in "bc"] == [1, 9]
+    assert [node.node._peer_timeouts.round_trips.window([peer]) for peer in "bc"] == [3, 9]

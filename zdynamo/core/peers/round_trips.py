@@ -17,6 +17,7 @@ SAMPLES = 3
 NEAR_MS = 10  # Shorter round trips count as zero, so that a LAN is treated uniformly.
 WINDOW_STEP_MS = 5  # Background copying keeps one more page in flight for each this much round trip.
 WINDOW_MAX = 16
+BUSY_WINDOW = 3  # For a near peer that responds late because of load. More pages would arrive in bursts.
 
 
 class RoundTrips(Component):
@@ -69,7 +70,8 @@ class RoundTrips(Component):
 
     def window(self, peers: Iterable[NodeId]) -> int:
         """Return how many pages of background copying must be in flight to keep the links to these peers busy."""
-        return min(WINDOW_MAX, 1 + self.distance_ms(peers) // WINDOW_STEP_MS)
+        peers = [peer for peer in peers if peer in self.far_ms]
+        return min(WINDOW_MAX, max(BUSY_WINDOW, 1 + self.distance_ms(peers) // WINDOW_STEP_MS)) if peers else 1
 
     def nearest_first(self, peers: Iterable[NodeId]) -> tuple[NodeId, ...]:
         """Sort peers by round trip. Those about as near as the nearest keep their order, which spreads the load."""
