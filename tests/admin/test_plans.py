@@ -4,7 +4,7 @@ import pytest
 import typer
 from msgspec.structs import replace
 from support.nodes import layout_changing, member
-from support.snapshots import description, snapshot, voting_snapshot
+from support.snapshots import description, snapshot, voting_snapshot, zoned_snapshot
 
 from zdynamo.admin.plans import Plan, plan_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot
@@ -81,6 +81,15 @@ def test_a_plan_warns_if_linearizable_buckets_would_lose_their_majority() -> Non
         "with fewer than three owners, linearizable buckets are unavailable while any owner is down",
     ]
     assert "until zdynamo bucket recover" in plan_rebalance(healthy, remaining, ["b", "c"]).warnings[0]
+
+
+def test_a_plan_warns_if_one_zone_would_have_half_of_the_owners() -> None:
+    seen = zoned_snapshot(x="ab", y="cd", z="ef")
+
+    [warning] = planned("leave", "e", "f", seen=seen).warnings
+
+    assert warning.startswith("in this plan, zones x and y each have 2 of 4 owners")
+    assert planned("leave", "f", seen=seen).warnings == []
 
 
 def test_a_leave_that_would_shrink_a_majority_is_refused_only_with_linearizable_buckets() -> None:

@@ -35,10 +35,11 @@ def test_the_simulated_write_survives_its_site(capsys):
 def test_a_local_zone_leaves_and_status_warns():
     (_, *flags), *commands = map(shlex.split, re.findall(r"^zdynamo (.+)$", TRY_IT, re.MULTILINE))
     with local(*flags, f"--port={free_ports(6)}") as cluster:
-        put, safe, leave, status = commands
+        put, safe, plan, leave, status = commands
         assert cluster.run(*put).returncode == 0
         wait_until(lambda: cluster.run(*safe).returncode == 0)
 
+        assert b"warning: in this plan, zones site-1 and site-2" in cluster.run(*plan).stderr
         assert cluster.run(*leave).stdout == b"c has left\nf has left\n"
         assert b"warning: zones site-1 and site-2 each have 2 of 4 owners" in cluster.run(*status).stdout
         assert cluster.run("get", "greeting").stdout == b"hello\n"

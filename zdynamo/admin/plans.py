@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.admin.zones import dominant_zone_warning
 from zdynamo.core.ring.layout import at_rest, change_to, needs_spreading, with_reads_moved
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
@@ -46,7 +47,7 @@ class Plan(Struct):
     before: Distribution
     after: Distribution
     members: list[Share]
-    warnings: list[str] = []  # How the change would affect the availability of linearizable buckets.
+    warnings: list[str] = []  # How the change would affect availability.
     finalizing: "Plan | None" = None  # The further change that finalizing the upgrade would cause, if any.
 
 
@@ -102,7 +103,7 @@ def _estimate(snapshot: ClusterSnapshot, layout: Layout, removed: Collection[Nod
         _distribution(before, layout),
         _distribution(after, layout),
         sorted(shares, key=lambda share: share.name),
-        list(_voting_warnings(snapshot, layout, removed)),
+        [*_voting_warnings(snapshot, layout, removed), *_zone_warnings(layout)],
     )
 
 
@@ -117,6 +118,13 @@ def _voting_warnings(snapshot: ClusterSnapshot, planned: Layout, removed: Collec
         yield f"{len(missing.down)} partitions would have no voting majority: start the nodes that are down"
     if min(map(len, owners_before_and_after(planned)[1])) < FAULT_TOLERANT_OWNERS <= topology.constants.n:
         yield "with fewer than three owners, linearizable buckets are unavailable while any owner is down"
+
+
+def _zone_warnings(planned: Layout) -> Iterator[str]:
+    final = _final_layout(planned)
+    voters = final.voters
+    if warning := dominant_zone_warning(member.zone for member in final.members if member.id in voters):
+        yield f"in this plan, {warning}"
 
 
 def _final_layout(layout: Layout) -> Layout:

@@ -1,6 +1,7 @@
 """The zones of a cluster: their members, the round trips between them, and whether the cluster depends on one."""
 
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 from statistics import median_low
 
 from msgspec import Struct
@@ -63,13 +64,18 @@ def _round_trips_from(zone: str, snapshot: ClusterSnapshot) -> list[ZoneRoundTri
 
 
 def zone_warning(topology: Topology) -> str:
+    """Return the `dominant_zone_warning` for the current owners."""
+    voters = topology.layout.voters
+    return dominant_zone_warning(member.record.zone for member in topology.members if member.record.id in voters)
+
+
+def dominant_zone_warning(owner_zones: Iterable[str]) -> str:
     """Return a warning if one of several zones has at least half of the owners, or else an empty string.
 
     The other owners then have no majority to change the layout. One of two zones always has half, so the remedy for
     them is a third zone. A cluster in a single zone does not expect to survive its loss, and gets no warning.
     """
-    voters = topology.layout.voters
-    owners = Counter(sorted(member.record.zone for member in topology.members if member.record.id in voters))
+    owners = Counter(sorted(owner_zones))
     if len(owners) < 2:
         return ""
     (zone, count), (second, second_count) = owners.most_common(2)

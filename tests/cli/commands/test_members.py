@@ -173,6 +173,8 @@ def test_an_unknown_or_empty_zone_is_a_usage_error_that_lists_the_zones():
                 assert (done.returncode, done.stderr.count("\n")) == (2, 1)
                 assert f"there is no zone {zone!r}: use one of \\x1b[2J, west" in done.stderr
 
+        assert "it selects members, not new nodes" in cluster.run("plan", "join", "2", "--zone", "east").stderr
+
 
 @pytest.mark.parametrize("command", [["safe", "stop"], ["remove"], ["join"]])
 def test_a_command_without_a_node_or_zone_is_a_usage_error(command):

@@ -56,6 +56,8 @@ def plan(
     REPLICAS is the number of copies per key, and ZONES the number of zones that they span. FULLEST is the largest
     node's share relative to the weighted mean. If finalizing an upgrade will move data, a second plan shows how much.
 
+    Given a number, join adds that many nodes of weight 1, each to the smallest zone.
+
     Example: zdynamo plan leave b; with two more machines: zdynamo plan join 2
     """
     from zdynamo.admin.plans import plan_rebalance
@@ -64,6 +66,11 @@ def plan(
         snapshot = take_snapshot(client, timeout_ms)
     if zones and not change:
         raise typer.BadParameter("specify the change to preview, as in plan leave --zone NAME", param_hint="--zone")
+    if zones and change == "join" and name.isdecimal() and not _is_member(name, snapshot.topology):
+        raise typer.BadParameter(
+            "it selects members, not new nodes: start the nodes with cluster.auto_join = false, and omit the number",
+            param_hint="--zone",
+        )
     names = node_arguments(name, context) + [each.record.id for each in find_members([], zones, snapshot.topology)]
     targets = owners_after(change, names, snapshot.topology)
     removed = [find_member(each, snapshot.topology).record.id for each in names if change == "remove"]
