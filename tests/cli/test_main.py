@@ -205,6 +205,7 @@ def test_an_invalid_setting_is_named_as_given_with_exit_code_2(
             ["get", "k", "-r", "-1"],
             "invalid value for -r: -1 is not in the range x>=0: see zdynamo get --help",
         ),
+        (["get", "k", "-r", "all"], "invalid value for -r: 'all' is not an integer: see zdynamo get --help"),
         (["get", "k", "--bucket"], "option --bucket requires an argument"),
         (
             ["set", "k", "v"],

@@ -193,6 +193,7 @@ def _format_usage_error(error: Exception, arguments: list[str]) -> str:
     """Reformat a typer usage error with unquoted options, a lower-case first letter and a remedy."""
     message = one_line(error.format_message()).rstrip(".")  # type: ignore[attr-defined]
     message = re.sub(r"'(-[\w-]+)'", r"\1", message)
+    message = re.sub(r"is not a valid int( range)?$", "is not an integer", message)
     context = getattr(error, "ctx", None)
     see = f": see {context.command_path} --help" if message and context else ""
     unknown = re.match("No such option: (-[^-])", message)

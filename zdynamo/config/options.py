@@ -81,8 +81,9 @@ class NodeSettings(Section):
     """The node's share of the data, relative to the weights of the other nodes."""
 
     priority: Annotated[int, Meta(ge=0, le=PRIORITY_MAX)] = 0
-    """Preference for this node as the first owner of its keys, which serves linearizable and conditional requests. Give
-    the nodes of one zone the highest priority to make it the home site. Moves no data. Requires feature level 3."""
+    """Preference, from 0 to 100, for this node as the first owner of its keys, which serves linearizable and
+    conditional requests. Give the nodes of one zone the highest priority to make it the home site. Moves no data.
+    Requires feature level 3."""
 
 
 class ClusterSettings(Section):

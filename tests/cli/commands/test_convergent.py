@@ -111,7 +111,7 @@ def test_map_writes_and_removes_fields(cluster):
         ("set bad --add=a b --bucket=sets", 2, "pass --add or --remove for each"),
         ("set bad --add=a --remove=a --bucket=sets", 2, "both writes and removes 'a'"),
         ("set bad --add=true --as-json --bucket=sets", 2, "'true' is not a member"),
-        ("set bad --add=milk --as-json --bucket=sets", 2, "not valid JSON"),
+        ("set bad --add=milk --as-json --bucket=sets", 2, "use a string in double quotes"),
         (f"set bad --add={2**64} --as-json --bucket=sets", 2, "an int exceeds 64 bits"),
         (f"set bad --add={'x' * 1025} --bucket=sets", 1, "use at most 1024"),
         ("map bad --bucket=maps", 2, "pass at least one"),

@@ -96,7 +96,9 @@ def update_set(
     pw: PW = 0,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
-    exact: Annotated[bool, Option("--exact", help="Do not remove the bytes that are shown as a removed text.")] = False,
+    exact: Annotated[
+        bool, Option("--exact", help="When removing a text member, keep the bytes member that looks the same.")
+    ] = False,
 ) -> None:
     """Add and remove members of a set.
 
@@ -166,8 +168,8 @@ def _parse_member(text: str, option: str, *, is_json: bool) -> str | bytes | int
         return text_or_bytes(text)
     try:
         return member_of(msgspec.convert(parse_json(text, option), JsonMember))
-    except (msgspec.ValidationError, UnicodeError):
-        reason = f'{text!r:.80} is not a member: use a string, an integer or {{"base64": ...}}'
+    except (typer.BadParameter, msgspec.ValidationError, UnicodeError):
+        reason = f'{text!r:.80} is not a member: use a string in double quotes, an integer or {{"base64": ...}}'
         raise typer.BadParameter(reason, param_hint=option) from None
 
 
