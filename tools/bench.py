@@ -42,11 +42,10 @@ from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",
-    "bookkeeping", "memory", "reclaim", "balance", "scale", "failures.availability", "consensus.linearizable",
-    "consensus.locks", "watches.watch", "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
-    "rebalance.throttle",
+    "bookkeeping", "memory", "volume.volume", "reclaim", "balance", "scale", "failures.availability",
+    "wide_area.sites", "consensus.linearizable", "consensus.locks", "watches.watch", "rebalance.grow",
+    "rebalance.refill", "rebalance.drain", "rebalance.throttle", "rebalance.backup",
     "redis_gateway.failover", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
-    "wide_area.sites", "volume.volume",
 ]  # fmt: skip
 
 if __name__ == "__main__":

@@ -115,7 +115,7 @@ def test_recovery_completes_after_a_crash(seed: int) -> None:
     simulation.start("c", "a", "b")
     left = []
     for _ in range(3):
-        simulation.run(random.randrange(2_000, 4_000))
+        simulation.run(random.randrange(1_500, 2_500))
         left.append(recovering(simulation, "c"))
         simulation.kill("c")
         simulation.start("c")
