@@ -166,7 +166,7 @@ class Connection:
                 if time.monotonic() >= self._announce_at_s:
                     self.socket.send(pieces.ACCEPTS_PIECES, zmq.DONTWAIT | zmq.SNDMORE)
                     self._announce_at_s = time.monotonic() + pieces.ANNOUNCE_MS / 1000
-                zmq.backend.Socket.send(self.socket, message, DONTWAIT)  # Skips the wrapper in Python.
+                self.socket.send(message, DONTWAIT)
             except zmq.Again:
                 self.socket.getsockopt(zmq.EVENTS)  # Lets the socket see a connection that has only just been made.
             else:
