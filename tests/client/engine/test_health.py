@@ -466,6 +466,19 @@ def test_a_call_that_left_a_silent_node_waits_for_it_if_the_others_miss_the_quor
     assert (world.targets(ListKeys), world.outcome_types) == ([A, B], {KeysListed})
 
 
+def test_a_call_that_leaves_a_silent_node_skips_one_that_has_ignored_a_probe_as_long():
+    world = World().warm_up()
+    for node in world.nodes.values():
+        node.distance_ms = 650  # The response timeout becomes over half of the deadline.
+    world.load(GET, for_ms=60_000, every_ms=1_000)
+    world.run(30_000)
+    world.nodes[A].paused_until_ms = world.nodes[B].paused_until_ms = 600_000
+
+    world.reset().load(replace(PUT, bucket="exact"), for_ms=5_000, every_ms=5_000)
+
+    assert (world.targets(), world.outcome_types) == ([A, C], {Done})
+
+
 def test_a_refused_hedge_does_not_rule_out_the_first_attempt():
     world = World((A, B)).warm_up()
     world.nodes[A].paused_until_ms, world.nodes[B].failure = 60_000, lambda id: QuorumNotMet(id, 2, 1)

@@ -137,6 +137,7 @@ class Failover:
         is_silent = now_ms - quiet_since_ms >= call.timeout_ms
         if is_silent:
             self._health.on_silence(link, now_ms)
+            self._health.expire_probes(call.timeout_ms, now_ms)
         other = None if call.bound_to else self._routes.pick(call.request, [*call.tried, link])
         if call.can_resend and other and call.id not in other.outstanding:
             if call.value_bytes > DIRECT_BYTES_MAX:

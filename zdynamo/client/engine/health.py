@@ -194,6 +194,11 @@ class HealthMonitor:
             node.is_unresponsive, node.silent_at_ms = True, now_ms
         self.ping(node, now_ms)
 
+    def expire_probes(self, timeout_ms: int, now_ms: int) -> None:
+        """Avoid the nodes that have ignored a probe for as long as a call's timeout, so that the call skips them."""
+        for node in self._nodes.values():
+            node.is_unresponsive |= node.owes_probe and now_ms - node.owed_since_ms >= timeout_ms
+
     def on_overtaken(self, node: NodeHealth, probe: ListKeys, now_ms: int) -> None:
         """Avoid a node until it promptly completes `probe`, which needs the same replicas as the call that it lost."""
         node.quorum_probe, node.overtaken_at_ms = node.quorum_probe or probe, now_ms
