@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from msgspec import msgpack
 
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.register import TIME_BYTES, Register, decode_register, issued_ms_of
+from zdynamo.core.records.register import SEQUENCE_BITS, TIME_BYTES, Register, decode_register, issued_ms_of
 from zdynamo.core.replica.votes import PARTITION_KEY, PartitionVote
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
@@ -42,7 +42,7 @@ class RegisterObserver:
         self._proposals: dict[tuple[bytes, int], bytes] = {}  # By storage key and stamp.
         self._highest: dict[bytes, Register] = {}  # By storage key, the proposal with the highest stamp.
         self._by_request: dict[bytes, tuple[bytes, bytes]] = {}  # The storage key and the start of the receipt.
-        # By value and version, the first proposal of each key. Keys of different partitions can share a version.
+        # By value and version, the writing proposal of each key. Keys of different partitions can share a version.
         self._by_version: defaultdict[tuple[bytes, int], dict[bytes, Register]] = defaultdict(dict)
         self._answered: defaultdict[bytes, dict[bytes, None]] = defaultdict(dict)  # By storage key, ordered receipts.
         self._layouts: dict[int, Layout] = {}
@@ -76,7 +76,8 @@ class RegisterObserver:
                 self._report("one-holder", f"two different proposals have the stamp {register.stamp}", key)
             return
         self._proposals[key, register.stamp] = message.record
-        self._by_version[register.value, register.version].setdefault(key, register)
+        if register.version >> SEQUENCE_BITS == register.term:  # A restored copy may have receipts of later requests.
+            self._by_version[register.value, register.version].setdefault(key, register)
         for receipt in register.receipts:
             self._by_request[receipt[TIME_BYTES:REQUEST_END]] = key, receipt[:REQUEST_END]
         if key not in self._highest or register.stamp > self._highest[key].stamp:
