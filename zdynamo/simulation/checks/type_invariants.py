@@ -99,8 +99,14 @@ class TypedHistory(Struct, kw_only=True):
 class TypeChecker:
     """Checks the readings of one key, and records the obligations that it verified."""
 
-    def __init__(self, history: TypedHistory, clock_error_ms: Callable[[float], int], skew_ms: int) -> None:
-        """`clock_error_ms` returns how far the clock faults until a given time may shift an expiry or a timestamp."""
+    def __init__(
+        self, history: TypedHistory, clock_error_ms: Callable[[float], int], skew_ms: int, *, was_skewed: bool = False
+    ) -> None:
+        """`clock_error_ms` returns how far the clock faults until a given time may shift an expiry or a timestamp.
+
+        `was_skewed` means that some clock was also wrong by up to the tolerated `skew_ms`.
+        """
+        self._was_skewed = was_skewed
         self.kept: set[Update] = set()  # The writes that some reading had to show.
         self.removed: set[Update] = set()  # The writes that some reading had to omit because of a later update.
         self.expired: set[Update] = set()
@@ -206,7 +212,8 @@ class TypeChecker:
             return [write]
         if creation := self._only_creation(reading):
             return [creation]
-        return [each for each in self._updates if each.written and each.begin_ms <= _last_ms(write)]
+        until_ms = _last_ms(write) + self._disorder_ms(reading.end_ms)
+        return [each for each in self._updates if each.written and each.begin_ms <= until_ms]
 
     def _only_creation(self, reading: Reading) -> Update | None:
         """Return the first increment of a counter if every later one certainly fell within its lifetime."""
@@ -214,12 +221,16 @@ class TypeChecker:
         later = [each for each in later if each.begin_ms <= reading.end_ms]
         if not reading.must_reflect(first) or any(each.is_delete for each in (first, *later)):
             return None
-        after_ms = _last_ms(first) + self._clock_error_ms(reading.end_ms)
+        after_ms = _last_ms(first) + self._disorder_ms(reading.end_ms)
         before_ms = min(each.begin_ms + (each.ttl_ms or inf) for each in (first, *later))
         before_ms -= self._tolerance_ms(reading.end_ms)
         attempts = [attempt for each in later for attempt in each.attempts]
         is_recorded = all(attempt.level >= LIFETIMES_LEVEL for attempt in (*first.attempts, *attempts))
         return first if is_recorded and all(after_ms < each.at_ms < before_ms for each in attempts) else None
+
+    def _disorder_ms(self, until_ms: int) -> int:
+        """Return how much later than another an update can happen, and still have the earlier timestamp."""
+        return self._tolerance_ms(until_ms) if self._was_skewed else self._clock_error_ms(until_ms)
 
     def _tolerance_ms(self, until_ms: int) -> int:
         return self._clock_error_ms(until_ms) + self._skew_ms

@@ -297,12 +297,13 @@ class ConvergentRun(Run):
     def _checkers(self) -> Iterator[TypeChecker]:
         """Yield a checker for the history of each typed key."""
         is_vouched, clock_errors_ms = self._vouched_predicate(), expiry_tolerance_ms(self.faults)
+        was_skewed = any(fault.name == "skew" for fault in self.faults.log)
         for place, history in self.recorder.histories.items():
             for update in history.updates:
                 update.vouched = is_vouched(place, update.begin_ms, update.end_ms)
             for reading in history.readings:
                 reading.strict &= is_vouched(place, reading.begin_ms, reading.end_ms)
-            yield TypeChecker(history, clock_errors_ms, self.simulation.limits.clock_skew_ms)
+            yield TypeChecker(history, clock_errors_ms, self.simulation.limits.clock_skew_ms, was_skewed=was_skewed)
 
     def _check_restored(self) -> Iterator[Violation]:
         for checker in self._checkers():
