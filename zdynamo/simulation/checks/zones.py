@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.markers import MARKER
 from zdynamo.core.records.record import covers, decode_record
 from zdynamo.protocol.client import Done, Modified
 from zdynamo.protocol.cluster import Dot
@@ -69,12 +70,17 @@ class ZoneObserver:
     def _on_records(self, sender: str, target: str, sent: Iterable[StoreReplica | StoreHint | BatchedRecord]) -> None:
         simulation = self._simulation
         for each in sent:
-            for sibling in decode_record(each.record).siblings:
+            siblings = decode_record(each.record).siblings
+            for sibling in siblings:
                 replication = self._replications.get((sender, sibling.request))
                 if replication is None:
                     replication = Replication(each.key, simulation.time_ms, self._responsive(sender))
                     self._replications[sender, sibling.request] = replication
                 replication.dots.add(sibling.dot)
+                if sibling.content_type == MARKER:  # The acknowledgement may be for an earlier attempt's entries.
+                    replication.dots.update(
+                        other.dot for other in siblings if other.request.startswith(sibling.request)
+                    )
                 if simulation.zone_of(target) != simulation.zone_of(sender):
                     replication.asked.add(target)
 
