@@ -135,9 +135,11 @@ def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_th
     with ExitStack() as stack:
         assert_release_serves(version, expectations()["values"] | {"default/conflict": ["'resolved'"]}, stack)
 
-    assert has_index_in_key_order("a")
     with running() as client:
+        for number in range(20):  # Their index entries are in key order, and outlast the test.
+            client.put(f"expiring-{number}", b"", ttl_ms=86_400_000, w=3)
         finalize()
+        wait_until(lambda: client.node_status(address("a")).counters.get("tombstones.waiting"))
         wait_until(lambda: not client.node_status(address("a")).counters.get("tombstones.migrating"))
         backup = json.loads(run_current("backup", "finalized", "--full-speed", "--json").stdout)["backup"]
     assert not has_index_in_key_order("a")
