@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 import psutil
+from harness.background import background_thread
 from harness.cluster import KillableCluster, kill, node_status, run_folder, run_zdynamo, wait_until
 from harness.large_data import COUNT_SECONDS, evict_tables, has_keys, key_name
 from harness.resources import MIB, processes_of
@@ -54,20 +55,14 @@ class LargeZdynamo:
     @contextmanager
     def without_page_cache(self) -> Iterator[None]:
         """Keep evicting the nodes' tables from the page cache."""
-        stop = threading.Event()
 
-        def evict() -> None:
+        def evict(stop: threading.Event) -> None:
             while not stop.wait(EVICT_SECONDS):
                 self._evict()
 
         self._evict()
-        thread = threading.Thread(target=evict)
-        thread.start()
-        try:
+        with background_thread(evict):
             yield
-        finally:
-            stop.set()
-            thread.join()
 
     def restart(self, *, cleanly: bool) -> tuple[float, float, float]:
         """Stop a node, write a key that it misses, and start it with an empty page cache.
