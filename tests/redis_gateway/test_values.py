@@ -1,16 +1,18 @@
 """The data mapping, and the values of Redis clients as other clients read them."""
 
 import json
+import math
 
+import msgpack
 import pytest
 from support.asgi import http_app
 from support.cli import zdynamo
 from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 
-from zdynamo.client.values import MSGPACK, REDIS_SET, decode_value, encode_value
+from zdynamo.client.values import MSGPACK, REDIS_SET, REDIS_SORTED_SET, decode_value, encode_value
 from zdynamo.errors import Malformed
-from zdynamo.redis.commands import apply, plan
+from zdynamo.redis.commands import Entry, SortedSet, apply, plan
 from zdynamo.redis.values import entry_of, stored_form
 
 # For each key: the command that creates it, and the value in Python and in JSON.
@@ -81,6 +83,23 @@ def test_python_can_read_its_value_after_a_command_has_changed_it(before, comman
 def test_python_reports_a_damaged_set(data):
     with pytest.raises(Malformed, match="is not application/x-redis-set"):
         decode_value(REDIS_SET, data)
+
+
+@pytest.mark.parametrize(
+    "pairs", [[b"a"], [["a", 1.0]], [[b"a", math.nan]], [[b"a", 1.0], [b"a", 2.0]], [[b"b", 1.0], [b"a", 1.0]]]
+)
+def test_python_reports_a_damaged_sorted_set(pairs):
+    with pytest.raises(Malformed, match="is not application/x-redis-zset"):
+        decode_value(REDIS_SORTED_SET, msgpack.packb(pairs))
+
+
+def test_a_sorted_set_is_stored_as_ordered_pairs():
+    entry = Entry(SortedSet.from_scores({b"a": math.inf, b"c": 1.0, b"b": 1.0}))
+
+    stored = stored_form(entry)
+
+    assert stored == (REDIS_SORTED_SET, msgpack.packb([[b"b", 1.0], [b"c", 1.0], [b"a", math.inf]]))
+    assert entry_of(*stored, 0) == entry
 
 
 @pytest.fixture(scope="module")

@@ -5,17 +5,21 @@ converted to UTC, and subclasses become their base type. Values are never pickle
 """
 
 import json
+import math
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from itertools import chain
+from operator import itemgetter
 from typing import Any, NoReturn
 
 import msgpack
+import msgspec
 from msgspec import Struct
 
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.errors import Malformed, SiblingsFound
 from zdynamo.protocol.client import MSGPACK as MSGPACK
+from zdynamo.protocol.client import REDIS_SORTED_SET as REDIS_SORTED_SET
 from zdynamo.protocol.client import TEXT as TEXT
 from zdynamo.protocol.client import Absent, Found, SiblingValue
 from zdynamo.protocol.linearizable import version_in
@@ -151,6 +155,8 @@ def decode_value(content_type: str, stored: bytes) -> Any:
             return _unpack(stored)
         if content_type == REDIS_SET:
             return _unpack_set(stored)
+        if content_type == REDIS_SORTED_SET:
+            return _unpack_sorted_set(stored)
     except UNREADABLE as error:
         raise Malformed(f"the stored value is not {content_type}: {_reason(error)}") from None
     return stored
@@ -165,6 +171,14 @@ def _unpack_set(packed: bytes) -> set[bytes]:
     if type(members) is not list or not set(map(type, members)) <= {bytes}:
         raise ValueError("expected an array of bytes")
     return set(members)
+
+
+def _unpack_sorted_set(packed: bytes) -> dict[bytes, float]:
+    pairs = msgspec.msgpack.decode(packed, type=list[tuple[bytes, float]])
+    scores = dict(pairs)
+    if any(map(math.isnan, scores.values())) or pairs != sorted(scores.items(), key=itemgetter(1, 0)):
+        raise ValueError("expected distinct members, ordered by score and then member")
+    return scores
 
 
 def _refuse(part: object) -> object:

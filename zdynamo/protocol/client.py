@@ -24,6 +24,7 @@ UNSUBSCRIBE = -1  # As the `wait_ms` of a poll.
 NAME_BYTES_MAX = 1024  # Of a set's member, a map's field name, or an increment's ID.
 COLLECTION_BYTES_MAX = 2**20  # Of a counter, set or map, and of one update. Every update rewrites the whole record.
 TEXT, MSGPACK = "text/plain", "application/msgpack"  # The content types that `increment` and `append` interpret.
+REDIS_SORTED_SET = "application/x-redis-zset"  # A MessagePack array of [member, score], by score and then member.
 MIN_TOKEN_MAX = 2**52  # Leaves room for later versions, which stay below 2**53.
 
 

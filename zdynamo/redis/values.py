@@ -1,23 +1,26 @@
-"""The mapping between stored values and the strings, hashes, lists and sets of Redis."""
+"""The mapping between stored values and the data types of Redis."""
 
 import msgspec
 
 from zdynamo.admin.json_values import json_text
-from zdynamo.client.values import MSGPACK, REDIS_SET, decode_value
+from zdynamo.client.values import MSGPACK, REDIS_SET, REDIS_SORTED_SET, decode_value
 from zdynamo.errors import Malformed
-from zdynamo.redis.commands import Entry
+from zdynamo.redis.commands import Entry, SortedSet
 
 _pack = msgspec.msgpack.encode
+_PACKED_TYPES = {MSGPACK, REDIS_SET, REDIS_SORTED_SET}
 
 
 def entry_of(content_type: str, data: bytes, expires_ms: int) -> Entry:
-    """Convert a stored value to an entry. A value that is not a hash, list or set, or is unreadable, is a string."""
-    if content_type != MSGPACK and content_type != REDIS_SET:
+    """Convert a stored value to an entry. A value that is not a collection of Redis, or is unreadable, is a string."""
+    if content_type not in _PACKED_TYPES:
         return Entry(data, expires_ms, content_type)
     try:
         value = decode_value(content_type, data)
         if type(value) is int:
             return Entry(value, expires_ms)
+        if content_type == REDIS_SORTED_SET and value:
+            return Entry(SortedSet(value.items()), expires_ms)
         if type(value) is set and value:
             return Entry(frozenset(value), expires_ms)
         if type(value) is list and set(map(type, value)) == {bytes}:
@@ -37,4 +40,4 @@ def stored_form(entry: Entry) -> tuple[str, bytes]:
         return entry.content_type, value if entry.packed is None else entry.packed
     if isinstance(value, frozenset):
         return REDIS_SET, _pack(sorted(value))
-    return MSGPACK, _pack(value)
+    return REDIS_SORTED_SET if isinstance(value, SortedSet) else MSGPACK, _pack(value)

@@ -61,7 +61,7 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.levels import PIECES_LEVEL
 from zdynamo.protocol.linearizable import FORMAT, version_in
-from zdynamo.protocol.request_types import DATA_REQUESTS, REQUEST_TYPES, SUCCESS_RESPONSES, WRITE_REQUESTS
+from zdynamo.protocol.request_types import DATA_REQUESTS, SUCCESS_RESPONSES, WRITE_REQUESTS
 from zdynamo.system.addresses import endpoint
 
 IN_FLIGHT_MAX = 10_000  # Above this many calls, or IN_FLIGHT_BYTES_MAX of values, new calls fail as overloaded.
@@ -197,7 +197,7 @@ class ClientCore:
         self._bytes_in_flight += call.value_bytes
         if now_ms < call.due_ms and not (call.bound_to or self._limits.violation(call.request, call.value_bytes)):
             return self._send_first(call, now_ms)
-        if REQUEST_TYPES[type(call.request)].level > self._limits.level and self._limits.known:
+        if self._limits.known and self._limits.level_error(call.request):
             self._limits.known = False  # The upgrade may have been finalized since the last topology.
             return self._discovery.refresh(now_ms) + self._route(call, now_ms)
         return self._route(call, now_ms)

@@ -1,6 +1,7 @@
 """The cluster's size limits and feature level, which the client checks before sending a request."""
 
 from zdynamo.protocol.client import (
+    REDIS_SORTED_SET,
     ClientLimits,
     ClientRequest,
     ListKeys,
@@ -9,7 +10,7 @@ from zdynamo.protocol.client import (
     Put,
     Topology,
 )
-from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
+from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL, SORTED_SETS_LEVEL, level_required
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.protocol.request_types import KEYED_REQUESTS, REQUEST_TYPES
 
@@ -39,11 +40,19 @@ class Limits:
         """Return True if a request's `violation` is final, or False if it must wait for the cluster's limits."""
         return self.known or value_bytes > self._in_flight_bytes_max
 
+    def level_error(self, request: ClientRequest) -> str:
+        """Return an error message if the request needs a higher feature level, or an empty string."""
+        if (request_type := REQUEST_TYPES[type(request)]).level > self.level:
+            return request_type.level_error(self.level)
+        if self.level < SORTED_SETS_LEVEL and type(request) is Mutate and request.content_type == REDIS_SORTED_SET:
+            return level_required("a sorted set", SORTED_SETS_LEVEL)
+        return ""
+
     def violation(self, request: ClientRequest, value_bytes: int) -> str:
         """Return an error message if the request exceeds a limit, or an empty string."""
         kind = type(request)
-        if REQUEST_TYPES[kind].level > self.level:
-            return REQUEST_TYPES[kind].level_error(self.level)
+        if self.level < NEWEST_LEVEL and (error := self.level_error(request)):
+            return error
         if kind in KEYED_REQUESTS:
             if (key_bytes := len(request.key)) > self._key_bytes_max:  # type: ignore[union-attr]
                 return f"the key has {key_bytes} bytes: use 1 to {self._key_bytes_max}"

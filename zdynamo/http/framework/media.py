@@ -13,7 +13,17 @@ import msgpack
 import msgspec
 
 from zdynamo.admin.json_values import exact_members, json_value
-from zdynamo.client.values import BIGGER, MSGPACK, OCTETS, REDIS_SET, TEXT, check_nesting, decode_value, encode_value
+from zdynamo.client.values import (
+    BIGGER,
+    MSGPACK,
+    OCTETS,
+    REDIS_SET,
+    REDIS_SORTED_SET,
+    TEXT,
+    check_nesting,
+    decode_value,
+    encode_value,
+)
 from zdynamo.errors import Malformed
 from zdynamo.http.framework.documents import (
     TOO_MANY,
@@ -27,7 +37,7 @@ from zdynamo.http.framework.responses import JSON
 from zdynamo.protocol.client import SiblingValue
 
 OCTET_STREAM = "application/octet-stream"
-PACKED_TYPES = (MSGPACK, REDIS_SET)  # The types whose stored bytes are MessagePack.
+PACKED_TYPES = (MSGPACK, REDIS_SET, REDIS_SORTED_SET)  # The types whose stored bytes are MessagePack.
 TYPE_BYTES_MAX = 255
 MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+([ \t]*;[\x20-\x7e]*)?", re.ASCII)
 QUALITY = re.compile(r"[01](\.[0-9]{0,3})?|\.[0-9]{1,3}")  # Java's HttpURLConnection omits the leading zero.

@@ -280,7 +280,7 @@ function storedType(response) {
   let type = null;
   if (response.status === SIBLINGS) type = jsonOf(response).siblings[0].content_type;
   else if (response.ok) type = response.headers.get(STORED_TYPE) ?? response.headers.get("content-type");
-  return /^(image|audio|video)\/(?!svg)|x-redis-set|charset=(?!"?utf-8)/i.test(type) ? null : type;
+  return /^(image|audio|video)\/(?!svg)|x-redis-z?set|charset=(?!"?utf-8)/i.test(type) ? null : type;
 }
 
 async function fetchStoredType({ bucket, key }) {

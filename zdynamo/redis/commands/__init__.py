@@ -1,6 +1,6 @@
 """The data commands of Redis 7.0, as pure functions of one key."""
 
-from zdynamo.redis.commands.entry import DELETED, Arguments, Entry, State, type_name
+from zdynamo.redis.commands.entry import DELETED, Arguments, Entry, SortedSet, State, type_name
 from zdynamo.redis.commands.operations import Operation, Plan, apply, plan
 from zdynamo.redis.commands.table import COMMANDS, Command
 
@@ -12,6 +12,7 @@ __all__ = [
     "Entry",
     "Operation",
     "Plan",
+    "SortedSet",
     "State",
     "apply",
     "plan",

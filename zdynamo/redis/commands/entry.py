@@ -1,6 +1,7 @@
 """The state of a key, on which every data command operates."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from operator import itemgetter
 from typing import TypeAlias, TypeVar
 
 import msgspec
@@ -12,16 +13,28 @@ from zdynamo.redis.replies import CommandError, Reply
 COLLECTION_BYTES_MAX = 2**20  # Each change decodes and encodes the whole collection. Growth beyond this is refused.
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
+
+class SortedSet(tuple[tuple[bytes, float], ...]):
+    """Pairs of a member and its score, ordered by score and then member. No score is NaN."""
+
+    __slots__ = ()
+
+    @classmethod
+    def from_scores(cls, scores: Mapping[bytes, float]) -> "SortedSet":
+        return cls(sorted(scores.items(), key=itemgetter(1, 0)))
+
+
 Hash: TypeAlias = dict[bytes, bytes]
 List: TypeAlias = tuple[bytes, ...]
 Set: TypeAlias = frozenset[bytes]
-Collection = TypeVar("Collection", Hash, List, Set)
+Value: TypeAlias = bytes | int | Hash | List | Set | SortedSet
+Collection = TypeVar("Collection", Hash, List, Set, SortedSet)
 
 
 class Entry(Struct, frozen=True):
     """The value of a key. Neither an entry nor its hash is ever modified, and a collection is never empty."""
 
-    value: bytes | int | Hash | List | Set  # An int is a string that is stored as a MessagePack integer.
+    value: Value  # An int is a string that is stored as a MessagePack integer.
     expires_ms: int = 0  # Unix time. If zero, the key never expires.
     content_type: str = ""  # Set only for bytes that another kind of client wrote.
     packed: bytes | None = None  # The stored bytes, if `value` is only their rendering as text.
@@ -35,7 +48,7 @@ State: TypeAlias = Entry | None
 Arguments: TypeAlias = Sequence[bytes]  # A whole request, starting with the name of the command.
 Result: TypeAlias = tuple[State, Reply]
 
-_TYPE_NAMES = {bytes: b"string", int: b"string", dict: b"hash", tuple: b"list", frozenset: b"set"}
+_TYPE_NAMES = {bytes: b"string", int: b"string", dict: b"hash", tuple: b"list", frozenset: b"set", SortedSet: b"zset"}
 
 
 def type_name(state: State) -> bytes:
@@ -59,17 +72,17 @@ def collection_in(state: State, kind: type[Collection]) -> Collection:
     """Return the key's collection, which is empty if the key is absent. Raises: CommandError for another type."""
     if state is None:
         return kind()
-    if not isinstance(state.value, kind):
+    if type(state.value) is not kind:
         raise CommandError(WRONG_TYPE)
     return state.value
 
 
-def with_collection(state: State, collection: Hash | List | Set) -> State:
+def with_collection(state: State, collection: Collection) -> State:
     """Replace the value and keep the expiry. An empty collection deletes the key."""
     return Entry(collection, state.expires_ms if state else 0) if collection else None
 
 
-def check_size(value: bytes | int | Hash | List | Set, before: State = None) -> None:
+def check_size(value: Value, before: State = None) -> None:
     """Raise CommandError if a value grows beyond the limit of its type. Other clients can store larger collections."""
     size = _stored_size(value)
     limit = VALUE_BYTES_MAX if isinstance(value, bytes) else COLLECTION_BYTES_MAX
@@ -80,5 +93,5 @@ def check_size(value: bytes | int | Hash | List | Set, before: State = None) -> 
         )
 
 
-def _stored_size(value: bytes | int | Hash | List | Set) -> int:
+def _stored_size(value: Value) -> int:
     return len(value if isinstance(value, bytes) else msgspec.msgpack.encode(value))
