@@ -93,8 +93,9 @@ ALLOWED_IN_REDIS = name_sets({
     "database": "commands replies values",
     "setup": "database",
     "isolation": "database",
-    "scripting": "commands database replies resp",
-    "session": "commands database isolation replies resp scripting",
+    "refusals": "",
+    "scripting": "commands database refusals replies resp",
+    "session": "commands database isolation refusals replies resp scripting",
     "server": "replies session",
 })  # fmt: skip
 PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.", "zdynamo.client.values.")

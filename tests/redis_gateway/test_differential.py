@@ -1,9 +1,11 @@
 """The gateway and a real Redis 7.0 must give equal replies to the same random requests.
 
 `TEST_REDIS_COMMANDS` is the number of data commands for each protocol version, and `TEST_REDIS_SEED` is the seed. A
-long run also needs `--timeout 0`. Replies are compared with their types, error texts and order, with two exceptions:
+long run also needs `--timeout 0`. Replies are compared with their types, error texts and order, with these exceptions:
 
 - The members in a reply to SMEMBERS or SSCAN are sorted, because Redis's order is arbitrary.
+- For ZRANDMEMBER, only the types and lengths are compared.
+- The scores of ZSCAN are compared as numbers, because their format in Redis depends on the size of the set.
 - A time that depends on a server's clock may differ by five minutes. The generated expiries are days apart.
 """
 
@@ -13,7 +15,7 @@ import socket
 from collections.abc import Iterator
 
 import pytest
-from support.redis_gateway import redis_cluster, redis_gateway
+from support.redis_gateway import Double, redis_cluster, redis_gateway
 from support.redis_requests import DISTANT_S, Episode
 from support.redis_server import connect, exchange, redis_server
 
@@ -75,7 +77,7 @@ def pipelines(name: str) -> Iterator[list[Request]]:
         count = min(remaining, source.choice([1, 1, 1, 3, 3, 3, 10, 30]))
         remaining -= count
         if count != 3:
-            yield [episode.request() for _ in range(count)]
+            yield [episode.rename() if source.random() < 0.01 else episode.request() for _ in range(count)]
             continue
         # EXEC reveals whether the first command counted as a write. EXISTS makes Redis remove an expired value.
         key = source.choice(episode.keys)
@@ -105,4 +107,10 @@ def ordered(name: bytes, reply: object) -> object:
             return sorted(members)
         case b"sscan", [cursor, members]:
             return [cursor, sorted(members)]
+        case b"zscan", [cursor, parts]:
+            return [cursor, parts[::2], list(map(float, parts[1::2]))]
+        case b"zrandmember", list():
+            return [ordered(name, each) for each in reply]
+        case b"zrandmember", bytes() | Double():
+            return type(reply)
     return reply

@@ -22,6 +22,7 @@ WRITTEN = {
     "hash": ("HSET k z 1 a 2", {b"z": b"1", b"a": b"2"}, {"z": "1", "a": "2"}),
     "list": ("RPUSH k z a z", [b"z", b"a", b"z"], ["z", "a", "z"]),
     "set": ("SADD k z \xff a", {b"a", b"z", b"\xff"}, ["a", "z", {"base64": "/w=="}]),
+    "zset": ("ZADD k inf z 2.5 a", {b"a": 2.5, b"z": math.inf}, {"a": 2.5, "z": None}),
 }
 
 
@@ -131,7 +132,7 @@ def test_python_and_the_command_line_read_every_type(cluster, db, key):
 
 
 def test_http_converts_collections_to_json_on_request(cluster, db):
-    keys = ("hash", "list", "set")
+    keys = ("hash", "list", "set", "zset")
 
     with http_app(cluster) as http:
         converted = [http.get(f"/v1/buckets/redis0/keys/{key}", accept="application/json").json for key in keys]
@@ -150,7 +151,7 @@ def test_dump_and_load_keep_every_type_and_the_latest_expiry(cluster, db):
     dumped = cluster.run("dump", "--bucket=redis0", "--full-speed").stdout
     loaded = zdynamo("load", "--bucket=copy", "--full-speed", stdin=dumped.encode(), ZDYNAMO_NODES=cluster.address("a"))
 
-    assert (loaded.stdout, loaded.stderr) == (b"6 keys written\n", b"")
+    assert (loaded.stdout, loaded.stderr) == (b"7 keys written\n", b"")
     assert [db.get(key, bucket="copy").value for key in WRITTEN] == [value for _, value, _ in WRITTEN.values()]
     assert list(db.get("hash", bucket="copy").value) == [b"z", b"a"]
     assert db.get("distant", bucket="copy").expires_ms == latest.expires_ms

@@ -7,11 +7,14 @@ from functools import wraps
 import uvloop
 
 from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.redis_metrics import Metrics
+from zdynamo.redis.refusals import Refusals
 from zdynamo.redis.replies import Error
 from zdynamo.redis.scripting.messages import Call
 from zdynamo.redis.scripting.process import LuaProcess
 from zdynamo.redis.scripting.source import parse_script
 
+LOG = ProcessLog("redis")
 CPU_LIMIT_S = 0.2  # Hundreds of times what the short scripts need. Waiting for a busy CPU does not count.
 AT_LIMIT = Error(b"ERR the script wrote nothing, because it used over 0.2 s of CPU time: do less work per script")
 
@@ -32,7 +35,7 @@ SLOW_C_FUNCTION = call("redis.call('SET', KEYS[1], 100) string.find(string.rep('
 
 @asynccontextmanager
 async def lua_process(timeout_ms: int = 200_000, cpu_limit_s: float = CPU_LIMIT_S) -> AsyncIterator[LuaProcess]:
-    process = LuaProcess(ProcessLog("redis"), timeout_ms=timeout_ms, cpu_limit_s=cpu_limit_s)
+    process = LuaProcess(LOG, Refusals(LOG, Metrics()), timeout_ms=timeout_ms, cpu_limit_s=cpu_limit_s)
     try:
         yield process
     finally:

@@ -29,6 +29,12 @@ BUCKET_SETTINGS = {name: {"consistency": "linearizable"} for name in BUCKETS}
 Word = bytes | str | int | float
 
 
+class Double(NamedTuple):
+    """A double of RESP3, as it was sent."""
+
+    text: bytes
+
+
 def request(*words: Word) -> bytes:
     """Encode a command as an array of bulk strings."""
     arguments = [word if isinstance(word, bytes) else str(word).encode() for word in words]
@@ -45,6 +51,8 @@ def read_reply(stream: BinaryIO) -> Reply:
         return Status(text) if kind == b"+" else Error(text)
     if kind == b"_" or line == b"$-1\r\n":
         return None
+    if kind == b",":
+        return Double(text)
     number = int(text)
     if kind == b":":
         return number

@@ -47,31 +47,53 @@ SYNTAX = {
     "lindex": "LIST INDEX",
     "lrange ltrim": "LIST INDEX INDEX",
     "lrem": "LIST INDEX ITEM",
+    "zadd": "ZSET ADD_FLAG* SCORE FIELD SCORE_FIELD*",
+    "zincrby": "ZSET SCORE FIELD",
+    "zrem zmscore": "ZSET FIELD FIELD*",
+    "zscore zrank zrevrank": "ZSET FIELD",
+    "zcard": "ZSET",
+    "zpopmin zpopmax": "ZSET INDEX*",
+    "zremrangebyrank": "ZSET INDEX INDEX",
+    "zcount zremrangebyscore": "ZSET BOUND BOUND",
+    "zlexcount zremrangebylex": "LEX_SET LEX LEX",
+    "zrange": "RANGE_QUERY REVERSAL RANGE_OPTION*",
+    "zrevrange": "ZSET INDEX INDEX RANGE_OPTION*",
+    "zrangebyscore zrevrangebyscore": "ZSET BOUND BOUND RANGE_OPTION*",
+    "zrangebylex zrevrangebylex": "LEX_SET LEX LEX RANGE_OPTION*",
+    "zrandmember": "ZSET SAMPLE",
+    "zscan": "ZSET CURSOR SCAN_OPTION*",
 }
 TEMPLATES = {name: template.split() for names, template in SYNTAX.items() for name in names.split()}
 assert {name.encode() for name in TEMPLATES} == COMMANDS.keys()
 if platform.machine() != "x86_64":  # Redis's results depend on the machine's `long double`.
     del TEMPLATES["incrbyfloat"], TEMPLATES["hincrbyfloat"]
-NAMES = [*TEMPLATES, *["set", "hset", "sadd", "lpush", "rpush"] * 3]
+NAMES = [*TEMPLATES, *["set", "hset", "sadd", "lpush", "rpush", "zadd", "zadd", "zadd"] * 3]
 
 JUNK = b"x\r\ny"
 FIELDS = [b"a", b"b", b"ab", b"", b"-3", b"10", b"a]-^\\", b"\xff\x00\n"]  # With JUNK, few enough for one SSCAN.
 NOT_INTEGERS = [b"", b"-", b"-0", b"+1", b"01", b" 1", b"1 ", b"1\n", b"1.0", b"1_0", HIGHEST + 1, LOWEST - 1]
 ODD_FLOATS = b"inf -Infinity nan 1e 1e+ . .5 5. -0 -0.0 +1 0x 0x1p-2 0X.8 0x1p 1e4932 1e4933 1e-4950 1e-4952 0e99999 1f"
+ODD_SCORES = b"1e308 1e309 -0x1p9999 5e-324 1e-400 0x1p-2000 1e17 1e20 1798262901938 +inf infinit 1\0 (1"
 
 
 class Episode:
-    """Generates requests on four keys. Each key is usually, but not always, used with one type."""
+    """Generates requests on five keys. Each key is usually, but not always, used with one type.
+
+    A sixth key, `lex_key`, is a sorted set with equal scores, because lexical ranges of other sets are unspecified.
+    """
 
     def __init__(self, source: random.Random, prefix: str) -> None:
         self._random = source
         self._used_days: set[int] = set()
-        self.keys = [f"{prefix}:{kind}".encode() for kind in ("string", "hash", "set", "list")]
+        self.keys = [f"{prefix}:{kind}".encode() for kind in ("string", "hash", "set", "list", "zset")]
+        self.lex_key = f"{prefix}:lex".encode()
 
     def request(self, only_key: bytes | None = None) -> list[bytes]:
         """Return one request. Some have too few or too many arguments."""
         name = self._random.choice(NAMES)
         words = [self._any_case(name)]
+        if name == "zadd" and not only_key and self._random.random() < 0.25:
+            return [b"ZADD", self.lex_key, b"0", self._field(), b"0", self._field()]
         for word in TEMPLATES[name]:
             for _ in range(self._pick(0, 0, 1, 1, 2, 3) if word.endswith("*") else 1):
                 made = getattr(self, "_" + word.rstrip("*").lower())()
@@ -81,7 +103,13 @@ class Episode:
         elif self._is_rare() and not COMMANDS[name.encode()].combine:
             words.append(JUNK)
         encoded = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+        if only_key and self.lex_key in encoded:
+            return self.request(only_key)
         return [only_key if only_key and word in self.keys else word for word in encoded]
+
+    def rename(self) -> list[bytes]:
+        """Return a RENAME or RENAMENX, which is valid only outside a block."""
+        return [self._any_case(self._pick(b"rename", b"renamenx")), self._key(), self._key()]
 
     def _pick(self, *choices):
         return self._random.choice(choices)
@@ -109,6 +137,12 @@ class Episode:
 
     def _list(self):
         return self._usual_key(3)
+
+    def _zset(self):
+        return self._usual_key(4)
+
+    def _lex_set(self):
+        return self.lex_key
 
     def _key_value(self):
         return [self._key(), self._value()]
@@ -138,6 +172,45 @@ class Episode:
             return self._pick(*ODD_FLOATS.split(), *NOT_INTEGERS)
         number = self._random.uniform(-1, 1) * 10 ** self._random.randint(-3, 6)
         return self._pick(f"{number:.1f}", f"{number:.2f}", repr(number), f"{number:.3f}e{self._pick(-20, 2, 25)}")
+
+    def _score(self):
+        if self._random.random() < 0.1:
+            return self._pick(self._float(), self._pick(*ODD_SCORES.split()))
+        return self._pick(*range(-2, 4), 0.1, 2.5, "inf", "-inf")
+
+    def _score_field(self):
+        return [self._score(), self._field()]
+
+    def _add_flag(self):
+        return self._pick([], [self._any_case(self._pick("nx", "xx", "gt", "lt", "ch", "incr"))])
+
+    def _bound(self):
+        score = self._pick(self._score(), self._score(), "-inf", "+inf")
+        return self._pick(b"", b"", b"(") + (score if isinstance(score, bytes) else str(score).encode())
+
+    def _lex(self):
+        if self._is_rare():
+            return self._pick(b"", b"a", b"-a", b"++")
+        return self._pick(b"-", b"+", b"[" + self._field(), b"(" + self._field())
+
+    def _range_query(self):
+        return self._pick(
+            [self._zset(), self._index(), self._index()],
+            [self._zset(), self._bound(), self._bound(), self._any_case("byscore")],
+            [self.lex_key, self._lex(), self._lex(), self._any_case("bylex")],
+        )
+
+    def _reversal(self):
+        return self._pick([], [self._any_case("rev")])
+
+    def _range_option(self):
+        if self._is_rare():
+            return self._pick("rev", "byscore", "limit")
+        return self._pick([self._any_case("withscores")], [self._any_case("limit"), self._index(), self._index()], [])
+
+    def _sample(self):
+        count = self._pick(LOWEST, HIGHEST, b"x") if self._is_rare() else self._random.randint(-4, 9)
+        return self._pick([], [count], [count, self._any_case("withscores")])
 
     def _ex(self):
         return self._time(1, is_relative=True)

@@ -171,11 +171,12 @@ PANELS: dict[str, tuple[Panel, ...]] = {
             ((rate("zdynamo_redis_commands_total", "command"), "{{command}}"),),
         ),
         Panel(
-            "Redis outcomes", "Commands by outcome, conflicts on hot keys, and blocks that are not atomic.", "ops",
+            "Redis outcomes", "Commands by outcome, conflicts on hot keys, non-atomic blocks, and refusals.", "ops",
             (
                 (rate("zdynamo_redis_commands_total", "outcome"), "{{outcome}}"),
                 (rate("zdynamo_redis_conflicts_total", "job"), "conflicts"),
                 (rate("zdynamo_redis_multi_key_blocks_total", "job"), "multi-key blocks"),
+                (rate("zdynamo_redis_refusals_total", "job"), "refusals"),
             ),
         ),
         Panel(

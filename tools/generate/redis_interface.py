@@ -9,7 +9,7 @@ from harness.redis_connection import RedisConnection, RedisError
 
 import zdynamo.redis
 from zdynamo import Client, errors
-from zdynamo.redis.commands import Entry
+from zdynamo.redis.commands import Entry, SortedSet
 from zdynamo.redis.database.buckets import BUCKETS
 from zdynamo.redis.database.failures import failure_of
 from zdynamo.redis.session.table import ROWS
@@ -47,8 +47,10 @@ SESSIONS = (
     "WATCH w n; WATCH w; MULTI; GET n; EXEC; EVAL return 2 w n; EVALSHA 0 0; SCRIPT EXISTS 0",
     "SELECT 15; SET k v; DBSIZE; KEYS *; FLUSHDB; SELECT 16",
     "PING; ECHO a; AUTH a; HELLO 4; CLIENT SETNAME a; CLIENT GETNAME; CONFIG GET databases; SET k v WRONG; QUIT",
+    "ZADD z 1 a 2 b 3 c inf d; ZINCRBY z 0.5 a; ZREM z b; ZPOPMAX z; ZRANK z c; ZRANGE z 0 -1 WITHSCORES; TYPE z",
+    "SET old v; RENAME old new; RENAME old new; RENAMENX new new; GET new",
 )
-STORED_KEYS = "sfnhlm"  # Of SESSIONS: two strings, a counter, a hash, a list and a set.
+STORED_KEYS = "sfnhlmz"  # Of SESSIONS: two strings, a counter, a hash, a list, a set and a sorted set.
 
 
 def source_facts() -> Facts:
@@ -59,7 +61,7 @@ def source_facts() -> Facts:
         yield f"redis command {row.name.decode()} arguments <= {row.arity if row.arity > 0 else 'inf'}"
     for name, error in FAILURES.items():
         yield f"redis failure {name}: {failure_of(error).reply.text.split()[0].decode()}"
-    for value in (b"a", 1, {b"b": b"1", b"a": b"2"}, (b"b", b"a"), frozenset({b"b", b"a"})):
+    for value in (b"a", 1, {b"b": b"1", b"a": b"2"}, (b"b", b"a"), frozenset({b"b", b"a"}), SortedSet([(b"a", 1.5)])):
         yield f"redis stored {type(value).__name__}: {stored_form(Entry(value))}"
     for file in Path(zdynamo.redis.__file__).parent.rglob("*.py"):
         for match in filter(None, map(ERROR_TEXT.match, literals_in(ast.parse(file.read_text())))):

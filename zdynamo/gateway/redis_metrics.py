@@ -22,12 +22,12 @@ OUTCOME_BY_CODE: dict[bytes, Outcome] = {
     b"UNKNOWN": "unknown",
 }
 UNSUPPORTED = b"unsupported"  # The name under which all unsupported commands are counted.
-COMMANDS_MAX = 128  # Distinct command names. Further names are counted as UNSUPPORTED.
+COMMANDS_MAX = 256  # Distinct command names. Further names are counted as UNSUPPORTED.
 NAME_BYTES_MAX = 24  # A longer name is counted as UNSUPPORTED.
 
 # The file is an array of words: a header, then one row per command with a count per outcome and the name.
 WORD_BYTES = 8
-CONNECTIONS, CONFLICTS, MULTI_KEY_BLOCKS, ISOLATED, ROWS, HEADER_WORDS = range(6)
+CONNECTIONS, CONFLICTS, MULTI_KEY_BLOCKS, REFUSALS, ISOLATED, ROWS, HEADER_WORDS = range(7)
 ROW_WORDS = len(OUTCOMES) + NAME_BYTES_MAX // WORD_BYTES
 FILE_BYTES = (HEADER_WORDS + COMMANDS_MAX * ROW_WORDS) * WORD_BYTES
 COLUMNS = {outcome: column for column, outcome in enumerate(OUTCOMES)}
@@ -68,6 +68,7 @@ class Metrics:
     connections = HeaderWord(CONNECTIONS)  # Open client connections.
     conflicts = HeaderWord(CONFLICTS)  # Batches that ran again because their compare-and-set failed.
     multi_key_blocks = HeaderWord(MULTI_KEY_BLOCKS)  # MULTI blocks that used several keys.
+    refusals = HeaderWord(REFUSALS)  # Commands that the gateway lacks, or that met a restriction that Redis lacks.
     isolated = HeaderWord(ISOLATED)  # 1 while the process cannot serve keys.
 
     def __init__(self, descriptor: int = -1) -> None:
@@ -87,6 +88,10 @@ class Metrics:
             for name, row in self._read_rows()
             for outcome, column in COLUMNS.items()
         }
+
+    def commands_total(self) -> int:
+        """Return the number of supported commands, with any outcome."""
+        return sum(count for (name, _), count in self.commands().items() if name != UNSUPPORTED.decode())
 
     def _read_rows(self) -> Iterator[tuple[bytes, int]]:
         """Yield each command's name and the index of its first word."""

@@ -1,5 +1,6 @@
 """The replies to Redis commands, independent of the protocol version."""
 
+from collections.abc import Sequence
 from typing import TypeAlias, final
 
 from msgspec import Struct
@@ -17,6 +18,14 @@ class Error(Struct, frozen=True):
     """An error whose text starts with a code, such as `ERR`. The encoder replaces any CR or LF in the text."""
 
     text: bytes
+    is_refusal: bool = False  # See `Refusal`.
+
+
+@final
+class Scored(Struct, frozen=True):
+    """Members with their scores: an array of pairs in RESP3, and a flat array in RESP2."""
+
+    pairs: Sequence[tuple[bytes, float]]
 
 
 @final
@@ -38,12 +47,15 @@ class NullArray(Struct, frozen=True):
     """A missing array, which RESP2 distinguishes from a missing string."""
 
 
-# Bytes are a bulk string and None is a missing string. A dict is a map in RESP3, and a flat array in RESP2.
+# Bytes are a bulk string and None is a missing string. A dict is a map in RESP3, and a flat array in RESP2. A float is
+# a double in RESP3, and a bulk string in RESP2.
 Reply: TypeAlias = (
-    "bytes | int | list[Reply] | dict[bytes, Reply] | Status | Error | SetReply | Verbatim | NullArray | None"
+    "bytes | int | float | list[Reply] | dict[bytes, Reply] | Status | Error | Scored | SetReply | Verbatim"
+    " | NullArray | None"
 )
 
 OK = Status(b"OK")
+PONG = Status(b"PONG")
 QUEUED = Status(b"QUEUED")
 NULL_ARRAY = NullArray()
 
@@ -60,6 +72,19 @@ class CommandError(Exception):
         super().__init__(text)
         self.reply = Error(text if isinstance(text, bytes) else text.encode(errors="backslashreplace"))
         self.may_be_applied = may_be_applied
+
+
+class Refusal(CommandError):
+    """A command met a restriction that Redis lacks. The text is logged, so it must contain no key or value."""
+
+    def __init__(self, text: str | bytes) -> None:
+        super().__init__(text)
+        self.reply = Error(self.reply.text, is_refusal=True)
+
+
+def double_text(number: float) -> bytes:
+    """Format a number as Redis 7.0 does, with enough digits to identify it."""
+    return b"%.17g" % number
 
 
 def arity_error(name: str) -> CommandError:

@@ -5,8 +5,9 @@ length before the elements arrive.
 """
 
 import re
+from itertools import chain
 
-from zdynamo.redis.replies import Error, NullArray, Reply, SetReply, Status, Verbatim
+from zdynamo.redis.replies import Error, NullArray, Reply, Scored, SetReply, Status, Verbatim, double_text
 
 REQUEST_BYTES_MAX = 32 * 2**20  # A larger request is a protocol error.
 ARGUMENTS_MAX = 100_000  # A request with more arguments is a protocol error.
@@ -26,6 +27,7 @@ _match_word = re.compile(
 ).match
 _ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _CONTROL_CHARACTERS = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+_AGGREGATES = (list, dict, SetReply, Scored)
 _LINE_BREAKS = bytes.maketrans(b"\r\n", b"  ")
 
 
@@ -169,7 +171,7 @@ def _unescape(escape: re.Match[bytes]) -> bytes:
 
 def encode(reply: Reply, protocol: int) -> bytes:
     """Encode a reply in protocol version 2 or 3. Raises: ReplyTooLarge."""
-    if isinstance(reply, (list, dict, SetReply)):
+    if isinstance(reply, _AGGREGATES):
         output = bytearray()
         _append(output, reply, protocol)
         return bytes(output)
@@ -188,6 +190,9 @@ def _append(output: bytearray, reply: Reply, protocol: int) -> None:
         output += b"%c%d\r\n" % (b"~" if is_set and protocol == 3 else b"*", len(elements))
         for element in elements:
             _append(output, element, protocol)
+    elif isinstance(reply, Scored):
+        pairs = reply.pairs
+        _append(output, [[*pair] for pair in pairs] if protocol == 3 else [*chain.from_iterable(pairs)], protocol)
     else:
         output += _encode_scalar(reply, protocol)
         if len(output) > REPLY_BYTES_MAX:  # A short request can name one large field many times.
@@ -205,6 +210,8 @@ def _encode_scalar(reply: Reply, protocol: int) -> bytes:
         return b"_\r\n" if protocol == 3 else b"$-1\r\n"
     if isinstance(reply, Error):
         return b"-%b\r\n" % reply.text.translate(_LINE_BREAKS)
+    if isinstance(reply, float):
+        return b",%b\r\n" % double_text(reply) if protocol == 3 else _encode_scalar(double_text(reply), protocol)
     if isinstance(reply, Verbatim):
         if protocol == 3:
             return b"=%d\r\ntxt:%b\r\n" % (len(reply.text) + 4, reply.text)

@@ -33,6 +33,7 @@ class Server(GatewayServer[Connection]):
     async def run(self, listening: socket.socket, tls: ssl.SSLContext | None = None) -> None:
         metrics = self.gateway.metrics
         metrics.connections = metrics.isolated = 0  # The metrics outlive a process that crashed.
+        self.gateway.port = listening.getsockname()[1]
         await super().run(listening, tls)
 
     def _create_connection(self) -> Connection:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
@@ -17,6 +18,12 @@ def memory_available(root: Path = Path("/")) -> int:
     """Return the machine's memory or the lowest cgroup limit on this process, in bytes. `root` contains /proc."""
     limits = [int(text) for file in _limit_files(root) if (text := _read(file).strip()).isdecimal()]
     return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *limits])
+
+
+def resident_memory(root: Path = Path("/")) -> tuple[int, int] | None:
+    """Return the current and the peak resident memory of this process in bytes, or None without /proc."""
+    sizes = dict(re.findall(r"(?m)^(VmRSS|VmHWM):\s+(\d+) kB", _read(root / "proc/self/status")))
+    return (1024 * int(sizes["VmRSS"]), 1024 * int(sizes["VmHWM"])) if len(sizes) == 2 else None
 
 
 def use_one_malloc_arena() -> None:

@@ -22,6 +22,7 @@ from zdynamo.client.engine.health import PROBE_MARK
 from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
 from zdynamo.client.engine.routing import RUN_BYTES_MAX, RUN_REQUESTS_MAX
 from zdynamo.protocol.client import (
+    REDIS_SORTED_SET,
     Absent,
     ClientRequest,
     Compact,
@@ -31,6 +32,7 @@ from zdynamo.protocol.client import (
     Found,
     Get,
     ListKeys,
+    Mutate,
     OutcomeUnknown,
     Overloaded,
     Put,
@@ -40,7 +42,7 @@ from zdynamo.protocol.client import (
     Topology,
 )
 from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord, MemberView
-from zdynamo.protocol.levels import NEWEST, level_required
+from zdynamo.protocol.levels import NEWEST, FeatureLevel, level_required
 
 CLIENT = b"client.."
 A, B, C, D = (f"tcp://{name}:7400" for name in "abcd")
@@ -710,6 +712,16 @@ def test_a_request_above_the_clusters_feature_level_is_refused_without_being_sen
 
     assert at_first == [asked(A, 2)]
     assert effects == [Complete(compact, Refused(compact.id, level_required("compact", 2)))]
+
+
+def test_a_sorted_set_is_not_written_before_the_upgrade_is_finalized():
+    core = core_that_knows(A)
+    write = Mutate(bytes(16), "", 0, "redis0", b"k", "put", value=b"\x90", content_type=REDIS_SORTED_SET)
+
+    core.step(put := call(write, 1_000), 0)
+    effects = core.step(Answered(A, replace(topology(question(2), A), level=FeatureLevel(2, 2))), 1)
+
+    assert effects == [Complete(put, Refused(put.id, level_required("a sorted set", 3)))]
 
 
 def test_a_request_is_sent_if_the_upgrade_was_finalized_after_the_last_topology():

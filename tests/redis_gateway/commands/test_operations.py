@@ -58,6 +58,7 @@ def test_ttl_rounds_to_the_nearest_second(left_ms, seconds):
         ("HSET k f 1", ["HSET k f 1", "HINCRBY k f 0"], ["HSETNX k f 1", "HDEL k other"]),
         ("SADD k a", [], ["SADD k a", "SREM k other"]),
         ("RPUSH k a", ["LTRIM k 0 -1"], ["LPOP k 0", "LREM k 0 other"]),
+        ("ZADD k 1 a", [], ["ZADD k 1 a", "ZINCRBY k 0 a", "ZREM k other", "ZPOPMIN k 0", "ZREMRANGEBYRANK k 1 2"]),
     ],
 )
 def test_some_commands_that_change_nothing_count_as_writes_for_watch(setup, writes, others):

@@ -122,12 +122,14 @@ async def test_closing_fails_a_running_script():
 PARENT = """
 import asyncio
 from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.redis_metrics import Metrics
+from zdynamo.redis.refusals import Refusals
 from zdynamo.redis.scripting.messages import Call
 from zdynamo.redis.scripting.process import LuaProcess
 from zdynamo.redis.scripting.source import parse_script
 
 async def main():
-    process = LuaProcess(ProcessLog("redis"), timeout_ms=200_000)
+    process = LuaProcess(log := ProcessLog("redis"), Refusals(log, Metrics()), timeout_ms=200_000)
     await process.run(None, [Call(parse_script(b"return 1"))], 0)
     print(process.pid, flush=True)
     await asyncio.Event().wait()

@@ -8,7 +8,7 @@ from lupa.lua51 import LuaRuntime
 from zdynamo.redis.commands import Entry
 from zdynamo.redis.replies import Error
 from zdynamo.redis.scripting.conversion import REPLY_DEPTH_MAX, REPLY_ELEMENTS_MAX, REPLY_TOO_LARGE
-from zdynamo.redis.scripting.messages import Call
+from zdynamo.redis.scripting.messages import Call, Restriction
 from zdynamo.redis.scripting.sandbox import MEMORY_BYTES_MAX, OUT_OF_MEMORY, UNDECLARED_KEY, run_script
 from zdynamo.redis.scripting.source import parse_script
 
@@ -20,8 +20,12 @@ ALLOWED = """ARGV KEYS _G _VERSION assert cjson error getmetatable ipairs math n
     rawset redis select setmetatable string table tonumber tostring type unpack xpcall"""
 
 
-def run(source, *values, state=BEFORE, keys=(b"key",)):
+def execute(source, *values, state=BEFORE, keys=(b"key",)):
     return run_script(Call(parse_script(source.encode()), keys, values, time_us=NOW_MS * 1000 + 7), state, NOW_MS)
+
+
+def run(source, *values, **options):
+    return execute(source, *values, **options)[:2]
 
 
 def reply(source, *values):
@@ -64,7 +68,7 @@ def test_no_python_object_is_reachable_from_the_globals_or_from_an_error():
 def test_a_script_can_neither_create_nor_be_bytecode():
     bytecode = LuaRuntime(encoding=None).eval("string.dump(function() return 1 end)")
 
-    _, refused = run_script(Call(parse_script(bytecode)), None, NOW_MS)
+    _, refused, _ = run_script(Call(parse_script(bytecode)), None, NOW_MS)
 
     assert refused.text.startswith(b"ERR Error compiling script")
     assert reply("return {type(string.dump), type(('').dump)}") == [b"nil", b"nil"]
@@ -112,7 +116,9 @@ def test_expiry_uses_the_time_of_the_batch_and_time_that_of_the_call():
         ("redis.pcall('GET', 'other') return 1", UNDECLARED_KEY),
         ("pcall(redis.call, 'MSET', KEYS[1], 1, 'other', 2) return 1", UNDECLARED_KEY),
         ("pcall(redis.call, 'keys', '*') return 1", "ERR the script wrote nothing, because KEYS uses all keys"),
-        ("redis.call('ZADD', KEYS[1], 1, 'a')", "ERR Unknown Redis command called from script"),
+        ("redis.call('XLEN', KEYS[1])", "ERR Unknown Redis command called from script: xlen"),
+        ("redis.call('RENAME', KEYS[1], KEYS[1])", "ERR This Redis command is not allowed from script: rename"),
+        ("cjson.encode_sparse_array(true)", "ERR the script wrote nothing, because cjson.encode_sparse_array is not"),
         ("redis.call('SELECT', 1)", "ERR This Redis command is not allowed from script"),
         ("return struct.pack('b', 1)", "ERR the script wrote nothing, because struct is not supported"),
         ("redis.setresp(3)", "ERR the script wrote nothing, because redis.setresp(3) is not supported"),
@@ -126,10 +132,28 @@ def test_expiry_uses_the_time_of_the_batch_and_time_that_of_the_call():
     ],
 )
 def test_a_script_that_meets_a_restriction_of_the_gateway_writes_nothing(source, error):
-    state, failure = run(WRITE + source)
+    state, failure, restrictions = execute(WRITE + source)
 
     assert state is BEFORE
     assert failure.text.startswith(error.encode())
+    assert len(restrictions) == 1
+
+
+def test_restrictions_are_reported_once_and_without_data_even_if_the_script_catches_them():
+    source = """
+        for i = 1, 3 do redis.pcall('XLEN', KEYS[1]) end
+        pcall(redis.setresp, 'secret')
+        redis.pcall('MULTI')
+        redis.pcall('INCR', KEYS[1])"""
+
+    assert execute(source)[2] == [
+        Restriction(b"xlen"),
+        Restriction(b"eval", b"ERR the script wrote nothing, because redis.setresp(nil) is not supported"),
+    ]
+
+
+def test_garbage_does_not_exhaust_the_memory_limit():
+    assert reply("local s = ARGV[1] for i = 1, 12 do s = s .. 'x' end return #s", bytes(4 * 2**20)) == 4 * 2**20 + 12
 
 
 def test_a_script_without_keys_can_use_no_key():
@@ -137,7 +161,7 @@ def test_a_script_without_keys_can_use_no_key():
 
 
 def test_a_script_can_test_for_an_unsupported_command():
-    assert run("if redis.pcall('ZCARD', KEYS[1]).err then " + WRITE + "end") == (Entry(b"after"), None)
+    assert run("if redis.pcall('XLEN', KEYS[1]).err then " + WRITE + "end") == (Entry(b"after"), None)
 
 
 def test_the_replies_of_commands_count_towards_the_memory_limit():

@@ -59,7 +59,7 @@ def test_a_keyless_command_has_the_expected_reply(client: RedisClient, line: str
         ("CONFIG SET save ''", "ERR unknown subcommand 'SET'. Try CONFIG HELP."),
         ("COMMAND", "ERR unknown command 'COMMAND', with args beginning with: "),
         ("client|id", "ERR unknown command 'client|id', with args beginning with: "),
-        ('Rename a "b\\r\\n+OK"', "ERR unknown command 'Rename', with args beginning with: 'a' 'b  +OK' "),
+        ('Copy a "b\\r\\n+OK"', "ERR unknown command 'Copy', with args beginning with: 'a' 'b  +OK' "),
     ],
 )
 def test_an_error_leaves_the_connection_unchanged(client: RedisClient, line: str, error: str) -> None:
@@ -115,6 +115,21 @@ def test_info_has_the_fields_that_clients_check(client: RedisClient, line: str) 
     assert {*expected.split(), f"zdynamo_version:{__version__}"} <= set(text.decode().split("\r\n"))
 
 
+def test_info_counts_the_connections_and_commands_of_the_process(gateway: RunningGateway, client: RedisClient) -> None:
+    def fields(text: bytes) -> dict[str, str]:
+        return dict(line.split(":") for line in text.decode().split("\r\n") if ":" in line)
+
+    before = fields(client.call("INFO"))
+    with gateway.connect() as other:
+        other.pipeline("GET a", "GET a", "XLEN a")
+    after = fields(client.call("INFO"))
+
+    counters = ("total_connections_received", "total_commands_processed", "zdynamo_refusals")
+    assert [int(after[name]) - int(before[name]) for name in counters] == [1, 3, 1]
+    assert (after["tcp_port"], after["run_id"], len(after["run_id"])) == (str(gateway.port), before["run_id"], 40)
+    assert 2**20 < int(after["used_memory"]) <= int(after["used_memory_peak"])
+
+
 def test_time_returns_seconds_and_microseconds(client: RedisClient) -> None:
     seconds, microseconds = map(int, client.call("TIME"))
 
@@ -124,9 +139,9 @@ def test_time_returns_seconds_and_microseconds(client: RedisClient) -> None:
 
 def test_an_unsupported_name_is_logged_once_and_without_arguments(cluster: InProcessCluster) -> None:
     with capture_logs() as logs, redis_gateway(cluster) as gateway, gateway.connect() as client:
-        client.pipeline("ZADD secret", "zadd secret", "CLIENT LIST secret", "secret=1")
+        client.pipeline("XADD secret", "xadd secret", "CLIENT LIST secret", "secret=1")
 
-    assert [each["command"] for each in logs if "command" in each] == ["zadd", "client|list", "(not a command name)"]
+    assert [each["command"] for each in logs if "command" in each] == ["xadd", "client|list", "(not a command name)"]
     assert "secret" not in str(logs)
 
 

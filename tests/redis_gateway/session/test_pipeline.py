@@ -9,7 +9,7 @@ from support.redis_gateway import TIMEOUT_MS, code_of, redis_cluster, replies_in
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
 from zdynamo.gateway.stall_guard import StallDetector
-from zdynamo.redis.replies import OK, QUEUED
+from zdynamo.redis.replies import OK, QUEUED, Error
 from zdynamo.redis.resp import REPLY_BYTES_MAX
 from zdynamo.redis.session.fanout import TOO_LARGE
 from zdynamo.redis.session.keyless import PONG
@@ -182,7 +182,7 @@ async def test_an_oversized_reply_becomes_an_error_that_reveals_a_write(cluster:
         peer.send(request("SET", "large", bytes(MIB)), mget, f"{mget} other", "MULTI", "INCR wrote", mget, "EXEC")
 
         *replies, block = await peer.replies()
-        assert replies == [OK, TOO_LARGE, TOO_LARGE, OK, QUEUED, QUEUED]
+        assert replies == [OK, *[Error(TOO_LARGE.text)] * 2, OK, QUEUED, QUEUED]
         assert code_of(block) == "UNKNOWN"
 
 

@@ -1,14 +1,14 @@
 """The state of a key, on which every data command operates."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import msgspec
-from msgspec import Struct
+from msgspec import Raw, Struct
 
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
-from zdynamo.redis.replies import CommandError, Reply
+from zdynamo.redis.replies import CommandError, Refusal, Reply
 
 COLLECTION_BYTES_MAX = 2**20  # Each change decodes and encodes the whole collection. Growth beyond this is refused.
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -87,7 +87,7 @@ def check_size(value: Value, before: State = None) -> None:
     size = _stored_size(value)
     limit = VALUE_BYTES_MAX if isinstance(value, bytes) else COLLECTION_BYTES_MAX
     if size > limit and (before is None or size > _stored_size(before.value)):
-        raise CommandError(
+        raise Refusal(
             f"ERR the {_TYPE_NAMES[type(value)].decode()} would have {size} bytes, but the limit is {limit}: "
             "split it across several keys"
         )
@@ -95,3 +95,38 @@ def check_size(value: Value, before: State = None) -> None:
 
 def _stored_size(value: Value) -> int:
     return len(value if isinstance(value, bytes) else msgspec.msgpack.encode(value))
+
+
+class _EncodedEntry(Struct, array_like=True):
+    value: Raw
+    type_name: bytes  # MessagePack does not distinguish lists, sets and sorted sets.
+    expires_ms: int
+    content_type: str
+    packed: bytes | None
+
+
+_ARRAY_TYPES: dict[bytes, Callable[[list[Any]], Value]] = {
+    b"list": tuple,
+    b"set": frozenset,
+    b"zset": lambda pairs: SortedSet(map(tuple, pairs)),
+}
+_encode = msgspec.msgpack.Encoder().encode
+_decode_entry = msgspec.msgpack.Decoder(_EncodedEntry | None).decode
+
+
+def encode_state(state: State) -> bytes:
+    """Encode a state to pass it to the Lua process or to another key. This is not the stored form."""
+    if state is None:
+        return _encode(None)
+    value = Raw(_encode(state.value))
+    return _encode(_EncodedEntry(value, type_name(state), state.expires_ms, state.content_type, state.packed))
+
+
+def decode_state(data: bytes) -> State:
+    entry: _EncodedEntry | None = _decode_entry(data)
+    if entry is None:
+        return None
+    value = msgspec.msgpack.decode(entry.value)
+    if isinstance(value, list):
+        value = _ARRAY_TYPES[entry.type_name](value)
+    return Entry(value, entry.expires_ms, entry.content_type, entry.packed)

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from zdynamo.protocol.linearizable import TIME_MS_MAX
 from zdynamo.redis.commands.entry import Arguments, Entry, Result, State
 from zdynamo.redis.commands.integers import INTEGER_MAX, INTEGER_MIN, parse_integer
+from zdynamo.redis.commands.moves import TAKE
 from zdynamo.redis.replies import CommandError
 
 EXPIRES_MS_MAX = TIME_MS_MAX - 1  # In the year 4199. Nodes store no later time, so a later expiry is reduced to this.
@@ -33,7 +34,8 @@ class TimeFormat(Struct, frozen=True):
 EX, PX = TimeFormat(1000, is_relative=True), TimeFormat(1, is_relative=True)
 EXAT, PXAT = TimeFormat(1000, is_relative=False), TimeFormat(1, is_relative=False)
 TIME_OPTIONS = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
-_TIMED_COMMANDS = {b"expire", b"pexpire", b"expireat", b"pexpireat", b"ttl", b"pttl", b"setex", b"psetex"}
+# TAKE waits for the time on behalf of the step after it, which discards a value that has expired.
+_TIMED_COMMANDS = {b"expire", b"pexpire", b"expireat", b"pexpireat", b"ttl", b"pttl", b"setex", b"psetex", TAKE}
 
 
 def uses_clock(arguments: Arguments) -> bool:

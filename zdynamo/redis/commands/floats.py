@@ -1,9 +1,11 @@
-"""The arithmetic of INCRBYFLOAT and HINCRBYFLOAT.
+"""Numbers in C's syntax: the scores of sorted sets, and the arithmetic of INCRBYFLOAT and HINCRBYFLOAT.
 
-Redis computes with C's `long double`. With Python's floats, 0.1 + 0.2 would be 0.30000000000000004 instead of 0.3. This
-module therefore rounds exact fractions as the 80-bit format of x86-64 does, and gives the same results on any machine.
+A score is a double, like Python's float. For the increments, Redis uses `long double`: 0.1 + 0.2 is 0.3 and not
+0.30000000000000004. This module therefore rounds exact fractions as the 80-bit format of x86-64 does, and gives the
+same results on any machine.
 """
 
+import math
 import re
 from decimal import Decimal
 from fractions import Fraction
@@ -23,6 +25,37 @@ _DECIMAL_EXPONENT_MAX = 10_100
 _INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 _DECIMAL = re.compile(rb"([+-]?)(?=\.?\d)(\d*+)\.?(\d*+)(?:e([+-]?\d+))?", re.IGNORECASE)
 _HEXADECIMAL = re.compile(rb"([+-]?)0x(?=\.?[\da-f])([\da-f]*+)\.?([\da-f]*+)(?:p([+-]?\d+))?", re.IGNORECASE)
+
+
+def parse_double(text: bytes) -> float:
+    """Parse a score. Raises: CommandError, also if the number is too large or too small for a double."""
+    if _INFINITY.fullmatch(text):
+        return float(text)
+    if match := _DECIMAL.fullmatch(text) or _HEXADECIMAL.fullmatch(text):
+        number = _nearest_double(match)
+        if math.isfinite(number) and (number or not (match[2] + match[3]).strip(b"0")):
+            return number
+    raise CommandError(NOT_A_FLOAT)
+
+
+def parse_double_leniently(text: bytes, error: str) -> float:
+    """Parse the bound of a range, as `strtod` does. Raise CommandError with the text `error`."""
+    text = text.partition(b"\0")[0]
+    if not text:
+        return 0.0
+    text = text.lstrip()
+    if _INFINITY.fullmatch(text):
+        return float(text)
+    if match := _DECIMAL.fullmatch(text) or _HEXADECIMAL.fullmatch(text):
+        return _nearest_double(match)
+    raise CommandError(error)
+
+
+def _nearest_double(match: re.Match[bytes]) -> float:
+    try:
+        return float(match[0]) if match.re is _DECIMAL else float.fromhex(match[0].decode())
+    except OverflowError:
+        return -math.inf if match[1] == b"-" else math.inf
 
 
 def parse_float(text: bytes, error: str = NOT_A_FLOAT) -> Fraction | None:

@@ -7,6 +7,7 @@ from zdynamo.redis.replies import CommandError
 
 INTEGER_MIN = -INTEGER_MAX - 1
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
+NOT_A_COUNT = "ERR value is out of range, must be positive"
 
 _DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
@@ -20,6 +21,13 @@ def parse_integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
     if not is_integer(text):
         raise CommandError(error)
     return int(text)
+
+
+def parse_count(text: bytes) -> int:
+    """Return the number of elements to pop, which may be zero. Raises: CommandError."""
+    if (count := parse_integer(text, NOT_A_COUNT)) < 0:
+        raise CommandError(NOT_A_COUNT)
+    return count
 
 
 def add_integers(number: int, increment: int) -> int:

@@ -1,10 +1,8 @@
 """The commands for lists. A negative index counts from the end."""
 
 from zdynamo.redis.commands.entry import Arguments, List, Result, State, collection_in, with_collection
-from zdynamo.redis.commands.integers import parse_integer
-from zdynamo.redis.replies import NULL_ARRAY, OK, CommandError, arity_error
-
-NOT_A_COUNT = "ERR value is out of range, must be positive"
+from zdynamo.redis.commands.integers import parse_count, parse_integer
+from zdynamo.redis.replies import NULL_ARRAY, OK, arity_error
 
 
 def _list_in(state: State) -> List:
@@ -33,9 +31,7 @@ def _pop(state: State, arguments: Arguments, *, from_end: bool) -> Result:
     if len(arguments) > 3:
         raise arity_error(arguments[0].lower().decode())
     has_count = len(arguments) == 3
-    count = parse_integer(arguments[2], NOT_A_COUNT) if has_count else 1
-    if count < 0:
-        raise CommandError(NOT_A_COUNT)
+    count = parse_count(arguments[2]) if has_count else 1
     items = _list_in(state)
     if not items:
         return state, NULL_ARRAY if has_count else None

@@ -5,13 +5,15 @@ from operator import itemgetter
 
 from msgspec import Struct
 
+from zdynamo.redis.commands import moves
 from zdynamo.redis.commands.entry import DELETED, Arguments, Result, State, check_size
 from zdynamo.redis.commands.table import COMMANDS, Command
-from zdynamo.redis.replies import CommandError, Error, Reply, check_arity
+from zdynamo.redis.replies import CommandError, Error, Refusal, Reply, check_arity
 
 EMPTY_KEY = "ERR the key is empty: use a key of at least one byte"
 
 _only_reply = itemgetter(0)
+_RUNS = {name: command.run for name, command in COMMANDS.items()} | moves.STEPS
 
 
 class Operation(Struct, frozen=True):
@@ -54,7 +56,7 @@ def plan(arguments: Arguments) -> Plan:
 
 def _operation(command: Command, arguments: Arguments) -> Operation:
     if not arguments[1]:
-        raise CommandError(EMPTY_KEY)
+        raise Refusal(EMPTY_KEY)
     return Operation(arguments[1], arguments, command.writes)
 
 
@@ -67,7 +69,7 @@ def apply(operation: Operation, state: State, now_ms: int) -> Result:
     arguments = operation.arguments
     before = _unless_expired(state, now_ms)
     try:
-        after, reply = COMMANDS[arguments[0].lower()].run(before, arguments, now_ms)
+        after, reply = _RUNS[arguments[0].lower()](before, arguments, now_ms)
         if after is before:
             return state, reply
         if after is not None and (before is None or after.value is not before.value):

@@ -1,4 +1,4 @@
-"""Redis's glob patterns, and the arguments of SCAN, HSCAN and SSCAN."""
+"""Redis's glob patterns, and the arguments of SCAN and its variants."""
 
 import re
 from functools import lru_cache
@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from zdynamo.redis.commands.entry import Arguments
 from zdynamo.redis.commands.integers import parse_integer
-from zdynamo.redis.replies import SYNTAX_ERROR, CommandError
+from zdynamo.redis.replies import SYNTAX_ERROR, CommandError, Refusal
 
 PATTERN_BYTES_MAX = 4096  # A longer pattern is refused, because matching takes time in proportion to its length.
 COMPILED_PATTERNS_MAX = 64  # The least recently used pattern is evicted.
@@ -70,7 +70,7 @@ def literal_prefix(pattern: bytes) -> bytes:
 
 def _tokens(pattern: bytes) -> list[re.Match[bytes]]:
     if len(pattern) > PATTERN_BYTES_MAX:
-        raise CommandError(f"ERR the pattern has {len(pattern)} bytes: use at most {PATTERN_BYTES_MAX}")
+        raise Refusal(f"ERR the pattern has {len(pattern)} bytes: use at most {PATTERN_BYTES_MAX}")
     return list(_TOKEN.finditer(pattern))
 
 

@@ -7,9 +7,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from zdynamo.redis.commands import expiry, hashes, lists, sets, strings
+from zdynamo.redis.commands import expiry, hashes, lists, sets, sorted_sets, strings
 from zdynamo.redis.commands.entry import Arguments, Result, State, type_name
 from zdynamo.redis.commands.expiry import EX, EXAT, PX, PXAT
+from zdynamo.redis.commands.ranges import Order
 from zdynamo.redis.replies import OK, Reply, Status
 
 
@@ -102,6 +103,29 @@ _TABLE = (
     Command("lrange", 4, lists.lrange),
     Command("ltrim", 4, lists.ltrim, writes=True),
     Command("lrem", 4, lists.lrem, writes=True),
+    Command("zadd", -4, sorted_sets.zadd, writes=True),
+    Command("zincrby", 4, sorted_sets.zincrby, writes=True),
+    Command("zrem", -3, sorted_sets.zrem, writes=True),
+    Command("zremrangebyrank", 4, partial(sorted_sets.zremrange, Order.RANK), writes=True),
+    Command("zremrangebyscore", 4, partial(sorted_sets.zremrange, Order.SCORE), writes=True),
+    Command("zremrangebylex", 4, partial(sorted_sets.zremrange, Order.LEX), writes=True),
+    Command("zpopmin", -2, sorted_sets.zpop, writes=True),
+    Command("zpopmax", -2, partial(sorted_sets.zpop, is_reversed=True), writes=True),
+    Command("zcard", 2, sorted_sets.zcard),
+    Command("zscore", 3, sorted_sets.zscore),
+    Command("zmscore", -3, sorted_sets.zmscore),
+    Command("zrank", 3, sorted_sets.zrank),
+    Command("zrevrank", 3, partial(sorted_sets.zrank, is_reversed=True)),
+    Command("zcount", 4, partial(sorted_sets.zcount, Order.SCORE)),
+    Command("zlexcount", 4, partial(sorted_sets.zcount, Order.LEX)),
+    Command("zrange", -4, partial(sorted_sets.zrange, None)),
+    Command("zrevrange", -4, partial(sorted_sets.zrange, Order.RANK, is_reversed=True)),
+    Command("zrangebyscore", -4, partial(sorted_sets.zrange, Order.SCORE)),
+    Command("zrevrangebyscore", -4, partial(sorted_sets.zrange, Order.SCORE, is_reversed=True)),
+    Command("zrangebylex", -4, partial(sorted_sets.zrange, Order.LEX)),
+    Command("zrevrangebylex", -4, partial(sorted_sets.zrange, Order.LEX, is_reversed=True)),
+    Command("zrandmember", -2, sorted_sets.zrandmember),
+    Command("zscan", -3, sorted_sets.zscan),
 )
 
 COMMANDS = {command.name.encode(): command for command in _TABLE}

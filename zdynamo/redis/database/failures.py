@@ -6,7 +6,7 @@ from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import NotAllowed, Overloaded, Refused, RequestError
 from zdynamo.protocol.client import DISK_FULL, NOT_LINEARIZABLE
-from zdynamo.redis.replies import CommandError
+from zdynamo.redis.replies import CommandError, Refusal
 from zdynamo.security.tokens import claimed_grant
 
 _NOT_LINEARIZABLE = re.compile(NOT_LINEARIZABLE.format(r"'([\w-]+)'"))
@@ -28,7 +28,7 @@ def read_failure_of(error: RequestError) -> CommandError:
         return CommandError(f"OOM {reason}")
     if match := _NOT_LINEARIZABLE.match(reason):
         return unusable_bucket(match[1])
-    return CommandError(f"{'ERR' if is_invalid(error) else 'TRYAGAIN'} {reason}")
+    return Refusal(f"ERR {reason}") if is_invalid(error) else CommandError(f"TRYAGAIN {reason}")
 
 
 def is_invalid(error: RequestError) -> bool:
@@ -49,7 +49,7 @@ def unknown(reason: str) -> CommandError:
 
 
 def unusable_bucket(bucket: str) -> CommandError:
-    return CommandError(
+    return Refusal(
         f"ERR bucket {bucket} is missing or not linearizable: run zdynamo bucket create {bucket} "
         "--consistency linearizable, or select another database if the name is in use"
     )

@@ -22,7 +22,7 @@ from zdynamo.redis.database.failures import (
     unusable_bucket,
 )
 from zdynamo.redis.database.requests import Target, state_in
-from zdynamo.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, check_arity
+from zdynamo.redis.replies import OK, SYNTAX_ERROR, CommandError, Refusal, Reply, check_arity
 from zdynamo.system import monotonic
 
 ARITIES = {b"scan": -2, b"keys": 2, b"dbsize": 1, b"flushdb": -1, b"flushall": -1}
@@ -153,4 +153,4 @@ class Keyspace:
 def check_size(found: Sized, remedy: str) -> None:
     """Raise CommandError if a reply would have too many keys."""
     if len(found) > REPLY_KEYS_MAX:
-        raise CommandError(f"ERR the reply would have more than {REPLY_KEYS_MAX} keys: {remedy}")
+        raise Refusal(f"ERR the reply would have more than {REPLY_KEYS_MAX} keys: {remedy}")

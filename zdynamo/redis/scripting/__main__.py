@@ -10,6 +10,7 @@ import signal
 import sys
 from collections.abc import Iterator
 
+from zdynamo.redis.commands.entry import decode_state, encode_state
 from zdynamo.redis.replies import Error
 from zdynamo.redis.scripting import messages
 from zdynamo.redis.scripting.messages import HEADER, Request, Response
@@ -41,17 +42,17 @@ def _requests() -> Iterator[Request]:
 
 
 def _responses(request: Request, cpu_limit_s: float) -> Iterator[bytes]:
-    state = messages.decode_state(request.state)
+    state = decode_state(request.state)
     for call in request.calls:
         before = state
         signal.setitimer(signal.ITIMER_PROF, cpu_limit_s)
         signal.alarm(STALL_S)
         is_overdue = monotonic.now_ms() > request.due_ms
-        state, reply = (state, OVERDUE) if is_overdue else run_script(call, state, request.now_ms)
+        state, reply, restrictions = (state, OVERDUE, []) if is_overdue else run_script(call, state, request.now_ms)
         signal.setitimer(signal.ITIMER_PROF, 0)
         signal.alarm(0)
-        written = None if state is before else messages.encode_state(state)
-        yield messages.frame(Response(messages.encode_reply(reply), written))
+        written = None if state is before else encode_state(state)
+        yield messages.frame(Response(messages.encode_reply(reply), written, restrictions))
 
 
 if __name__ == "__main__":

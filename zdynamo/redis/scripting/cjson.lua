@@ -1,7 +1,7 @@
 -- cjson.encode, cjson.decode and cjson.null, with the default settings and the error messages of Redis.
 -- No function here ends with a tail call that can fail, because `raise` would not find the script's line.
 
-local raise = ...
+local raise, unsupported = ...
 local byte, char, find, format, gsub = string.byte, string.char, string.find, string.format, string.gsub
 local lower, match, sub = string.lower, string.match, string.sub
 local concat, floor, huge = table.concat, math.floor, math.huge
@@ -239,6 +239,23 @@ function cjson.decode(...)
     raise("JSON parser does not support UTF-16 or UTF-32")
   end
   return (decode(text))
+end
+
+-- This setting affects only how Redis reuses memory.
+local keeps_buffer = true
+
+function cjson.encode_keep_buffer(setting)
+  if setting ~= nil then
+    keeps_buffer = setting and setting ~= "off"
+  end
+  return keeps_buffer
+end
+
+for _, name in ipairs({
+  "decode_invalid_numbers", "decode_max_depth", "encode_invalid_numbers", "encode_max_depth", "encode_number_precision",
+  "encode_sparse_array", "new",
+}) do
+  cjson[name] = function() unsupported("cjson." .. name) end
 end
 
 return cjson

@@ -7,7 +7,17 @@ from typing import Any
 from lupa.lua51 import lua_type
 
 from zdynamo.redis.commands.integers import INTEGER_MIN
-from zdynamo.redis.replies import CommandError, Error, NullArray, Reply, SetReply, Status, Verbatim
+from zdynamo.redis.replies import (
+    Error,
+    NullArray,
+    Refusal,
+    Reply,
+    Scored,
+    SetReply,
+    Status,
+    Verbatim,
+    double_text,
+)
 
 # A small script can return a table that contains itself, or one long string many times. A larger reply is an error.
 REPLY_DEPTH_MAX = 100
@@ -26,6 +36,10 @@ def lua_form(reply: Reply) -> object:
             return reply
         case int():
             return float(reply)
+        case float():
+            return double_text(reply)
+        case Scored(pairs):
+            return [part for member, score in pairs for part in (member, double_text(score))]
         case None | NullArray():
             return False
         case Status(text):
@@ -62,7 +76,7 @@ class ReplyBuilder:
         """Return the reply for a Lua value. Raises: CommandError if it exceeds a limit."""
         self._elements += 1
         if depth > REPLY_DEPTH_MAX or self._elements > REPLY_ELEMENTS_MAX:
-            raise CommandError(REPLY_TOO_LARGE)
+            raise Refusal(REPLY_TOO_LARGE)
         if isinstance(value, bytes):
             return self._counted(value)
         if isinstance(value, bool):
@@ -77,7 +91,7 @@ class ReplyBuilder:
         if (text := self._text_in(table, b"ok")) is not None:
             return Status(_before_zero(text))
         if type(number := self._rawget(table, b"double")) in (int, float):
-            return b"%.17g" % number
+            return double_text(number)
         if (text := self._text_in(table, b"big_number")) is not None:
             return text
         if lua_type(inner := self._rawget(table, b"verbatim_string")) == "table":
@@ -93,7 +107,7 @@ class ReplyBuilder:
 
     def _name_of(self, value: Any) -> Any:
         if type(value) not in (bytes, int):
-            raise CommandError("ERR the script wrote nothing, because a key of its reply is not a string or an integer")
+            raise Refusal("ERR the script wrote nothing, because a key of its reply is not a string or an integer")
         return self.reply_of(value)
 
     def _text_in(self, table: Any, name: bytes) -> bytes | None:
@@ -103,5 +117,5 @@ class ReplyBuilder:
     def _counted(self, text: bytes) -> bytes:
         self._bytes += len(text)
         if self._bytes > REPLY_BYTES_MAX:
-            raise CommandError(REPLY_TOO_LARGE)
+            raise Refusal(REPLY_TOO_LARGE)
         return text

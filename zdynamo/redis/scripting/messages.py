@@ -4,10 +4,10 @@ import struct
 from typing import Any
 
 import msgspec
-from msgspec import Raw, Struct
+from msgspec import Struct
 from msgspec.msgpack import Ext
 
-from zdynamo.redis.commands import Arguments, Entry, State
+from zdynamo.redis.commands import Arguments
 from zdynamo.redis.replies import Error, Reply, SetReply, Status, Verbatim
 from zdynamo.redis.scripting.source import Script
 
@@ -32,10 +32,17 @@ class Call(Struct, frozen=True, array_like=True):
 class Request(Struct, frozen=True, array_like=True):
     """Calls to apply in order to the state of one key. The Lua process sends a `Response` after each call."""
 
-    state: bytes
+    state: bytes  # The result of `encode_state`.
     calls: list[Call]
     now_ms: int  # The Unix time from which TTLs count.
     due_ms: int  # Monotonic time. The gateway no longer waits after this, so no call starts later.
+
+
+class Restriction(Struct, frozen=True, array_like=True):
+    """A difference from Redis that a script met, whether or not the script caught the error."""
+
+    command: bytes  # In lower case.
+    error: bytes = b""  # Contains no key or value. Empty if the gateway lacks the command.
 
 
 class Response(Struct, frozen=True, array_like=True):
@@ -43,41 +50,16 @@ class Response(Struct, frozen=True, array_like=True):
 
     reply: bytes
     state: bytes | None = None  # None if the call wrote nothing.
-
-
-class _Entry(Struct, array_like=True):
-    value: Raw
-    is_set: bool  # MessagePack does not distinguish a set from a list.
-    expires_ms: int
-    content_type: str
-    packed: bytes | None
+    restrictions: list[Restriction] = []
 
 
 decode_request = msgspec.msgpack.Decoder(Request).decode
 decode_response = msgspec.msgpack.Decoder(Response).decode
-_decode_entry = msgspec.msgpack.Decoder(_Entry | None).decode
 
 
 def frame(message: Request | Response) -> bytes:
     body = _encode(message)
     return HEADER.pack(len(body)) + body
-
-
-def encode_state(state: State) -> bytes:
-    if state is None:
-        return _encode(None)
-    is_set = isinstance(state.value, frozenset)
-    return _encode(_Entry(Raw(_encode(state.value)), is_set, state.expires_ms, state.content_type, state.packed))
-
-
-def decode_state(data: bytes) -> State:
-    entry: _Entry | None = _decode_entry(data)
-    if entry is None:
-        return None
-    value = msgspec.msgpack.decode(entry.value)
-    if isinstance(value, list):
-        value = frozenset(value) if entry.is_set else tuple(value)
-    return Entry(value, entry.expires_ms, entry.content_type, entry.packed)
 
 
 def encode_reply(reply: Reply) -> bytes:

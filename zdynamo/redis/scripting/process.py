@@ -12,9 +12,11 @@ from msgspec import Struct
 
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.redis.commands import State
+from zdynamo.redis.commands.entry import decode_state, encode_state
+from zdynamo.redis.refusals import Refusals
 from zdynamo.redis.replies import CommandError, Error, Reply
 from zdynamo.redis.scripting import messages
-from zdynamo.redis.scripting.messages import HEADER, Call, Request, Response
+from zdynamo.redis.scripting.messages import HEADER, Call, Request, Response, Restriction
 from zdynamo.system import monotonic
 from zdynamo.system.processes import command, signal_name
 
@@ -37,9 +39,12 @@ class _Job(Struct):
 class LuaProcess:
     """Runs scripts one at a time, in the order of their submission. Use an instance from one event loop."""
 
-    def __init__(self, log: ProcessLog, *, timeout_ms: int, cpu_limit_s: float = CPU_LIMIT_S) -> None:
+    def __init__(
+        self, log: ProcessLog, refusals: Refusals, *, timeout_ms: int, cpu_limit_s: float = CPU_LIMIT_S
+    ) -> None:
         self.pid: int | None = None  # None while no process is running.
         self._log = log
+        self._refusals = refusals
         self._timeout_ms = timeout_ms
         self._cpu_limit_s = cpu_limit_s
         self._jobs: deque[_Job] = deque()
@@ -58,13 +63,15 @@ class LuaProcess:
             CommandError: No process can be started.
         """
         due_ms = monotonic.now_ms() + self._timeout_ms
-        initial = current = messages.encode_state(state)
+        initial = current = encode_state(state)
         replies: list[Reply] = []
         while remaining := calls[len(replies) :]:
             for response in await self._submit(Request(current, remaining, now_ms, due_ms)):
                 replies.append(messages.decode_reply(response.reply))
                 current = response.state or current
-        return state if current is initial else messages.decode_state(current), replies
+                for restriction in response.restrictions:
+                    self._report(restriction)
+        return state if current is initial else decode_state(current), replies
 
     async def close(self) -> None:
         """End the process. Pending and later calls fail."""
@@ -73,6 +80,12 @@ class LuaProcess:
             self._task.cancel()
             await asyncio.wait([self._task])
         self._fail_all(CLOSED)
+
+    def _report(self, restriction: Restriction) -> None:
+        if restriction.error:
+            self._refusals.report(restriction.command, restriction.error)
+        else:
+            self._refusals.report_unsupported(restriction.command)
 
     async def _submit(self, request: Request) -> list[Response]:
         await self._slots.acquire()
@@ -188,4 +201,5 @@ async def _open_channel(
 
 
 def _failure(reason: str) -> Response:
-    return Response(messages.encode_reply(Error(f"ERR the script wrote nothing, because {reason}".encode())))
+    text = f"ERR the script wrote nothing, because {reason}".encode()
+    return Response(messages.encode_reply(Error(text)), None, [Restriction(b"eval", text)])

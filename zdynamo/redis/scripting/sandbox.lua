@@ -1,7 +1,7 @@
 -- The environment of a script. Each script has its own runtime, so changes to the libraries affect no other script.
 -- The Python callbacks are reachable only as upvalues, which a script cannot read without the debug library.
 
-local cjson_bytecode, on_command, on_sha1hex, limit_memory, memory_bytes_max = ...
+local cjson_bytecode, on_command, on_unsupported, on_sha1hex, limit_memory, memory_bytes_max = ...
 local format, getinfo, match = string.format, debug.getinfo, string.match
 
 local ARGUMENT_ERROR = "ERR Lua redis lib command arguments must be strings or integers"
@@ -11,6 +11,11 @@ local ONLY_IN_REDIS = {
   bit = true, cmsgpack = true, collectgarbage = true, coroutine = true, gcinfo = true, load = true, loadstring = true,
   struct = true,
 }
+
+-- Lua 5.1 does not collect garbage when an allocation fails, and its incremental steps ignore the size of allocations.
+-- With these settings, it runs a whole cycle whenever the memory in use has grown by half.
+collectgarbage("setstepmul", 0)
+collectgarbage("setpause", 150)
 
 -- A tail call such as `return redis.call(...)` removes the script's frame, so errors report this line instead.
 local library_line = 1
@@ -41,13 +46,6 @@ local function check(condition, message)
   end
 end
 
-local used_unsupported = false
-
-local function unsupported(feature)
-  used_unsupported = true
-  error({ err = "ERR the script wrote nothing, because " .. feature .. " is not supported" })
-end
-
 local function error_text(value)
   local text = type(value) == "table" and rawget(value, "err")
   return type(text) == "string" and text
@@ -64,6 +62,13 @@ local function call_python(callback, ...)
   limit_memory(memory_bytes_max)
   check(succeeded and value ~= nil, "the gateway stopped the script")
   return value
+end
+
+-- The error is logged, so the name of the feature must contain no string from the script.
+local function unsupported(feature)
+  local text = "ERR the script wrote nothing, because " .. feature .. " is not supported"
+  call_python(on_unsupported, text)
+  error({ err = text })
 end
 
 local function command(...)
@@ -137,14 +142,18 @@ end
 
 function redis.set_repl(flags)
   if tonumber(flags) ~= 3 then
-    unsupported("redis.set_repl(" .. tostring(flags) .. ")")
+    unsupported("redis.set_repl(" .. tostring(tonumber(flags)) .. ")")
   end
 end
 
 function redis.setresp(version)
   if tonumber(version) ~= 2 then
-    unsupported("redis.setresp(" .. tostring(version) .. ")")
+    unsupported("redis.setresp(" .. tostring(tonumber(version)) .. ")")
   end
+end
+
+for _, name in ipairs({ "acl_check_cmd", "breakpoint", "debug" }) do
+  redis[name] = function() unsupported("redis." .. name) end
 end
 
 -- As in Redis, pcall returns the text of a command's error instead of its table.
@@ -173,7 +182,7 @@ setmetatable(globals, {
     if name == "redis" then
       return redis
     elseif name == "cjson" then
-      cjson = cjson or assert(loadstring(cjson_bytecode))(raise)
+      cjson = cjson or assert(loadstring(cjson_bytecode))(raise, unsupported)
       return cjson
     elseif ONLY_IN_REDIS[name] then
       unsupported(name)
@@ -217,7 +226,7 @@ local function run(body, keys, values, only_compiles)
     return "out of memory", nil, 0
   end
   local text = error_text(value) or "ERR " .. describe(value)
-  return used_unsupported and "unsupported" or "failed", text, line or library_line
+  return "failed", text, line or library_line
 end
 
 return run, rawget

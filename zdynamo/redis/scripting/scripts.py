@@ -16,7 +16,8 @@ from zdynamo.redis.database.batches import apply_in_turns
 from zdynamo.redis.database.buckets import META_BUCKET, bucket_of
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.failures import check_write_right
-from zdynamo.redis.replies import OK, CommandError, Error, Reply
+from zdynamo.redis.refusals import Refusals
+from zdynamo.redis.replies import OK, CommandError, Error, Refusal, Reply
 from zdynamo.redis.scripting.messages import Call
 from zdynamo.redis.scripting.process import LuaProcess
 from zdynamo.redis.scripting.source import Script, parse_script, sha_of
@@ -40,13 +41,15 @@ class ScriptOperation(Operation, frozen=True):
 class Scripts:
     """The script commands of one gateway process. Methods raise CommandError, and expect a request of a valid arity."""
 
-    def __init__(self, client: LoopClient, settings: RedisSettings, log: ProcessLog, clock: ClusterClock) -> None:
+    def __init__(
+        self, client: LoopClient, settings: RedisSettings, log: ProcessLog, clock: ClusterClock, refusals: Refusals
+    ) -> None:
         """Create the commands without starting a process."""
         self._client = client
         self._settings = settings
         self._clock = clock
         self._store = ScriptStore(client, settings.timeout_ms)
-        self._process = LuaProcess(log, timeout_ms=settings.timeout_ms)
+        self._process = LuaProcess(log, refusals, timeout_ms=settings.timeout_ms)
 
     def plan_cached(self, token: bytes, number: int, arguments: Arguments) -> Plan | None:
         """Plan EVAL or EVALSHA without I/O. Return None if the script is not cached or has no key."""
@@ -105,7 +108,7 @@ class Scripts:
 
     def _check_enabled(self) -> None:
         if not self._settings.scripts:
-            raise CommandError(DISABLED)
+            raise Refusal(DISABLED)
 
     def _parse(self, token: bytes, number: int, arguments: Arguments) -> tuple[bytes, Arguments]:
         """Check EVAL or EVALSHA, and return the SHA-1 of the script and its keys."""
@@ -121,9 +124,9 @@ class Scripts:
             raise CommandError("ERR Number of keys can't be negative")
         keys = arguments[3 : 3 + key_count]
         if len(set(keys)) > 1:
-            raise CommandError(SEVERAL_KEYS)
+            raise Refusal(SEVERAL_KEYS)
         if b"" in keys:
-            raise CommandError(EMPTY_KEY)
+            raise Refusal(EMPTY_KEY)
         return arguments[1].lower() if is_evalsha else sha_of(arguments[1]), keys
 
     async def _compile(self, source: bytes) -> Script:

@@ -4,7 +4,7 @@ from hashlib import sha1
 
 from msgspec import Struct
 
-from zdynamo.redis.replies import CommandError
+from zdynamo.redis.replies import CommandError, Refusal
 from zdynamo.redis.resp import ProtocolError, split_inline
 
 SOURCE_BYTES_MAX = 64 * 2**10  # A longer script is refused.
@@ -27,9 +27,7 @@ def sha_of(data: bytes) -> bytes:
 def parse_script(source: bytes) -> Script:
     """Return the script with this source. Raises: CommandError if it is too long or its shebang is invalid."""
     if len(source) > SOURCE_BYTES_MAX:
-        raise CommandError(
-            f"ERR the script has {len(source)} bytes, but the limit is {SOURCE_BYTES_MAX}: pass data in ARGV"
-        )
+        raise Refusal(f"ERR the script has {len(source)} bytes, but the limit is {SOURCE_BYTES_MAX}: pass data in ARGV")
     if not source.startswith(b"#!"):
         return Script(sha_of(source), source)
     shebang, line_break, rest = source.partition(b"\n")

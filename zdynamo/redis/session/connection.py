@@ -53,6 +53,7 @@ class Connection(asyncio.Protocol):
             self.transport.close()
             return
         self._connections.add(self)
+        self._gateway.connections_received += 1
         self._gateway.metrics.connections = len(self._connections)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 
 from zdynamo.redis.commands import Operation, Plan
 from zdynamo.redis.database.requests import Condition
-from zdynamo.redis.replies import NULL_ARRAY, CommandError, Error, Reply
+from zdynamo.redis.replies import NULL_ARRAY, CommandError, Error, Refusal, Reply
 from zdynamo.redis.resp import REPLY_BYTES_MAX, ReplyTooLarge, encode
 from zdynamo.redis.session.state import Session
 
-TOO_LARGE = Error(b"ERR the reply exceeds %d bytes: read less data per command" % REPLY_BYTES_MAX)
+TOO_LARGE = Error(b"ERR the reply exceeds %d bytes: read less data per command" % REPLY_BYTES_MAX, is_refusal=True)
 
 Group = list[int]  # The positions in a plan of the operations on one key.
 
@@ -17,7 +17,9 @@ Group = list[int]  # The positions in a plan of the operations on one key.
 def as_unknown(error: Error) -> Error:
     """Return the error for a command that failed like this, but may have written."""
     code, _, reason = error.text.partition(b" ")
-    return error if code == b"UNKNOWN" else Error(b"UNKNOWN the command may be partly or fully applied; " + reason)
+    if code == b"UNKNOWN":
+        return error
+    return Error(b"UNKNOWN the command may be partly or fully applied; " + reason, error.is_refusal)
 
 
 class Fanout:
@@ -117,4 +119,4 @@ def _check_key_sizes(session: Session, operations: Sequence[Operation]) -> None:
     topology = session.gateway.client.topology_known
     size = max(len(operation.key) for operation in operations)
     if topology and topology.limits and size > topology.limits.key_bytes_max:
-        raise CommandError(f"ERR the key has {size} bytes: use 1 to {topology.limits.key_bytes_max}")
+        raise Refusal(f"ERR the key has {size} bytes: use 1 to {topology.limits.key_bytes_max}")

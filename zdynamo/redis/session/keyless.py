@@ -1,26 +1,22 @@
 """The commands that describe the gateway or configure a connection."""
 
-import os
 import re
-import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from zdynamo import __version__
 from zdynamo.errors import NotAllowed, RequestError
 from zdynamo.redis.commands import Arguments
 from zdynamo.redis.commands.integers import parse_integer
 from zdynamo.redis.commands.patterns import matches
 from zdynamo.redis.database.buckets import DATABASES
 from zdynamo.redis.database.failures import failure_of
-from zdynamo.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, Status, Verbatim, arity_error, time_reply
-from zdynamo.redis.session.state import Gateway, Session
+from zdynamo.redis.replies import OK, PONG, SYNTAX_ERROR, CommandError, Refusal, Reply, Status, arity_error, time_reply
+from zdynamo.redis.session.state import Session
 from zdynamo.security.tokens import credentials_of
 
 REDIS_VERSION = "7.0.15"
 NAME_BYTES_MAX = 1_024  # A longer client name is refused.
 PATTERNS_MAX = 100  # CONFIG GET with more patterns is refused.
-PONG = Status(b"PONG")
 NOT_AUTHENTICATED = "NOAUTH Authentication required."
 CONFIGURATION = {
     b"save": b"",
@@ -28,7 +24,6 @@ CONFIGURATION = {
     b"databases": b"%d" % DATABASES,
     b"maxmemory-policy": b"noeviction",
 }
-ALL_SECTIONS = {b"all", b"default", b"everything"}
 
 _is_printable = re.compile(rb"[!-~]*").fullmatch
 
@@ -153,7 +148,7 @@ def client_setname(session: Session, arguments: Arguments) -> Reply:
 
 def _checked_name(name: bytes) -> bytes:
     if len(name) > NAME_BYTES_MAX:
-        raise CommandError(f"ERR the client name has {len(name)} bytes: use at most {NAME_BYTES_MAX}")
+        raise Refusal(f"ERR the client name has {len(name)} bytes: use at most {NAME_BYTES_MAX}")
     if not _is_printable(name):
         raise CommandError("ERR Client names cannot contain spaces, newlines or special characters.")
     return name
@@ -177,43 +172,13 @@ def config_get(session: Session, arguments: Arguments) -> Reply:
     """Return the matching parameters. As in Redis, a name without wildcards keeps the client's spelling."""
     patterns = arguments[2:]
     if len(patterns) > PATTERNS_MAX:
-        raise CommandError(f"ERR CONFIG GET has {len(patterns)} patterns: use at most {PATTERNS_MAX}")
+        raise Refusal(f"ERR CONFIG GET has {len(patterns)} patterns: use at most {PATTERNS_MAX}")
     spellings: dict[bytes, bytes] = {}
     for pattern in patterns:
         for name in CONFIGURATION:
             if matches(pattern.lower(), name):
                 spellings.setdefault(name, pattern if pattern.lower() == name else name)
     return {spelling: CONFIGURATION[name] for name, spelling in spellings.items()}
-
-
-def info(session: Session, arguments: Arguments) -> Reply:
-    wanted = {word.lower() for word in arguments[1:]} or ALL_SECTIONS
-    sections = [
-        f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
-        for title, fields in _info_sections(session.gateway).items()
-        if title.lower().encode() in wanted or wanted & ALL_SECTIONS
-    ]
-    return Verbatim("\r\n".join(sections).encode())
-
-
-def _info_sections(gateway: Gateway) -> dict[str, dict[str, object]]:
-    uptime_s = int(time.monotonic() - gateway.started_at_s)
-    return {
-        "Server": {
-            "redis_version": REDIS_VERSION,
-            "zdynamo_version": __version__,
-            "redis_mode": "standalone",
-            "arch_bits": 64,
-            "process_id": os.getpid(),
-            "uptime_in_seconds": uptime_s,
-            "uptime_in_days": uptime_s // 86_400,
-        },
-        "Clients": {"connected_clients": gateway.metrics.connections, "maxclients": gateway.connections_max},
-        "Memory": {"maxmemory": 0, "maxmemory_policy": CONFIGURATION[b"maxmemory-policy"].decode()},
-        "Persistence": {"loading": 0},
-        "Replication": {"role": "master", "connected_slaves": 0, "zdynamo_isolated": gateway.metrics.isolated},
-        "Cluster": {"cluster_enabled": 0},
-    }
 
 
 def help_listing(*usages: bytes) -> Callable[[Session, Arguments], Reply]:

@@ -12,13 +12,13 @@ from typing import Any
 
 from zdynamo.gateway.redis_metrics import UNSUPPORTED, outcome_of
 from zdynamo.redis.commands import Arguments, Plan, plan
-from zdynamo.redis.replies import OK, CommandError, Error, Reply, check_arity
+from zdynamo.redis.replies import OK, CommandError, Error, Refusal, Reply, check_arity
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
 from zdynamo.redis.session import transactions
 from zdynamo.redis.session.buffers import SMALL_BYTES_MAX
 from zdynamo.redis.session.fanout import TOO_LARGE, Fanout, Group, as_unknown
 from zdynamo.redis.session.keyless import NOT_AUTHENTICATED
-from zdynamo.redis.session.state import Gateway, Session
+from zdynamo.redis.session.state import STRICT, Gateway, Session
 from zdynamo.redis.session.steps import Barrier, Conditional, Hangup, Step
 from zdynamo.redis.session.table import Kind, Row, find_row, report_unsupported
 
@@ -300,6 +300,8 @@ class Pipeline:
             self._sending = None
         if job.name:
             self._gateway.metrics.command(job.name, outcome_of(reply.text) if isinstance(reply, Error) else "ok")
+        if type(reply) is Error and reply.is_refusal:
+            self._gateway.refusals.report(job.name, reply.text)
         if job.name == b"watch" and self.session.has_failed_watch:
             if isinstance(reply, Error):
                 self._unwatched_until = self.parser.received_bytes
@@ -339,7 +341,7 @@ def _dispatch(session: Session, arguments: Arguments) -> tuple[bytes, Step]:
 def _step_of(session: Session, row: Row, arguments: Arguments) -> Step:
     if row.kind is Kind.DATA:
         if row.name == b"mset" and session.gateway.settings.strict and len(set(arguments[1:-1:2])) > 1:
-            raise CommandError(transactions.STRICT.format("MSET"))
+            raise Refusal(STRICT.format("MSET"))
         return plan(arguments)
     if row.kind is Kind.CONTROL:
         return CONTROLS[row.name](session, arguments)

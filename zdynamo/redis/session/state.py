@@ -1,6 +1,7 @@
 """The state of one client, and the state that all clients of a process share."""
 
 import itertools
+import secrets
 import time
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -17,11 +18,13 @@ from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.executor import Database
 from zdynamo.redis.database.requests import Condition
 from zdynamo.redis.isolation import IsolationMonitor
+from zdynamo.redis.refusals import Refusals
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES
 from zdynamo.redis.scripting.scripts import Scripts
 from zdynamo.redis.session.buffers import BufferBudget
 
 CONNECTIONS_MAX = 10_000  # A further connection gets an error and is closed.
+STRICT = "CROSSSLOT redis.strict forbids {} with several keys, which is not atomic: use one key at a time"
 
 
 class Gateway:
@@ -32,9 +35,10 @@ class Gateway:
         self.settings = settings
         self.metrics = metrics
         self.log = log
+        self.refusals = Refusals(log, metrics)
         self.tokens = TokenVerifier(client)
         self.clock = ClusterClock(client, settings.timeout_ms)
-        self.scripts = Scripts(client, settings, log, self.clock)
+        self.scripts = Scripts(client, settings, log, self.clock, self.refusals)
         self.database = Database(
             client, self.clock, timeout_ms=settings.timeout_ms, metrics=metrics, run_batch=self.scripts.run_batch
         )
@@ -44,7 +48,10 @@ class Gateway:
         self.connections_max = limit_connections(CONNECTIONS_MAX)
         self.client_ids = itertools.count(1)
         self.started_at_s = time.monotonic()
-        self.unsupported_logged_at_s: dict[bytes, float] = {}
+        self.run_id = secrets.token_hex(20)
+        self.port = 0  # Known once the server runs.
+        self.connections_received = 0
+        self.commands_before_start = metrics.commands_total()  # The metrics outlive a process that crashed.
         self.has_logged_multi_key_block = False
 
     async def close(self) -> None:

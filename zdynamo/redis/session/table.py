@@ -1,7 +1,5 @@
 """The table of supported commands, with the rules that apply before each one runs."""
 
-import re
-import time
 from collections.abc import Callable, Coroutine
 from enum import Enum, auto
 from typing import Any
@@ -12,16 +10,13 @@ from zdynamo.redis.commands import COMMANDS, Arguments
 from zdynamo.redis.database.keyspace import ARITIES
 from zdynamo.redis.replies import OK, CommandError, Reply
 from zdynamo.redis.session import keyless
+from zdynamo.redis.session.info import info
+from zdynamo.redis.session.rename import rename
 from zdynamo.redis.session.state import Gateway, Session
 
 QUOTED_BYTES_MAX = 128  # An error quotes this much of an unknown command's name, and of its arguments.
-LOG_REPEAT_S = 600  # An unsupported name is logged at most this often, because some clients send one at each connect.
-LOGGED_NAMES_MAX = 256  # The table of logged names is cleared when it has this many.
-NOT_LOGGED = {b"client|maint_notifications"}  # redis-py sends this command at each connect, and ignores the error.
 
 Handler = Callable[[Session, Arguments], "Reply | Coroutine[Any, Any, Reply]"]
-
-_looks_like_a_command = re.compile(rb"[a-z._|-]{1,32}").fullmatch
 
 
 class Kind(Enum):
@@ -62,6 +57,7 @@ ROWS = (
         Row(name, arity, handler=_keyspace, writes=name.startswith(b"flush"), is_allowed_in_block=False)
         for name, arity in ARITIES.items()
     ),
+    *(Row(name, 3, handler=rename, writes=True, is_allowed_in_block=False) for name in (b"rename", b"renamenx")),
     Row(b"eval", -3, Kind.SCRIPT),
     Row(b"evalsha", -3, Kind.SCRIPT),
     Row(b"script|load", 3, handler=_script),
@@ -80,7 +76,7 @@ ROWS = (
     Row(b"ping", -1, handler=keyless.ping, needs_authentication=False),
     Row(b"echo", 2, handler=keyless.echo),
     Row(b"time", 1, handler=keyless.current_time),
-    Row(b"info", -1, handler=keyless.info),
+    Row(b"info", -1, handler=info),
     Row(b"client|id", 2, handler=keyless.client_id),
     Row(b"client|getname", 2, handler=keyless.client_getname),
     Row(b"client|setname", 3, handler=keyless.client_setname),
@@ -110,25 +106,12 @@ def report_unsupported(gateway: Gateway, arguments: Arguments) -> CommandError:
     name = arguments[0][:QUOTED_BYTES_MAX]
     if len(arguments) > 1 and name.lower() + b"|help" in _SUBCOMMANDS:
         subcommand = arguments[1][:QUOTED_BYTES_MAX]
-        _log_unsupported(gateway, (name + b"|" + subcommand).lower())
+        gateway.refusals.report_unsupported((name + b"|" + subcommand).lower())
         return CommandError(b"ERR unknown subcommand '%b'. Try %b HELP." % (subcommand, name.upper()))
-    _log_unsupported(gateway, name.lower())
+    gateway.refusals.report_unsupported(name.lower())
     quoted = b""
     for argument in arguments[1:]:
         if len(quoted) >= QUOTED_BYTES_MAX:
             break
         quoted += b"'%b' " % argument[: QUOTED_BYTES_MAX - len(quoted)]
     return CommandError(b"ERR unknown command '%b', with args beginning with: %b" % (name, quoted))
-
-
-def _log_unsupported(gateway: Gateway, name: bytes) -> None:
-    if name in NOT_LOGGED:
-        return
-    if not _looks_like_a_command(name):  # The text may be a value or a password that a client sent by mistake.
-        name = b"(not a command name)"
-    logged_at_s, now_s = gateway.unsupported_logged_at_s, time.monotonic()
-    if name not in logged_at_s or now_s - logged_at_s[name] >= LOG_REPEAT_S:
-        if len(logged_at_s) >= LOGGED_NAMES_MAX:
-            logged_at_s.clear()
-        logged_at_s[name] = now_s
-        gateway.log.note("warning", "redis.unsupported_command", {"command": name.decode()})

@@ -9,10 +9,10 @@ from typing import Any
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
 from zdynamo.redis.commands.operations import EMPTY_KEY
 from zdynamo.redis.database.requests import Condition
-from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, CommandError, Error, Reply
+from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, CommandError, Error, Refusal, Reply
 from zdynamo.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
 from zdynamo.redis.scripting.scripts import ScriptOperation, time_plan
-from zdynamo.redis.session.state import Block, Gateway, Session, Watch
+from zdynamo.redis.session.state import STRICT, Block, Gateway, Session, Watch
 from zdynamo.redis.session.steps import Barrier, Conditional, Step
 from zdynamo.redis.session.table import Kind, Row, find_row
 from zdynamo.system import monotonic
@@ -21,7 +21,6 @@ from zdynamo.system import monotonic
 ABSENT_WATCH_MS = 50_000
 RENEW_AFTER_MS = 25_000
 UNWATCHED = Error(b"EXECABORT Transaction discarded because the preceding WATCH failed.")
-STRICT = "CROSSSLOT redis.strict forbids {} with several keys, which is not atomic: use one key at a time"
 
 
 def multi(session: Session, arguments: Arguments) -> Step:
@@ -56,9 +55,9 @@ async def _watch(session: Session, keys: set[bytes]) -> Reply:
 async def _begin_watch(session: Session, keys: set[bytes]) -> Watch:
     key, number, watched = keys.pop(), session.number, session.watch
     if keys or (watched and (watched.number, watched.key) != (number, key)):
-        raise CommandError("CROSSSLOT a connection can watch only one key: keep related data in one hash")
+        raise Refusal("CROSSSLOT a connection can watch only one key: keep related data in one hash")
     if not key:
-        raise CommandError(EMPTY_KEY)
+        raise Refusal(EMPTY_KEY)
     if watched:  # Watching the key again must not hide a change since the first WATCH.
         return watched
     now_ms = monotonic.now_ms()
@@ -87,13 +86,13 @@ def _has_lapsed(watched: Watch) -> bool:
 def enqueue(block: Block, row: Row, arguments: Arguments) -> Reply:
     """Add a command to the block. Raises: CommandError, after which the caller must abort the block."""
     if not row.is_allowed_in_block:
-        raise CommandError(b"ERR %b is not allowed in a MULTI block: send it outside the block" % row.name.upper())
+        raise Refusal(b"ERR %b is not allowed in a MULTI block: send it outside the block" % row.name.upper())
     if not block.is_aborted:
         block.argument_count += len(arguments)
         block.size_bytes += sum(map(len, arguments))
         if block.argument_count > ARGUMENTS_MAX or block.size_bytes > REQUEST_BYTES_MAX:
             limits = f"{ARGUMENTS_MAX} arguments or {REQUEST_BYTES_MAX} bytes"
-            raise CommandError(f"ERR the MULTI block has over {limits}: split it")
+            raise Refusal(f"ERR the MULTI block has over {limits}: split it")
         block.commands.append(arguments)
     return QUEUED
 
@@ -186,15 +185,21 @@ def _merge(session: Session, plans: list[Plan], watched: Watch | None) -> Step:
     operations = [operation for each in plans for operation in each.operations]
     keys = {operation.key for operation in operations}
     if watched and keys and (keys != {watched.key} or session.number != watched.number):
-        return Error(b"CROSSSLOT a block after WATCH may use only the watched key: keep related data in one hash")
+        return Refusal(
+            "CROSSSLOT a block after WATCH may use only the watched key: keep related data in one hash"
+        ).reply
     if len(keys) > 1:
         _count_multi_key_block(session.gateway, len(keys))
         if session.gateway.settings.strict:
-            return Error(STRICT.format("a MULTI block").encode())
+            return Refusal(STRICT.format("a MULTI block")).reply
 
     def combine(replies: Sequence[Reply]) -> Reply:
         remaining = iter(replies)
-        return [each.combine(list(islice(remaining, len(each.operations)))) for each in plans]
+        results = [each.combine(list(islice(remaining, len(each.operations)))) for each in plans]
+        for result in results:
+            if isinstance(result, Error) and result.is_refusal:
+                session.gateway.refusals.report(b"exec", result.text)
+        return results
 
     return Conditional(Plan(operations, combine), watched.condition) if watched else Plan(operations, combine)
 

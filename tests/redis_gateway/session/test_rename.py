@@ -1,0 +1,123 @@
+"""RENAME and RENAMENX: concurrent callers, and failures between the two steps."""
+
+import pytest
+from support.redis_database import Relay
+from support.redis_gateway import code_of
+from support.redis_peers import Peer, in_event_loop, unbound_server
+
+from zdynamo.protocol.client import Mutate, OutcomeUnknown, Stale
+from zdynamo.redis.commands.entry import COLLECTION_BYTES_MAX
+from zdynamo.redis.replies import OK, Error
+
+NO_SUCH_KEY = Error(b"ERR no such key")
+
+
+@pytest.fixture(scope="module")
+def native(cluster):
+    client = cluster.client()
+    client.topology()  # Starts the client's thread before any test does.
+    return client
+
+
+async def send(server, *commands):
+    peer = Peer(server)
+    peer.send(*commands)
+    return await peer.replies()
+
+
+def writes_to(request, key):
+    return isinstance(request, Mutate) and request.key == key
+
+
+def test_the_value_and_the_expiry_replace_those_of_the_target(client):
+    client.pipeline("ZADD old 1 a", "PEXPIREAT old 8000000000000", "SET new replaced EX 50")
+
+    replies = client.pipeline(
+        "RENAMENX old new", "RENAME old new", "RENAME new new", "RENAME old new", "RENAME old old"
+    )
+
+    assert replies == [0, OK, OK, NO_SUCH_KEY, NO_SUCH_KEY]
+    assert client.pipeline("EXISTS old", "ZSCORE new a", "PEXPIRETIME new") == [0, b"1", 8_000_000_000_000]
+
+
+def test_a_refused_rename_keeps_the_source(native, client):
+    native.put("large", [bytes(COLLECTION_BYTES_MAX)], bucket="redis0")
+    client.call("SET", "kept", 1)
+
+    replies = client.pipeline("RENAME kept ''", "RENAME kept " + "k" * 5000, "RENAME large x", "MULTI", "RENAME kept x")
+
+    assert [code_of(reply) for reply in replies if reply != OK] == ["ERR"] * 4
+    assert client.pipeline("DISCARD", "EXISTS kept large") == [OK, 2]
+
+
+@in_event_loop
+async def test_strict_mode_refuses_rename(cluster):
+    async with unbound_server(cluster, strict=True) as server:
+        assert code_of(*await send(server, "RENAME a b")) == "CROSSSLOT"
+
+
+@in_event_loop
+async def test_only_one_of_several_callers_gets_the_value(cluster):
+    async with unbound_server(cluster) as server:
+        await send(server, "SET prize 1")
+        peers = [Peer(server) for _ in range(3)]
+
+        for number, peer in enumerate(peers):
+            peer.send(f"RENAME prize won{number}")
+
+        assert sorted([await peer.replies() == [OK] for peer in peers]) == [False, False, True]
+        assert await send(server, "EXISTS prize won0 won1 won2") == [1]
+
+
+@pytest.mark.parametrize(("created", "reply"), [(["nx-to"], 0), (["nx-to", "nx-from"], "UNKNOWN")])
+@in_event_loop
+async def test_renamenx_returns_the_value_to_its_source_if_the_target_appears(cluster, native, created, reply):
+    native.delete("nx-to", bucket="redis0")
+
+    def create_before_the_second_step(request):
+        if writes_to(request, b"nx-to"):
+            relay.script = relay.forward
+            for key in created:
+                native.put(key, b"other", bucket="redis0")
+        return relay.forward(request)
+
+    with Relay(cluster) as relay:
+        relay.script = create_before_the_second_step
+        async with unbound_server(relay.address) as server:
+            _, result, values = await send(server, "SET nx-from own", "RENAMENX nx-from nx-to", "MGET nx-from nx-to")
+
+    assert (result and code_of(result), values) == (reply, [b"other" if reply else b"own", b"other"])
+
+
+@in_event_loop
+async def test_the_second_step_is_repeated_if_it_was_not_applied(cluster):
+    def refuse_once(request):
+        if not writes_to(request, b"retry-to"):
+            return relay.forward(request)
+        relay.script = relay.forward
+        return Stale(request.request, request.issued_ms)
+
+    with Relay(cluster) as relay:
+        relay.script = refuse_once
+        async with unbound_server(relay.address) as server:
+            assert await send(server, "SET retry 1", "RENAME retry retry-to", "GET retry-to") == [OK, OK, b"1"]
+
+
+@in_event_loop
+async def test_a_second_step_with_an_unknown_outcome_cannot_undo_a_later_deletion(cluster, native):
+    def lose_response(request):
+        if not writes_to(request, b"lost-to"):
+            return relay.forward(request)
+        if request.attempt > 1:  # The key has forgotten the first attempt, so the client gives up.
+            relay.script = relay.forward
+            return Stale(request.request, request.issued_ms)
+        relay.forward(request)
+        native.delete("lost-to", bucket="redis0")
+        return OutcomeUnknown(request.request, 2, 1)
+
+    with Relay(cluster) as relay:
+        relay.script = lose_response
+        async with unbound_server(relay.address) as server:
+            _, reply, count = await send(server, "SET lost 1", "RENAME lost lost-to", "EXISTS lost lost-to")
+
+    assert (code_of(reply), count) == ("UNKNOWN", 0)

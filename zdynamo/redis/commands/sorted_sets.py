@@ -1,0 +1,165 @@
+"""The commands for sorted sets. `ranges.py` selects the members for the commands that take a range."""
+
+import math
+import random
+from collections.abc import Sequence
+from itertools import takewhile
+
+from zdynamo.redis.commands.entry import Arguments, Result, SortedSet, State, collection_in, with_collection
+from zdynamo.redis.commands.floats import parse_double
+from zdynamo.redis.commands.integers import INTEGER_MAX, parse_count, parse_integer
+from zdynamo.redis.commands.patterns import matches, parse_cursor, parse_scan_options
+from zdynamo.redis.commands.ranges import Order, parse_query, parse_range
+from zdynamo.redis.replies import SYNTAX_ERROR, CommandError, Refusal, Reply, Scored, double_text
+
+REPEATED_MEMBERS_MAX = 100_000  # ZRANDMEMBER refuses a negative count that asks for more.
+
+_ADD_FLAGS = {b"nx", b"xx", b"gt", b"lt", b"ch", b"incr"}
+
+
+def _sorted_set_in(state: State) -> SortedSet:
+    return collection_in(state, SortedSet)
+
+
+def _scores_in(state: State) -> dict[bytes, float]:
+    return dict(_sorted_set_in(state))
+
+
+def _listed(pairs: Sequence[tuple[bytes, float]], *, with_scores: bool) -> Reply:
+    return Scored(pairs) if with_scores else [member for member, _ in pairs]
+
+
+def zadd(state: State, arguments: Arguments, now_ms: int) -> Result:
+    return _add(state, *_parse_add(arguments[2:], set()))
+
+
+def zincrby(state: State, arguments: Arguments, now_ms: int) -> Result:
+    return _add(state, *_parse_add(arguments[2:], {b"incr"}))
+
+
+def _parse_add(words: Arguments, implied: set[bytes]) -> tuple[set[bytes], list[tuple[bytes, float]]]:
+    """Return the flags, including the implied ones, and the pairs of a member and a score."""
+    given = list(takewhile(_ADD_FLAGS.__contains__, map(bytes.lower, words)))
+    flags, rest = implied.union(given), words[len(given) :]
+    if not rest or len(rest) % 2:
+        raise CommandError(SYNTAX_ERROR)
+    if flags >= {b"nx", b"xx"}:
+        raise CommandError("ERR XX and NX options at the same time are not compatible")
+    if len(flags & {b"nx", b"gt", b"lt"}) > 1:
+        raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
+    if b"incr" in flags and len(rest) > 2:
+        raise CommandError("ERR INCR option supports a single increment-element pair")
+    return flags, list(zip(rest[1::2], map(parse_double, rest[::2]), strict=True))
+
+
+def _add(state: State, flags: set[bytes], pairs: list[tuple[bytes, float]]) -> Result:
+    scores = _scores_in(state)
+    size_before, changes, score = len(scores), 0, None
+    for member, given in pairs:
+        score = _new_score(scores.get(member), given, flags)
+        if score is not None and score != scores.get(member):
+            scores[member] = score + 0.0  # As in a small set of Redis, negative zero becomes zero.
+            changes += 1
+    after = with_collection(state, SortedSet.from_scores(scores)) if changes else state
+    if b"incr" in flags:
+        return after, score
+    return after, changes if b"ch" in flags else len(scores) - size_before
+
+
+def _new_score(current: float | None, given: float, flags: set[bytes]) -> float | None:
+    """Return the score that ZADD gives a member, or None if a flag forbids the change."""
+    if current is None:
+        return None if b"xx" in flags else given
+    if b"nx" in flags:
+        return None
+    score = current + given if b"incr" in flags else given
+    if math.isnan(score):
+        raise CommandError("ERR resulting score is not a number (NaN)")
+    return None if (b"gt" in flags and score <= current) or (b"lt" in flags and score >= current) else score
+
+
+def zrem(state: State, arguments: Arguments, now_ms: int) -> Result:
+    pairs, unwanted = _sorted_set_in(state), set(arguments[2:])
+    kept = SortedSet(pair for pair in pairs if pair[0] not in unwanted)
+    removed = len(pairs) - len(kept)
+    return with_collection(state, kept) if removed else state, removed
+
+
+def zremrange(order: Order, state: State, arguments: Arguments, now_ms: int) -> Result:
+    wanted = parse_range(order, arguments[2], arguments[3])
+    pairs = _sorted_set_in(state)
+    ranks = wanted(pairs)
+    kept = SortedSet(pairs[: ranks.start] + pairs[ranks.stop :])
+    return with_collection(state, kept) if ranks else state, len(ranks)
+
+
+def zpop(state: State, arguments: Arguments, now_ms: int, *, is_reversed: bool = False) -> Result:
+    if len(arguments) > 3:
+        raise CommandError(SYNTAX_ERROR)
+    has_count = len(arguments) == 3
+    count = parse_count(arguments[2]) if has_count else 1
+    pairs = _sorted_set_in(state)
+    if not pairs or not count:
+        return state, []
+    popped, kept = (pairs[-count:][::-1], pairs[:-count]) if is_reversed else (pairs[:count], pairs[count:])
+    return with_collection(state, SortedSet(kept)), Scored(popped) if has_count else [*popped[0]]
+
+
+def zcard(state: State, arguments: Arguments, now_ms: int) -> Result:
+    return state, len(_sorted_set_in(state))
+
+
+def zscore(state: State, arguments: Arguments, now_ms: int) -> Result:
+    return state, _scores_in(state).get(arguments[2])
+
+
+def zmscore(state: State, arguments: Arguments, now_ms: int) -> Result:
+    return state, list(map(_scores_in(state).get, arguments[2:]))
+
+
+def zrank(state: State, arguments: Arguments, now_ms: int, *, is_reversed: bool = False) -> Result:
+    pairs = _sorted_set_in(state)
+    ranked = enumerate(pairs[::-1] if is_reversed else pairs)
+    return state, next((rank for rank, (member, _) in ranked if member == arguments[2]), None)
+
+
+def zcount(order: Order, state: State, arguments: Arguments, now_ms: int) -> Result:
+    wanted = parse_range(order, arguments[2], arguments[3])
+    return state, len(wanted(_sorted_set_in(state)))
+
+
+def zrange(
+    order: Order | None, state: State, arguments: Arguments, now_ms: int, *, is_reversed: bool = False
+) -> Result:
+    """Run ZRANGE if `order` is None, and otherwise one of the older commands whose names fix the order."""
+    query = parse_query(arguments[2:], order, is_reversed=is_reversed)
+    return state, _listed(query.select(_sorted_set_in(state)), with_scores=query.with_scores)
+
+
+def zrandmember(state: State, arguments: Arguments, now_ms: int) -> Result:
+    """Return one random member, `count` distinct ones, or `-count` that may repeat if `count` is negative."""
+    if len(arguments) == 2:
+        pairs = _sorted_set_in(state)
+        return state, random.choice(pairs)[0] if pairs else None
+    count, options = parse_integer(arguments[2]), [word.lower() for word in arguments[3:]]
+    if count < -INTEGER_MAX:
+        raise CommandError(f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}")
+    if options not in ([], [b"withscores"]):
+        raise CommandError(SYNTAX_ERROR)
+    if options and abs(count) > INTEGER_MAX // 2:
+        raise CommandError("ERR value is out of range")
+    pairs = _sorted_set_in(state)
+    if count >= 0 or not pairs:
+        return state, _listed(random.sample(pairs, min(abs(count), len(pairs))), with_scores=bool(options))
+    if -count > REPEATED_MEMBERS_MAX:
+        raise Refusal(f"ERR the reply would have {-count} members: ask for at most {REPEATED_MEMBERS_MAX}")
+    return state, _listed(random.choices(pairs, k=-count), with_scores=bool(options))
+
+
+def zscan(state: State, arguments: Arguments, now_ms: int) -> Result:
+    """Return all matching members in one call, regardless of the cursor and COUNT. The scores are always strings."""
+    parse_cursor(arguments[2])
+    pairs = _sorted_set_in(state)
+    pattern = parse_scan_options(arguments[3:]).pattern if pairs else b"*"
+    found = [(member, double_text(score)) for member, score in pairs if matches(pattern, member)]
+    return state, [b"0", [part for pair in found for part in pair]]

@@ -1,0 +1,64 @@
+"""RENAME and RENAMENX, as two atomic steps: take the source's value, and then store it in the target.
+
+Taking first lets only one of several callers succeed, and never leaves the old name valid. Between the steps, neither
+key has the value.
+"""
+
+import asyncio
+
+from zdynamo.redis.commands import Arguments, Operation
+from zdynamo.redis.commands.moves import CREATE, OVERWRITE, TAKE
+from zdynamo.redis.commands.operations import EMPTY_KEY
+from zdynamo.redis.replies import OK, CommandError, Error, Refusal, Reply
+from zdynamo.redis.session.state import STRICT, Session
+from zdynamo.system import monotonic
+
+RETRY_S = 0.05  # The pause before the second step is repeated.
+NO_SUCH_KEY = "ERR no such key"
+LOST = b"UNKNOWN the source was deleted, and its value may be lost; "
+
+
+async def rename(session: Session, arguments: Arguments) -> Reply:
+    name, source, target = arguments
+    may_overwrite = name.lower() == b"rename"
+    if not source or not target:
+        raise Refusal(EMPTY_KEY)
+    if source != target and session.gateway.settings.strict:
+        raise Refusal(STRICT.format(name.upper().decode()))
+    # Reading the target also shows, before anything is deleted, that its name is valid and its owners respond.
+    has_target = await _run(session, b"exists", target)
+    if source == target or (has_target and not may_overwrite):
+        if not await _run(session, b"exists", source):
+            raise CommandError(NO_SUCH_KEY)
+        return OK if may_overwrite else 0
+    taken = await _run(session, TAKE, source)
+    if not isinstance(taken, bytes):
+        raise CommandError(NO_SUCH_KEY)
+    if await _store(session, OVERWRITE if may_overwrite else CREATE, target, taken):
+        return OK if may_overwrite else 1
+    if await _store(session, CREATE, source, taken):  # The target was created after it was read.
+        return 0
+    raise CommandError(LOST + b"other clients created both keys meanwhile", may_be_applied=True)
+
+
+async def _store(session: Session, step: bytes, key: bytes, taken: bytes) -> Reply:
+    """Store a taken value. Repeat the step for one timeout, but only while it has certainly not been applied."""
+    due_ms = monotonic.now_ms() + session.gateway.settings.timeout_ms
+    while True:
+        try:
+            return await _run(session, step, key, taken)
+        except CommandError as error:
+            code, _, reason = error.reply.text.partition(b" ")
+            if code != b"TRYAGAIN" or monotonic.now_ms() >= due_ms:
+                raise CommandError(LOST + reason, may_be_applied=True) from None
+        await asyncio.sleep(RETRY_S)
+
+
+async def _run(session: Session, name: bytes, key: bytes, *rest: bytes) -> Reply:
+    """Apply one operation. Raises: CommandError, also for an error reply."""
+    operation = Operation(key, (name, key, *rest), writes=name != b"exists")
+    replies = await session.gateway.database.execute(session.token, session.number, [operation])
+    assert replies is not None, "the operation has no condition"
+    if isinstance(reply := replies[0], Error):
+        raise Refusal(reply.text)  # Only the size limit makes a step fail.
+    return reply
