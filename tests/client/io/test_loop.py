@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator
+from contextvars import ContextVar
 from typing import Any
 
 import pytest
@@ -110,3 +111,16 @@ def test_the_client_fails_over_when_a_node_dies() -> None:
             return (await client.get("k")).value
 
         assert with_client(cluster, body) == 2
+
+
+def test_a_callback_inherits_no_context_variable_from_a_caller(cluster: InProcessCluster) -> None:
+    token: ContextVar[str] = ContextVar("token", default="")
+
+    async def body(client: LoopClient) -> list[str]:
+        seen: asyncio.Queue[str] = asyncio.Queue()
+        token.set("secret")
+        for _ in range(2):
+            client.send(make_get("key", "default"), 30_000, lambda _: seen.put_nowait(token.get()))
+        return [await seen.get(), await seen.get()]
+
+    assert with_client(cluster, body) == ["", ""]

@@ -6,6 +6,7 @@ would cost more than handling the request.
 
 import asyncio
 from collections.abc import Callable
+from contextvars import Context
 from functools import cached_property
 from typing import Any
 
@@ -31,7 +32,11 @@ from zdynamo.system.monotonic import now_ms
 
 
 class IoLoop(Driver):
-    """Performs a client's I/O on one event loop. Submitted calls are sent on the loop's next iteration."""
+    """Performs a client's I/O on one event loop.
+
+    All work waits for the end of the loop's iteration, so that the calls of one iteration share a frame. Callbacks run
+    in an empty context, because they serve all callers, and must not inherit the token or the span of one.
+    """
 
     def __init__(
         self,
@@ -44,6 +49,8 @@ class IoLoop(Driver):
         self._loop = asyncio.get_running_loop()
         self._own_context = context is None
         self._context: zmq.Context[Any] = context or new_context()
+        self._variables = Context()
+        self._signalled: dict[int, None] = {}  # The descriptors that the loop has found readable.
         self._sockets = Sockets(self._context, credentials=credentials, opened=self._opened, closing=self._closing)
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
@@ -54,7 +61,7 @@ class IoLoop(Driver):
         self._inbox.extend(events)
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_soon(self._run_once)
+            self._loop.call_soon(self._run_once, context=self._variables)
 
     def close(self, *, waits: bool = True) -> None:
         """Close the sockets and fail pending calls. Safe after the event loop has closed."""
@@ -73,11 +80,14 @@ class IoLoop(Driver):
         """Process events until idle. ZeroMQ descriptors are edge-triggered, and a send can consume the edge."""
         self._scheduled = False
         while not self._closed:
-            events, now = self._sockets.wait(0), now_ms()
-            if not events and not self._inbox and (self._due_ms is None or now < self._due_ms):
+            signalled, self._signalled, now = self._signalled, {}, now_ms()
+            is_due = self._due_ms is not None and self._due_ms <= now
+            # A response may have arrived since the loop polled, and must not count as late.
+            events = self._sockets.wait(0) if is_due else self._sockets.read(signalled)
+            if not (events or self._inbox or is_due):
                 self._set_timer(now)
                 return
-            self._turn(events, now, self._sockets)
+            self._turn(events, now_ms(), self._sockets)
 
     def _set_timer(self, now: int) -> None:
         """Schedule the next wake-up. Keep an existing earlier timer, because waking early is harmless."""
@@ -91,7 +101,11 @@ class IoLoop(Driver):
         self._timer = self._loop.call_later(max(0, due_ms - now) / 1000, self._run_once)
 
     def _opened(self, descriptor: int) -> None:
-        self._loop.add_reader(descriptor, self._run_once)
+        Context().run(self._loop.add_reader, descriptor, self._on_readable, descriptor)
+
+    def _on_readable(self, descriptor: int) -> None:
+        self._signalled[descriptor] = None
+        self.submit()
 
     def _closing(self, descriptor: int) -> None:
         if not self._loop.is_closed():

@@ -122,17 +122,26 @@ class Sockets:
 
     def wait(self, timeout_ms: int | None) -> list[Event]:
         """Wait for events, the waker or the timeout, and return the events. None disables the timeout."""
+        events = self.read(())
+        if self._reconnect_at_ms:
+            timeout_ms = earliest(timeout_ms, self.connects_in_ms)
+        timeout_ms = 0 if events or self._unchecked else FOREVER if timeout_ms is None else timeout_ms
+        for descriptor, _ in zmq.zmq_poll(self._polled, timeout_ms):
+            events += self._reads[descriptor]() or ()
+        return events
+
+    def read(self, signalled: Iterable[int]) -> list[Event]:
+        """Return the events without polling, given the descriptors that an external event loop has found readable."""
         if self._reconnect_at_ms:
             self._reconnect_due()
-            timeout_ms = earliest(timeout_ms, self.connects_in_ms)
         events, self._events = self._events, []
         if self._unchecked:
             unchecked, self._unchecked = self._unchecked, {}
             for socket in filter(is_readable, unchecked):
                 events += self._reads[self._descriptors[socket]]() or ()
-        timeout_ms = 0 if events or self._unchecked else FOREVER if timeout_ms is None else timeout_ms
-        for descriptor, _ in zmq.zmq_poll(self._polled, timeout_ms):
-            events += self._reads[descriptor]() or ()
+        for descriptor in signalled:
+            if descriptor in self._reads:  # Otherwise it has been closed since.
+                events += self._reads[descriptor]() or ()
         return events
 
     def _answers(self, connection: Connection) -> list[Event]:
