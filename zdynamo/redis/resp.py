@@ -16,8 +16,11 @@ UNAUTHENTICATED_BYTES_MAX = 64 * 2**10  # Replaces REQUEST_BYTES_MAX until the c
 REPLY_BYTES_MAX = 64 * 2**20  # A larger reply is replaced by an error.
 HEADER_BYTES_MAX = 23  # The type, a 64-bit integer and CRLF.
 ARGUMENT_OVERHEAD_BYTES = 48  # The memory that a parsed argument occupies in addition to its content.
+SHORT_BYTES_MAX = 4 * 2**10  # A longer request is parsed one argument at a time, even if it arrives whole.
 
 ARRAY, BULK = b"*$"
+_SHORT_COUNTS = {b"*%d\r\n" % count: count for count in range(1, 10)}
+_bulk_header_for = [b"$%d" % size for size in range(SHORT_BYTES_MAX)].__getitem__
 _match_array_header = re.compile(rb"\*(0|-?[1-9][0-9]{0,18})\r\n").match
 _match_bulk_header = re.compile(rb"\$(0|[1-9][0-9]{0,18})\r\n").match
 # A word is unquoted text, optionally followed by one quoted part. The quantifiers never backtrack.
@@ -70,6 +73,16 @@ class RequestParser:
         self._buffer += data
         self.received_bytes += len(data)
 
+    def parse_whole(self, data: bytes) -> list[bytes] | None:
+        """Consume `data` and return its arguments if it is the next request, short and whole. Otherwise do nothing."""
+        if self._buffer or len(data) > SHORT_BYTES_MAX:
+            return None
+        arguments, size = _split_short(data)
+        if size != len(data):
+            return None
+        self.parsed_bytes = self.received_bytes = self.received_bytes + size
+        return arguments
+
     def discard(self) -> None:
         """Drop the buffered input."""
         self._complete(len(self._buffer))
@@ -86,6 +99,11 @@ class RequestParser:
                 return None
             if buffer[0] != ARRAY:
                 return self._parse_inline()
+            arguments, size = _split_short(bytes(buffer[:SHORT_BYTES_MAX]))
+            if size:
+                del buffer[:size]
+                self.parsed_bytes += size
+                return arguments
             header = _match_array_header(buffer)
             if header is None:
                 self._check_incomplete_header(0, "multibulk")
@@ -143,6 +161,20 @@ class RequestParser:
         self.parsed_bytes += size
         self._arguments = []
         self._missing = self._position = self._searched = 0
+
+
+def _split_short(data: bytes) -> tuple[list[bytes], int]:
+    """Return the arguments and size of the request at the start of `data`, which has up to `SHORT_BYTES_MAX` bytes.
+
+    This is the parser's shortcut. The size is 0 unless the request is a complete array of up to nine arguments that
+    contain no CRLF.
+    """
+    if count := _SHORT_COUNTS.get(data[:4]):
+        lines = data.split(b"\r\n", 2 * count + 1)
+        rest, arguments = lines.pop(), lines[2::2]
+        if len(arguments) == count and lines[1::2] == [*map(_bulk_header_for, map(len, arguments))]:
+            return arguments, len(data) - len(rest)
+    return [], 0
 
 
 def _request_too_large(bytes_max: int) -> ProtocolError:

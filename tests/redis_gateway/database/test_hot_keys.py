@@ -1,12 +1,15 @@
 """The quiet windows of hot keys."""
 
+import asyncio
+
 import pytest
-from support.redis_database import Relay, caller_of
+from support.redis_database import TIMEOUT_MS, Relay, caller_of, operations
 from support.redis_peers import in_event_loop
 
 from zdynamo.client import Client
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.hot_keys import HotKeys
+from zdynamo.redis.replies import OK
 
 KEY, OTHER = 1, 2
 
@@ -66,3 +69,20 @@ async def test_only_a_batch_with_a_conflict_writes_during_a_quiet_window(relay: 
 
         clock.time_ms = 1100
         assert await delayed == [6]
+
+
+@in_event_loop
+async def test_single_writes_make_a_key_hot_and_then_use_its_queue(relay: Relay) -> None:
+    async with caller_of(relay) as caller:
+        context, results = caller.database._context, asyncio.Queue()
+        context.clock = clock = ManualClock(caller.client, TIMEOUT_MS)
+        await clock.confirm()
+        (write,) = operations("SET k v")
+
+        assert caller.database.try_single(b"", 0, write, results.put_nowait)
+        assert await results.get() == OK
+        (latencies_ms,) = context.hot_keys._latencies_ms.values()
+        latencies_ms += [1] * 900
+        clock.time_ms = 1_000
+
+        assert not caller.database.try_single(b"", 0, write, results.put_nowait)

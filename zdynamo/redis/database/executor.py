@@ -9,7 +9,7 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.redis.commands import Arguments, Operation
 from zdynamo.redis.database.batches import apply_in_turns
-from zdynamo.redis.database.buckets import bucket_of
+from zdynamo.redis.database.buckets import BUCKETS, bucket_of
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.failures import check_write_right
 from zdynamo.redis.database.hot_keys import HotKeys
@@ -17,6 +17,7 @@ from zdynamo.redis.database.key_queue import JOB_OPERATIONS_MAX, Context, Job, K
 from zdynamo.redis.database.keyspace import Keyspace
 from zdynamo.redis.database.requests import Condition, Target
 from zdynamo.redis.database.scan import Positions, Scan
+from zdynamo.redis.database.single import OnResult, Single
 from zdynamo.redis.replies import CommandError, Reply
 from zdynamo.system import monotonic
 
@@ -69,13 +70,19 @@ class Database:
         context.clock.refresh(now_ms)
         queue = context.queues.get(target)
         if queue is None:
+            is_idle = target not in context.queues
             queue = context.queues[target] = KeyQueue(context, target, job)
-            queue.resume()
+            if is_idle:  # Otherwise the single command in progress resumes the queue.
+                queue.resume()
         elif len(queue.jobs) < QUEUED_MAX:
             queue.jobs.append(job)
         else:
             job.finish(CommandError(QUEUE_FULL))
         return job.future
+
+    def try_single(self, token: bytes, number: int, operation: Operation, on_result: OnResult) -> bool:
+        """Start one operation at a lower cost than `execute`, or return False if only `execute` can apply it."""
+        return Single(self._context, Target(token, BUCKETS[number], operation.key), operation, on_result).start()
 
     def condition(self, token: bytes, number: int, key: bytes) -> "asyncio.Future[Condition]":
         """Read a key without waiting for queued operations, and return the condition that it is unchanged."""

@@ -1,6 +1,8 @@
 """Converts failed requests to Redis errors. Every code except UNKNOWN guarantees that nothing was written."""
 
+import asyncio
 import re
+from functools import lru_cache
 
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.io.loop import LoopClient
@@ -8,6 +10,8 @@ from zdynamo.errors import NotAllowed, Overloaded, Refused, RequestError
 from zdynamo.protocol.client import DISK_FULL, NOT_LINEARIZABLE
 from zdynamo.redis.replies import CommandError, Refusal
 from zdynamo.security.tokens import claimed_grant
+
+CLAIMS_MAX = 1_024  # Cached pairs of a token and a bucket. Beyond that, tokens are decoded again.
 
 _NOT_LINEARIZABLE = re.compile(NOT_LINEARIZABLE.format(r"'([\w-]+)'"))
 
@@ -48,6 +52,12 @@ def unknown(reason: str) -> CommandError:
     return CommandError(f"UNKNOWN the command may have taken effect: {reason}", may_be_applied=True)
 
 
+def report_bug(error: Exception) -> CommandError:
+    """Log an internal error, and return the failure for the commands that it has interrupted."""
+    asyncio.get_running_loop().call_exception_handler({"message": "a Redis command failed", "exception": error})
+    return unknown(f"the gateway failed with {type(error).__name__}: see its log")
+
+
 def unusable_bucket(bucket: str) -> CommandError:
     return Refusal(
         f"ERR bucket {bucket} is missing or not linearizable: run zdynamo bucket create {bucket} "
@@ -57,6 +67,12 @@ def unusable_bucket(bucket: str) -> CommandError:
 
 def check_write_right(client: LoopClient, token: bytes, bucket: str) -> None:
     """Raise NOPERM if the token does not claim the right to write to a bucket. Only the nodes can grant that right."""
-    grant = claimed_grant(token) if token and client.has_token else None
+    if token and client.has_token:
+        _check_claim(token, bucket)
+
+
+@lru_cache(CLAIMS_MAX)
+def _check_claim(token: bytes, bucket: str) -> None:
+    grant = claimed_grant(token)
     if grant and not grant.may_write(bucket):
         raise CommandError(f"NOPERM the token {grant.name} may not write to the bucket {bucket}")

@@ -27,22 +27,21 @@ class HotKeys:
 
     def record(self, key: int, latency_ms: float, now_ms: int) -> None:
         """Count a write that completed at `now_ms` of the cluster's time."""
-        self._advance(now_ms)
+        if now_ms // SECOND_MS != self._second:
+            self._advance(now_ms // SECOND_MS)
         self._latencies_ms.setdefault(key, []).append(latency_ms)
 
     def delay_ms(self, key: int, now_ms: int) -> int:
         """Return the time for which a new write must wait, which is zero outside the key's quiet windows."""
-        self._advance(now_ms)
+        if now_ms // SECOND_MS != self._second:
+            self._advance(now_ms // SECOND_MS)
         window_ms = self._windows_ms.get(key)
         if window_ms is None:
             return 0
         period_ms = next((each for each in PERIODS_MS if each >= PERIOD_WINDOWS * window_ms), SECOND_MS)
         return max(0, window_ms - now_ms % period_ms)
 
-    def _advance(self, now_ms: int) -> None:
-        second = now_ms // SECOND_MS
-        if second == self._second:
-            return
+    def _advance(self, second: int) -> None:
         previous = self._latencies_ms if second == self._second + 1 else {}
         self._second, self._latencies_ms = second, {}
         self._windows_ms = {

@@ -24,7 +24,7 @@ from zdynamo.redis.commands import Operation, State, type_name
 from zdynamo.redis.commands.expiry import uses_clock
 from zdynamo.redis.database.batches import apply_all
 from zdynamo.redis.database.clock import ClusterClock
-from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, unknown
+from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, report_bug
 from zdynamo.redis.database.hot_keys import HotKeys
 from zdynamo.redis.database.native import native_write
 from zdynamo.redis.database.requests import Condition, Target, state_in
@@ -78,7 +78,9 @@ class Context(Struct):
     run_batch: RunBatch
     clock: ClusterClock
     hot_keys: HotKeys
-    queues: "dict[Target, KeyQueue]"  # Only keys that have work. The client's limit on requests in flight bounds them.
+    # Only keys that have work, which the client's limit on requests in flight bounds. A key has None while it has only
+    # a single command (`single.py`).
+    queues: "dict[Target, KeyQueue | None]"
 
 
 class KeyQueue:
@@ -120,9 +122,9 @@ class KeyQueue:
 
     def _abort(self, error: Exception) -> None:
         """Fail all jobs after an internal error, so that no client waits forever."""
+        failure = report_bug(error)
         for job in (*self._batch, *self.jobs):
-            job.finish(unknown(f"the gateway failed with {type(error).__name__}: see its log"))
-        asyncio.get_running_loop().call_exception_handler({"message": "a Redis command failed", "exception": error})
+            job.finish(failure)
 
     def _serve(self) -> Steps:
         while self._take_batch():
@@ -179,9 +181,7 @@ class KeyQueue:
     def _read_and_write(self) -> Steps:
         outcome = yield self._target.read()
         current, state = self._target.condition_in(outcome), state_in(outcome)
-        now_ms = self._context.clock.now_ms()
-        if state is not None and state.expires_ms:  # Only nodes expire a key, so that all gateways agree.
-            now_ms = min(now_ms, state.expires_ms - 1)
+        now_ms = time_for(state, self._context.clock)
         copied_bytes = len(outcome.siblings[0].value) if _copies_value(self._batch, state) else 0
         jobs = _finish_reads(_limit_work(self._batch, copied_bytes), state, current, now_ms)
         if not jobs:
@@ -225,6 +225,14 @@ class KeyQueue:
 
     def _hash(self) -> int:
         return hash((self._target.bucket, self._target.key))
+
+
+def time_for(state: State, clock: ClusterClock) -> int:
+    """Return the Unix time at which to apply operations to a state that was just read."""
+    now_ms = clock.now_ms()
+    if state is not None and state.expires_ms:  # Only nodes expire a key, so that all gateways agree.
+        now_ms = min(now_ms, state.expires_ms - 1)
+    return now_ms
 
 
 def _needs_time(job: Job) -> bool:

@@ -9,13 +9,13 @@ from functools import partial
 from msgspec import Struct
 
 from zdynamo.protocol.client import ANY_VERSION, ConditionFailed, Mutate, Mutated
-from zdynamo.protocol.linearizable import INTEGER_MAX
+from zdynamo.protocol.linearizable import INTEGER_MAX, VALUE_BYTES_MAX
 from zdynamo.redis.commands import DELETED, Entry, Operation, apply
 from zdynamo.redis.database.batches import apply_all
 from zdynamo.redis.database.requests import Target
 from zdynamo.redis.replies import OK, Reply
 
-_INCREMENTS = {b"incr", b"decr", b"incrby", b"decrby"}
+INCREMENTS = {b"incr", b"decr", b"incrby", b"decrby"}
 _OVERWRITES = {b"set", b"setex", b"psetex", b"mset"}
 _DEPENDENT_OPTIONS = {b"nx", b"xx", b"get", b"keepttl"}  # With these options, SET depends on the key's state.
 
@@ -31,10 +31,12 @@ def native_write(target: Target, operations: Sequence[Operation], now_ms: int) -
     """Return a write that is equivalent to the operations, or None. After `WrongType`, the operations have not run."""
     arguments = operations[0].arguments
     name, is_single = arguments[0].lower(), len(operations) == 1
+    if is_single and name == b"set" and len(arguments) == 3 and len(arguments[2]) <= VALUE_BYTES_MAX:  # A shortcut.
+        return NativeWrite(target.write(Entry(arguments[2]), ANY_VERSION), lambda _: [OK])
     options = _DEPENDENT_OPTIONS.intersection(map(bytes.lower, arguments[3:])) if name == b"set" else None
     if name in _OVERWRITES and not options:
         return _overwrite(target, operations, now_ms)
-    if name in _INCREMENTS:
+    if name in INCREMENTS:
         return _increment(target, operations, now_ms)
     if is_single and (name == b"setnx" or options == {b"nx"}):
         return _create(target, operations[0], now_ms)
@@ -67,7 +69,7 @@ def _increment(target: Target, operations: Sequence[Operation], now_ms: int) -> 
         name = operation.arguments[0].lower()
         if name == b"get":
             continue
-        amount = apply(operation, None, now_ms)[1] if name in _INCREMENTS else None
+        amount = apply(operation, None, now_ms)[1] if name in INCREMENTS else None
         if not isinstance(amount, int):
             return None
         amounts.append(amount)

@@ -62,8 +62,8 @@ class Connection(asyncio.Protocol):
         self._advance()
 
     def data_received(self, data: bytes) -> None:
-        self.pipeline.feed(data)
-        self._advance()
+        if self.pipeline.feed(data):
+            self._advance()
 
     def eof_received(self) -> bool:
         """Answer the remaining requests before closing."""
@@ -119,7 +119,11 @@ class Connection(asyncio.Protocol):
 
     def _on_progress(self, is_urgent: bool) -> None:
         """Deferring lets the replies from one batch of results share a write."""
-        if is_urgent:
+        is_plain = self._is_writable and not (self._budgeted_bytes or self._is_last_input)
+        if is_plain and not self.transport.is_closing() and (reply := self.pipeline.take_only_reply(PIECE_BYTES)):
+            self._has_progressed = True
+            self.transport.write(reply)
+        elif is_urgent:
             self._advance()
         else:
             self._schedule()

@@ -10,8 +10,10 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
+from msgspec import Struct
+
 from zdynamo.gateway.redis_metrics import UNSUPPORTED, outcome_of
-from zdynamo.redis.commands import Arguments, Plan, plan
+from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
 from zdynamo.redis.replies import OK, CommandError, Error, Refusal, Reply, check_arity
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
 from zdynamo.redis.session import transactions
@@ -39,20 +41,17 @@ CONTROLS: dict[bytes, Callable[[Session, Arguments], Step]] = {
 }
 
 
-class Job:
+class Job(Struct, eq=False):
     """A request whose reply has not reached the output."""
 
-    __slots__ = ("barrier", "fanout", "name", "offset", "reply", "size", "task", "writes")
-
-    def __init__(self, offset: int, size: int) -> None:
-        self.name = b""  # Empty unless the request was dispatched.
-        self.offset = offset  # The position of the request in the input.
-        self.size = size  # The memory that the job occupies.
-        self.barrier: Barrier | None = None  # Set while the job waits for earlier ones.
-        self.task: asyncio.Task[Step] | None = None
-        self.writes = False  # The task may write.
-        self.fanout: Fanout | None = None
-        self.reply: bytes | None = None
+    offset: int  # The position of the request in the input.
+    size: int  # The memory that the job occupies.
+    name: bytes = b""  # Empty unless the request was dispatched.
+    barrier: Barrier | None = None  # Set while the job waits for earlier ones.
+    task: "asyncio.Task[Step] | None" = None
+    writes: bool = False  # The task or the single command may write.
+    fanout: Fanout | None = None
+    reply: bytes | None = None
 
     @property
     def may_have_written(self) -> bool:
@@ -112,10 +111,26 @@ class Pipeline:
             unsent < UNSENT_BYTES_MAX and self.session.is_authenticated and not self._gateway.buffers.is_exhausted
         )
 
-    def feed(self, data: bytes) -> None:
-        if not self.is_stopped:
-            self.parser.feed(data)
-            self.needs_input = False
+    def feed(self, data: bytes) -> bool:
+        """Accept input. Return False if it needs no `advance`, because it is one single command that has started."""
+        if self.is_stopped:
+            return True
+        parser = self.parser
+        if not (self._jobs or self.output) and (arguments := parser.parse_whole(data)):
+            return not self._start(arguments, parser.parsed_bytes - len(data), len(data))
+        parser.feed(data)
+        self.needs_input = False
+        return True
+
+    def take_only_reply(self, bytes_max: int) -> bytes | None:
+        """Remove and return a small reply if the pipeline contains nothing else. `advance` is then unnecessary."""
+        jobs = self._jobs
+        if len(jobs) != 1 or self.output or not self.needs_input or self.is_stopped:
+            return None
+        if jobs[0].reply is None or self._jobs_bytes > bytes_max:
+            return None
+        self._jobs_bytes = 0
+        return jobs.pop().reply
 
     def advance(self) -> None:
         """Start the commands that may start, and move finished replies to `output`."""
@@ -160,16 +175,21 @@ class Pipeline:
             self.stop(error.reply)
             return
         self.needs_input = arguments is None or parser.parsed_bytes == parser.received_bytes
-        if not arguments:
-            return
-        job = Job(offset, parser.parsed_bytes - offset + ARGUMENT_OVERHEAD_BYTES * len(arguments))
+        if arguments:
+            self._start(arguments, offset, parser.parsed_bytes - offset)
+
+    def _start(self, arguments: Arguments, offset: int, size: int) -> bool:
+        """Create the job of a request, and return True if it has started as a single command."""
+        job = Job(offset, size + ARGUMENT_OVERHEAD_BYTES * len(arguments))
         self._jobs.append(job)
         self._jobs_bytes += job.size
         if self.refusal is not None:
             self._finish(job, self.refusal)
-            return
+            return False
         if self._gateway.settings.strict:
             self._blocker = job
+        if self._start_single(job, arguments):
+            return True
         block = self.session.block
         try:
             job.name, step = _dispatch(self.session, arguments)
@@ -178,6 +198,40 @@ class Pipeline:
             self._take(job, step)
         except Exception as error:
             self._on_exception(job, error)
+        return False
+
+    def _start_single(self, job: Job, arguments: Arguments) -> bool:
+        """Start a data command without a `Fanout` if the database accepts it as single. Otherwise return False."""
+        session, gateway, name = self.session, self._gateway, arguments[0].lower()
+        if name not in COMMANDS or session.block or not session.is_authenticated or self.running >= WINDOW:
+            return False
+        try:
+            operations = plan(arguments).operations
+            operation, on_result = operations[0], partial(self._on_single_result, job)
+            may_be_stale = operation.writes and (job.offset < self._stale_until or gateway.stalls.waited_ms())
+            if may_be_stale or len(operations) > 1:
+                return False
+            if not gateway.database.try_single(session.token, session.number, operation, on_result):
+                return False
+        except Exception:  # Nothing was sent. The general path fails in the same way, and reports the failure.
+            return False
+        job.name, job.writes = name, operation.writes
+        self.running += 1
+        return True
+
+    def _on_single_result(self, job: Job, result: "Reply | CommandError") -> None:
+        self.running -= 1
+        if job.reply is not None:  # The job was answered early.
+            return
+        try:
+            if isinstance(result, CommandError):
+                self._finish(job, result.reply)
+            else:
+                self._gateway.isolation.has_served_command = True
+                self._finish(job, result)
+        except Exception as error:
+            self._on_exception(job, error)
+        self._on_progress(job.size > SMALL_BYTES_MAX)
 
     def _take(self, job: Job, step: Step) -> None:
         """Begin the step that leads to a job's reply."""
@@ -289,11 +343,13 @@ class Pipeline:
         except ReplyTooLarge:
             self._fail(job, TOO_LARGE)
             return
-        if len(encoded) > SMALL_BYTES_MAX and self._gateway.buffers.is_exhausted and self._has_large_backlog(job):
+        size = len(encoded)
+        if size > SMALL_BYTES_MAX and self._gateway.buffers.is_exhausted and self._has_large_backlog(job):
             self._fail(job, NO_MEMORY)
             return
-        job.reply, job.barrier, job.task, job.fanout = encoded, None, None, None
-        self._resize(job, len(encoded))
+        self._jobs_bytes += size - job.size
+        job.reply, job.size = encoded, size
+        job.barrier = job.task = job.fanout = None
         if self._blocker is job:
             self._blocker = None
         if self._sending is job:
