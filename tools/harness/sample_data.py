@@ -133,6 +133,8 @@ def write_redis_values(client: Client) -> None:
         redis.call("SET", "string", b"\x00\xff", "PX", TTL_MS)
         for command in ("INCRBY integer -3", "INCRBYFLOAT float 0.1", "HSET hash b 1 a 2", "RPUSH list b a b"):
             redis.call(*command.split())
+        if client.topology().level.active >= 3:  # This code also runs with releases that lack `SORTED_SETS_LEVEL`.
+            redis.call("ZADD", "zset", "0.1", "b", "inf", "a")
         for command in ("SADD set b a", "SELECT 15", "SET string other"):
             redis.call(*command.split())
         sha = redis.call("SCRIPT", "LOAD", SCRIPT)
