@@ -5,7 +5,6 @@ long run also needs `--timeout 0`. Replies are compared with their types, error 
 
 - The members in a reply to SMEMBERS or SSCAN are sorted, because Redis's order is arbitrary.
 - For ZRANDMEMBER, only the types and lengths are compared.
-- The scores of ZSCAN are compared as numbers, because their format in Redis depends on the size of the set.
 - A time that depends on a server's clock may differ by five minutes. The generated expiries are days apart.
 """
 
@@ -107,8 +106,6 @@ def ordered(name: bytes, reply: object) -> object:
             return sorted(members)
         case b"sscan", [cursor, members]:
             return [cursor, sorted(members)]
-        case b"zscan", [cursor, parts]:
-            return [cursor, parts[::2], list(map(float, parts[1::2]))]
         case b"zrandmember", list():
             return [ordered(name, each) for each in reply]
         case b"zrandmember", bytes() | Double():

@@ -73,7 +73,7 @@ JUNK = b"x\r\ny"
 FIELDS = [b"a", b"b", b"ab", b"", b"-3", b"10", b"a]-^\\", b"\xff\x00\n"]  # With JUNK, few enough for one SSCAN.
 NOT_INTEGERS = [b"", b"-", b"-0", b"+1", b"01", b" 1", b"1 ", b"1\n", b"1.0", b"1_0", HIGHEST + 1, LOWEST - 1]
 ODD_FLOATS = b"inf -Infinity nan 1e 1e+ . .5 5. -0 -0.0 +1 0x 0x1p-2 0X.8 0x1p 1e4932 1e4933 1e-4950 1e-4952 0e99999 1f"
-ODD_SCORES = b"1e308 1e309 -0x1p9999 5e-324 1e-400 0x1p-2000 1e17 1e20 1798262901938 +inf infinit 1\0 (1"
+ODD_SCORES = b"1e308 1e309 -0x1p9999 5e-324 1e-400 0x1p-2000 1e17 0x1p62 5e18 1e20 1798262901938 +inf infinit 1\0 (1"
 
 
 class Episode:

@@ -27,18 +27,23 @@ class Refusals:
             return
         if not _looks_like_a_command(name):  # The text may be a value or a password that a client sent by mistake.
             name = b"(not a command name)"
-        self._report(name, "redis.unsupported_command", {"command": name.decode()})
+        self._metrics.refusals += 1
+        if self._claim_log_line(name):
+            self._log.note("warning", "redis.unsupported_command", {"command": name.decode()})
 
     def report(self, name: bytes, error: bytes) -> None:
         """Report a restriction that a supported command has met. The error text must contain no key or value."""
-        kind = name + b" " + error.translate(None, b"0123456789")  # Errors that differ only in a size are one kind.
-        self._report(kind, "redis.refused", {"command": name.decode(), "error": error.decode(errors="replace")})
-
-    def _report(self, kind: bytes, event: str, fields: dict[str, object]) -> None:
         self._metrics.refusals += 1
+        if self._claim_log_line(name + b" " + error.translate(None, b"0123456789")):  # Sizes do not make a new kind.
+            text = error.decode(errors="replace")
+            self._log.note("warning", "redis.refused", {"command": name.decode(), "error": text})
+
+    def _claim_log_line(self, kind: bytes) -> bool:
+        """Return True, and record the time, unless this kind of refusal was logged recently."""
         logged_at_s, now_s = self._logged_at_s, time.monotonic()
-        if kind not in logged_at_s or now_s - logged_at_s[kind] >= LOG_REPEAT_S:
-            if len(logged_at_s) >= LOGGED_MAX:
-                logged_at_s.clear()
-            logged_at_s[kind] = now_s
-            self._log.note("warning", event, fields)
+        if kind in logged_at_s and now_s - logged_at_s[kind] < LOG_REPEAT_S:
+            return False
+        if len(logged_at_s) >= LOGGED_MAX:
+            logged_at_s.clear()
+        logged_at_s[kind] = now_s
+        return True

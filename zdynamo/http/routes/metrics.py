@@ -197,7 +197,7 @@ REDIS_TOTALS = {  # The attribute of `RedisMetrics` and the description, by metr
     "redis_isolated": ("isolated", "Redis processes that cannot serve keys, and therefore fail `PING`."),
     "redis_conflicts_total": ("conflicts", "Batches of Redis commands that ran again after a concurrent write."),
     "redis_multi_key_blocks_total": ("multi_key_blocks", "MULTI blocks with several keys, which are not atomic."),
-    "redis_refusals_total": ("refusals", "Commands that Redis accepts but the gateway refused, also in scripts."),
+    "redis_refusals_total": ("refusals", "Commands, also in scripts, that the gateway lacks or restricts."),
 }
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST

@@ -161,5 +161,10 @@ def zscan(state: State, arguments: Arguments, now_ms: int) -> Result:
     parse_cursor(arguments[2])
     pairs = _sorted_set_in(state)
     pattern = parse_scan_options(arguments[3:]).pattern if pairs else b"*"
-    found = [(member, double_text(score)) for member, score in pairs if matches(pattern, member)]
+    found = [(member, _scan_text(score)) for member, score in pairs if matches(pattern, member)]
     return state, [b"0", [part for pair in found for part in pair]]
+
+
+def _scan_text(score: float) -> bytes:
+    """Format a score as Redis stores it in a small set, where even a large integer has no exponent."""
+    return b"%d" % score if score.is_integer() and abs(score) <= 2**62 else double_text(score)
