@@ -121,6 +121,7 @@ def test_expiry_uses_the_time_of_the_batch_and_time_that_of_the_call():
         ("cjson.encode_sparse_array(true)", "ERR the script wrote nothing, because cjson.encode_sparse_array is not"),
         ("redis.call('SELECT', 1)", "ERR This Redis command is not allowed from script"),
         ("return struct.pack('b', 1)", "ERR the script wrote nothing, because struct is not supported"),
+        (MEBIBYTE + "redis.call('DEL', KEYS[1]) redis.call('ZADD', KEYS[1], 1, text)", "ERR the zset would have"),
         ("redis.setresp(3)", "ERR the script wrote nothing, because redis.setresp(3) is not supported"),
         ("redis.set_repl(redis.REPL_NONE)", "ERR the script wrote nothing, because redis.set_repl(0) is not supported"),
         ("return {map = {[{}] = 1}}", "ERR the script wrote nothing, because a key of its reply"),

@@ -82,7 +82,6 @@ class _Execution:
         self.restrictions: list[Restriction] = []
         self._call = call
         self._now_ms = now_ms
-        self._used_unsupported = False
         self._fatal = ""  # An error that ends the script even if the script catches it.
 
     def run(self) -> Reply:
@@ -102,7 +101,7 @@ class _Execution:
             reply = ReplyBuilder(rawget).reply_of(value)
         else:
             reply = Error(b"%b script: %b, on @user_script:%d." % (error_of(value).text, call.script.sha, line))
-        if isinstance(reply, Error) and self._used_unsupported:
+        if isinstance(reply, Error) and self.restrictions:
             raise CommandError(reply.text)
         return reply
 
@@ -157,7 +156,6 @@ class _Execution:
             self._abort(
                 f"ERR the script wrote nothing, because {name.upper().decode()} uses all keys: send it separately"
             )
-        self._used_unsupported = True
         if name in _FORBIDDEN_IN_REDIS:
             raise CommandError(NOT_ALLOWED)
         if name in _FORBIDDEN_HERE:
@@ -171,7 +169,6 @@ class _Execution:
 
     def _on_unsupported(self, error: bytes) -> bool:
         """Record the use of a missing Lua feature. Lua expects every callback to return a value."""
-        self._used_unsupported = True
         self.note(Restriction(b"eval", error))
         return True
 

@@ -21,6 +21,7 @@ from zdynamo.system import monotonic
 ABSENT_WATCH_MS = 50_000
 RENEW_AFTER_MS = 25_000
 UNWATCHED = Error(b"EXECABORT Transaction discarded because the preceding WATCH failed.")
+OTHER_KEY = "CROSSSLOT a block after WATCH may use only the watched key: keep related data in one hash"
 
 
 def multi(session: Session, arguments: Arguments) -> Step:
@@ -185,9 +186,7 @@ def _merge(session: Session, plans: list[Plan], watched: Watch | None) -> Step:
     operations = [operation for each in plans for operation in each.operations]
     keys = {operation.key for operation in operations}
     if watched and keys and (keys != {watched.key} or session.number != watched.number):
-        return Refusal(
-            "CROSSSLOT a block after WATCH may use only the watched key: keep related data in one hash"
-        ).reply
+        return Refusal(OTHER_KEY).reply
     if len(keys) > 1:
         _count_multi_key_block(session.gateway, len(keys))
         if session.gateway.settings.strict:
