@@ -84,6 +84,7 @@ nav:
       - guide/python.md
       - guide/http.md
       - guide/redis.md
+      - guide/redis-failover.md
       - guide/cli.md
       - guide/buckets.md
       - guide/types.md

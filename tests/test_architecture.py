@@ -95,8 +95,9 @@ ALLOWED_IN_REDIS = name_sets({
     "isolation": "database",
     "refusals": "",
     "scripting": "commands database refusals replies resp",
-    "session": "commands database isolation refusals replies resp scripting",
-    "server": "replies session",
+    "sentinel": "commands replies",
+    "session": "commands database isolation refusals replies resp scripting sentinel",
+    "server": "replies sentinel session",
 })  # fmt: skip
 PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.", "zdynamo.client.values.")
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}

@@ -94,6 +94,14 @@ groups:
           summary: "the Redis port of {{ $labels.instance }} cannot serve keys"
           action: Check its network and run zdynamo status. The event redis.isolated in its log has the reason.
 
+      - alert: ZdynamoRedisGatewayDown
+        expr: zdynamo_redis_gateways_down > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot send Sentinel clients to every entry of redis.gateways"
+          action: Restart that gateway or correct the list. The event redis.gateway_down has the address and the reason.
+
       - alert: ZdynamoRedisFailing
         expr: sum by (instance) (rate(zdynamo_redis_commands_total{outcome=~"unavailable|unknown"}[5m])) > 0.1
         for: 5m

@@ -107,9 +107,11 @@ tests:
       - {series: 'zdynamo_buckets_unavailable{instance="b", why="creating"}', values: 0x4 1}
       - {series: 'zdynamo_redis_isolated{instance="a"}', values: 1x5}
       - {series: 'zdynamo_redis_isolated{instance="b"}', values: 0x5}
+      - {series: 'zdynamo_redis_gateways_down{instance="b"}', values: 1x5}
     promql_expr_test:
       - expr: *firing
         eval_time: 5m
         exp_samples:
           - {labels: '{alertname="ZdynamoBucketUnavailable", severity="page"}', value: 1}
+          - {labels: '{alertname="ZdynamoRedisGatewayDown", severity="ticket"}', value: 1}
           - {labels: '{alertname="ZdynamoRedisIsolated", severity="ticket"}', value: 1}

@@ -359,3 +359,25 @@ def test_a_list_in_the_environment_is_comma_separated() -> None:
     assert load(None, {"ZDYNAMO_SECURITY_REVOKED": "shop, till"}, {}).security.revoked == ["shop", "till"]
     with pytest.raises(ConfigError, match="separate the items with commas, without brackets and quotes"):
         load(None, {"ZDYNAMO_SECURITY_REVOKED": '["shop"]'}, {})
+
+
+def test_gateways_can_be_written_as_urls():
+    variables = {"ZDYNAMO_REDIS_GATEWAYS": "redis://a:1, rediss://[::1]:2/0,a:1,"}
+
+    assert load(None, variables, {}).redis.gateways == ["a:1", "[::1]:2"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "remedy"),
+    [
+        ({"redis.gateways": ["db1"]}, "write it as HOST:PORT"),
+        ({"redis.gateways": ["rediss://:secret@db1:1"]}, "invalid: an address has a user name or a password"),
+        ({"redis.gateways": ["*:1"]}, "that clients connect to"),
+        ({"redis.gateways": ["0.0.0.0:1"]}, "that clients connect to"),
+        ({"redis.gateways": [f"a:{port}" for port in range(1, 18)]}, "list at most 16"),
+        ({"redis.sentinel_name": "my master"}, "use one word"),
+    ],
+)
+def test_invalid_sentinel_settings_are_refused(flags, remedy):
+    with pytest.raises(ConfigError, match=remedy):
+        load(None, {}, flags)

@@ -18,7 +18,7 @@ from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.redis.database.buckets import BUCKETS
-from zdynamo.redis.replies import NULL_ARRAY, Error, Reply, SetReply, Status, Verbatim
+from zdynamo.redis.replies import NULL_ARRAY, Error, Pushes, Reply, SetReply, Status, Verbatim
 from zdynamo.redis.server import Server, create_server
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -62,6 +62,8 @@ def read_reply(stream: BinaryIO) -> Reply:
     elements: list[Any] = [read_reply(stream) for _ in range(2 * number if kind == b"%" else number)]
     if kind == b"%":
         return dict(zip(elements[::2], elements[1::2], strict=True))
+    if kind == b">":
+        return Pushes([elements])
     return SetReply(elements) if kind == b"~" else NULL_ARRAY if number < 0 else elements
 
 
@@ -159,9 +161,11 @@ def loop_client(cluster: InProcessCluster | str, token: str | None = None) -> Lo
 
 @contextmanager
 def redis_gateway(
-    cluster: InProcessCluster | str, *, token: str | None = None, tls: ssl.SSLContext | None = None, **settings: Any
-) -> Iterator[RunningGateway]:
-    """Serve a cluster on a free port. `token` is the gateway's own token, and `settings` are those of `[redis]`."""
+    cluster: InProcessCluster | str, *, token: str | None = None, tls: ssl.SSLContext | None = None,
+    listening: socket.socket | None = None, **settings: Any,
+) -> Iterator[RunningGateway]:  # fmt: skip
+    """Serve a cluster, by default on a free port. `token` is the gateway's own, and `settings` are for `[redis]`."""
+    listening = listening or socket.create_server(("127.0.0.1", 0))
     started: Future[RunningGateway] = Future()
 
     async def run() -> None:
@@ -169,7 +173,6 @@ def redis_gateway(
         await client.topology(deadline_ms=TIMEOUT_MS)
         options = RedisSettings(**{"timeout_ms": TIMEOUT_MS, **settings})
         server = create_server(client, options, Metrics(), ProcessLog("redis"))
-        listening = socket.create_server(("127.0.0.1", 0))
         started.set_result(RunningGateway(listening.getsockname()[1], server, asyncio.get_running_loop()))
         await server.run(listening, tls)
 

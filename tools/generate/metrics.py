@@ -180,8 +180,11 @@ PANELS: dict[str, tuple[Panel, ...]] = {
             ),
         ),
         Panel(
-            "Redis connections", "Open connections to the Redis port.", "none",
-            ((total("zdynamo_redis_connections"), "{{instance}}"),),
+            "Redis connections", "Open connections, and the entries of redis.gateways that fail probes.", "none",
+            (
+                (total("zdynamo_redis_connections"), "{{instance}}"),
+                (total("zdynamo_redis_gateways_down"), "gateways down, from {{instance}}"),
+            ),
         ),
     ),
     "Clocks": (

@@ -4,13 +4,21 @@ import ipaddress
 import json
 from collections.abc import Iterator
 
-from zdynamo.config.options import BUCKETS, MEMORY_BYTES_MIN, BucketSettings, Config, NodeSettings
+from zdynamo.config.options import (
+    BUCKETS,
+    MEMORY_BYTES_MIN,
+    REDIS_GATEWAYS_MAX,
+    BucketSettings,
+    Config,
+    NodeSettings,
+    RedisSettings,
+)
 from zdynamo.errors import MergeFunctionError
 from zdynamo.keyspace import BUCKET_BYTES_MAX, DEFAULT_BUCKET
 from zdynamo.merge.marking import FORM, parse_reference
 from zdynamo.protocol.cluster import BUCKETS_MAX, DATA_TYPES
 from zdynamo.security.keys import PLAIN
-from zdynamo.system.addresses import bare
+from zdynamo.system.addresses import bare, split
 
 LOOPBACK_HOSTS = ("localhost", "ip6-localhost")
 NAME_CHARS_MAX = 40  # Maximum characters of a bucket name in an error message.
@@ -34,6 +42,7 @@ def find_problems(config: Config) -> Iterator[str]:
             yield f"{key} is {host}, but must not include a scheme or port: set the port with node.port (--port)"
     yield from _security_problems(config)
     yield from _port_problems(node)
+    yield from _sentinel_problems(config.redis)
     url = tracing.endpoint
     if url and not (url.startswith(("http://", "https://")) and url.partition("://")[2].strip("/")):
         yield f"tracing.endpoint is {url!r}: write it as a URL, such as http://127.0.0.1:4318"
@@ -101,6 +110,17 @@ def _port_problems(node: NodeSettings) -> Iterator[str]:
         yield f"node.redis_port is {node.redis_port}, but node.host {node.host} has no ports: use a TCP host"
     elif node.redis_port in used:
         yield f"node.redis_port is {node.redis_port}, the same as node.{used[node.redis_port]}: use different ports"
+
+
+def _sentinel_problems(redis: RedisSettings) -> Iterator[str]:
+    name = redis.sentinel_name
+    if not name or " " in name or not name.isprintable():  # Spaces separate the fields of an event.
+        yield f"redis.sentinel_name is {name!r:.80}: use one word, such as mymaster"
+    if len(redis.gateways) > REDIS_GATEWAYS_MAX:
+        yield f"redis.gateways has {len(redis.gateways)} addresses: list at most {REDIS_GATEWAYS_MAX}"
+    for address in redis.gateways:
+        if (host := split(address)[0]) in ("0.0.0.0", "::"):
+            yield f"redis.gateways has the host {host}: use the address that clients connect to"
 
 
 def _bucket_problems(table: str, name: str, rules: BucketSettings, n: int) -> Iterator[str]:

@@ -17,6 +17,7 @@ from zdynamo.system.addresses import CLIENT_PORT
 
 BUCKETS = "buckets"  # The only section with nested tables: [buckets.NAME].
 MEMORY_BYTES_MIN = 32 * 2**20  # The write buffers of RocksDB, and a small cache.
+REDIS_GATEWAYS_MAX = 16  # Every Redis process probes each of them. A longer list is refused.
 
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Copies = Annotated[int, Meta(ge=1, le=16)]
@@ -316,6 +317,13 @@ class RedisSettings(Section):
     timeout_ms: Annotated[int, Meta(ge=10, le=60_000)] = 3000
     """Milliseconds until an operation on a key fails with an error. Keep this below the timeout of the clients, which
     may otherwise send a write twice."""
+
+    gateways: Annotated[list[str], Meta(examples=[["10.0.0.1:6380"]])] = []
+    """Up to 16 Redis ports (HOST:PORT) that clients and gateways can reach, in the same order everywhere. Sentinel
+    clients are sent to the first healthy one. If empty, Sentinel discovery is disabled."""
+
+    sentinel_name: str = "mymaster"
+    """The master name that Sentinel clients ask for."""
 
 
 class CompatSettings(Section):

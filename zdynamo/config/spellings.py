@@ -1,5 +1,6 @@
 """Converts a setting from its spelling in a flag, variable or file to its declared type."""
 
+import re
 import typing
 from contextlib import suppress
 from typing import Any, Literal
@@ -8,7 +9,7 @@ import msgspec
 
 from zdynamo.config.options import is_list, kinds
 from zdynamo.parsing import values
-from zdynamo.system.addresses import parse_addresses
+from zdynamo.system.addresses import HOST, joined, parse_addresses, split
 
 PATHS = ("node.data", "security.http_certificate", "security.http_certificate_key")
 
@@ -65,8 +66,20 @@ def _normalize_list(setting: str, value: Any) -> Any:
     match setting:
         case "cluster.seeds":
             return list(parse_addresses(value))
+        case "redis.gateways":
+            return list(dict.fromkeys(map(_parse_gateway, values.parse_list(*value))))
         case "security.keys":
             return list(map(values.parse_path, value))
         case "security.revoked":
             return values.parse_names(*value)
     return values.parse_list(*value)
+
+
+def _parse_gateway(text: str) -> str:
+    """Return HOST:PORT for an address or a URL such as `zdynamo local` prints."""
+    if "@" in text:  # The error must not quote a token.
+        raise ValueError("an address has a user name or a password: write it as HOST:PORT")
+    address = joined(*split(re.sub(r"(?i)^rediss?://|/[0-9]*$", "", text)))
+    if not HOST.fullmatch(address.rpartition(":")[0]):
+        raise ValueError(f"{text!r} has an invalid host: use the name or IP address that clients connect to")
+    return address

@@ -23,11 +23,11 @@ OUTCOME_BY_CODE: dict[bytes, Outcome] = {
 }
 UNSUPPORTED = b"unsupported"  # The name under which all unsupported commands are counted.
 COMMANDS_MAX = 256  # Distinct command names. Further names are counted as UNSUPPORTED.
-NAME_BYTES_MAX = 24  # A longer name is counted as UNSUPPORTED.
+NAME_BYTES_MAX = 32  # A longer name is counted as UNSUPPORTED.
 
 # The file is an array of words: a header, then one row per command with a count per outcome and the name.
 WORD_BYTES = 8
-CONNECTIONS, CONFLICTS, MULTI_KEY_BLOCKS, REFUSALS, ISOLATED, ROWS, HEADER_WORDS = range(7)
+CONNECTIONS, CONFLICTS, MULTI_KEY_BLOCKS, REFUSALS, ISOLATED, DOWN, SWITCHES, ROWS, HEADER_WORDS = range(9)
 ROW_WORDS = len(OUTCOMES) + NAME_BYTES_MAX // WORD_BYTES
 FILE_BYTES = (HEADER_WORDS + COMMANDS_MAX * ROW_WORDS) * WORD_BYTES
 COLUMNS = {outcome: column for column, outcome in enumerate(OUTCOMES)}
@@ -70,6 +70,8 @@ class Metrics:
     multi_key_blocks = HeaderWord(MULTI_KEY_BLOCKS)  # MULTI blocks that used several keys.
     refusals = HeaderWord(REFUSALS)  # Commands that the gateway lacks, or that met a restriction that Redis lacks.
     isolated = HeaderWord(ISOLATED)  # 1 while the process cannot serve keys.
+    gateways_down = HeaderWord(DOWN)  # Entries of redis.gateways that fail their probes.
+    gateway_switches = HeaderWord(SWITCHES)  # Changes of the gateway that Sentinel clients are sent to.
 
     def __init__(self, descriptor: int = -1) -> None:
         """Map a file from `create_file`. By default the counters are private to this object."""

@@ -43,6 +43,13 @@ class Verbatim(Struct, frozen=True):
 
 
 @final
+class Pushes(Struct, frozen=True):
+    """Any number of messages to a subscriber. Each is a push in RESP3, and an array in RESP2."""
+
+    messages: "list[list[Reply]]"
+
+
+@final
 class NullArray(Struct, frozen=True):
     """A missing array, which RESP2 distinguishes from a missing string."""
 
@@ -51,7 +58,7 @@ class NullArray(Struct, frozen=True):
 # a double in RESP3, and a bulk string in RESP2.
 Reply: TypeAlias = (
     "bytes | int | float | list[Reply] | dict[bytes, Reply] | Status | Error | Scored | SetReply | Verbatim"
-    " | NullArray | None"
+    " | Pushes | NullArray | None"
 )
 
 OK = Status(b"OK")
@@ -85,6 +92,10 @@ class Refusal(CommandError):
 def double_text(number: float) -> bytes:
     """Format a number as Redis 7.0 does, with enough digits to identify it."""
     return b"%.17g" % number
+
+
+class Unanswerable(Exception):
+    """A command has no reply that clients would handle well, so its connection closes without one."""
 
 
 def arity_error(name: str) -> CommandError:

@@ -7,7 +7,7 @@ length before the elements arrive.
 import re
 from itertools import chain
 
-from zdynamo.redis.replies import Error, NullArray, Reply, Scored, SetReply, Status, Verbatim, double_text
+from zdynamo.redis.replies import Error, NullArray, Pushes, Reply, Scored, SetReply, Status, Verbatim, double_text
 
 REQUEST_BYTES_MAX = 32 * 2**20  # A larger request is a protocol error.
 ARGUMENTS_MAX = 100_000  # A request with more arguments is a protocol error.
@@ -248,5 +248,7 @@ def _encode_scalar(reply: Reply, protocol: int) -> bytes:
         if protocol == 3:
             return b"=%d\r\ntxt:%b\r\n" % (len(reply.text) + 4, reply.text)
         return _encode_scalar(reply.text, protocol)
+    if isinstance(reply, Pushes):
+        return b"".join((b">" if protocol == 3 else b"*") + encode(each, protocol)[1:] for each in reply.messages)
     assert isinstance(reply, NullArray)
     return b"_\r\n" if protocol == 3 else b"*-1\r\n"

@@ -11,6 +11,7 @@ from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.server import CHECK_S, GatewayServer
 from zdynamo.redis.replies import Error
+from zdynamo.redis.sentinel.events import switch_events
 from zdynamo.redis.session.connection import Connection
 from zdynamo.redis.session.state import Gateway
 from zdynamo.redis.session.transactions import renew_watch
@@ -28,11 +29,14 @@ class Server(GatewayServer[Connection]):
         super().__init__(finish_s=FINISH_S)
         self.gateway = gateway
         gateway.isolation.on_change = self._on_isolation_changed
+        gateway.sentinel.on_switch = self._on_switch
+        self._uses_tls = False
         self._checks = 0  # Counting checks instead of reading a clock keeps a pause from closing connections.
 
     async def run(self, listening: socket.socket, tls: ssl.SSLContext | None = None) -> None:
         metrics = self.gateway.metrics
-        metrics.connections = metrics.isolated = 0  # The metrics outlive a process that crashed.
+        metrics.connections = metrics.isolated = metrics.gateways_down = 0  # They outlive a process that crashed.
+        self._uses_tls = tls is not None
         self.gateway.port = listening.getsockname()[1]
         await super().run(listening, tls)
 
@@ -40,7 +44,13 @@ class Server(GatewayServer[Connection]):
         return Connection(self.gateway, self.connections)
 
     def _watchers(self) -> Iterable[Coroutine[Any, Any, None]]:
-        return [self.gateway.stalls.watch(), self.gateway.isolation.watch()]
+        gateway = self.gateway
+        return [gateway.stalls.watch(), gateway.isolation.watch(), gateway.sentinel.watch(uses_tls=self._uses_tls)]
+
+    def _on_switch(self, old_address: str, new_address: str) -> None:
+        events = switch_events(self.gateway.settings.sentinel_name, old_address, new_address)
+        for connection in self.connections:
+            connection.publish(events)
 
     def _on_isolation_changed(self) -> None:
         """When isolation begins, close the connections, because clients do not change servers after TRYAGAIN."""
@@ -58,8 +68,18 @@ class Server(GatewayServer[Connection]):
         for connection in list(self.connections):
             connection.close_if_stuck(self._checks * CHECK_S)
             renew_watch(connection.pipeline.session)
+        if self.gateway.isolation.problem and self.gateway.settings.gateways:
+            self._close_late_arrivals()
+
+    def _close_late_arrivals(self) -> None:
+        """Make the clients that were sent here just before the isolation ask a sentinel again."""
+        can_announce = self.gateway.sentinel.choice.preferred is not None
+        for late in list(self.connections):
+            if not (can_announce and late.pipeline.session.subscriptions):
+                late.shut_down(ISOLATED)
 
     def _drain(self) -> None:
+        self.gateway.sentinel.stop()
         for connection in list(self.connections):
             connection.shut_down()
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from zdynamo.cli.commands.start import LogJson, LogLevel, RedisPort
+from zdynamo.cli.commands.start import LogJson, LogLevel, RedisGateways, RedisPort
 from zdynamo.console import as_usage
 from zdynamo.errors import ConfigError, RequestError
 from zdynamo.parsing.values import parse_list
@@ -21,7 +21,12 @@ if TYPE_CHECKING:
     from zdynamo.server.log import Log
 
 DEFAULT_PORT = 7480
-FLAGS = {"cluster.seeds": "--seed", "node.host": "--host", "log.level": "--log-level"}
+FLAGS = {
+    "cluster.seeds": "--seed",
+    "node.host": "--host",
+    "log.level": "--log-level",
+    "redis.gateways": "--redis-gateway",
+}
 LOG_PREFIXES = {"http": "gateway", "redis": "redis"}  # As in the event gateway.started.
 NOTE_SECONDS = 2.0  # Delay before unresponsive seeds are logged and retried.
 
@@ -36,6 +41,7 @@ def gateway(
     host: Annotated[str, typer.Option("--host", metavar="TEXT", help="The address to listen on.")] = "127.0.0.1",
     port: Annotated[int, typer.Option("--port", metavar="N", min=1, max=65535, help="The HTTP port.")] = DEFAULT_PORT,
     redis_port: RedisPort = None,
+    redis_gateway: RedisGateways = None,
     insecure: Annotated[
         bool, typer.Option("--insecure", help="Allow a non-loopback address without TLS and tokens.")
     ] = False,
@@ -76,6 +82,7 @@ def gateway(
         "cluster.seeds": _items(seed, "--seed"),
         "node.host": host,
         "node.insecure": True,  # Skip the security checks for nodes. The gateway's check is below.
+        "redis.gateways": redis_gateway or None,
         "log.level": log_level,
         "log.format": "json" if as_json else None,
     }

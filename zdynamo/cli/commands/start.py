@@ -37,6 +37,7 @@ OTHER_FLAGS = {
     "cluster.seeds": "--seed",
     "cluster.bootstrap": "--bootstrap",
     "security.keys": "--key",
+    "redis.gateways": "--redis-gateway",
 }
 FLAGS = {setting: f"--{flag.replace('_', '-')}" for flag, setting in SETTINGS.items()} | OTHER_FLAGS
 PORT_MAX = 65535
@@ -54,6 +55,14 @@ PeerPort = Annotated[Number, _port("--peer-port", "The port for replication. Def
 GossipPort = Annotated[Number, _port("--gossip-port", "The port for gossip. Default: the client port + 2.")]
 HttpPort = Annotated[Number, _port("--http-port", "The HTTP port. Default: the client port + 3.")]
 RedisPort = Annotated[Number, _port("--redis-port", "Serve the Redis protocol on this port. Default: off.")]
+RedisGateways = Annotated[
+    list[str] | None,
+    Option(
+        "--redis-gateway",
+        metavar="HOST:PORT",
+        help="A Redis port for Sentinel clients; repeatable, best first.",
+    ),
+]
 Http = Annotated[
     Text, Option("--http", metavar="process|off", help="Serve HTTP from a sidecar process. Default: process.")
 ]
@@ -122,6 +131,7 @@ def start(
     gossip_port: GossipPort = None,
     http_port: HttpPort = None,
     redis_port: RedisPort = None,
+    redis_gateway: RedisGateways = None,
     http: Http = None,
     bind: Bind = None,
     seed: Seeds = None,
@@ -158,6 +168,7 @@ def start(
         "node.insecure": insecure or None,
         "cluster.seeds": seed or None,
         "security.keys": key or None,
+        "redis.gateways": redis_gateway or None,
         "cluster.bootstrap": bootstrap or None,
         "storage.engine": "memory" if memory else None,
         "log.format": "json" if as_json else None,

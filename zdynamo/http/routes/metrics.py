@@ -195,6 +195,8 @@ REDIS_COMMANDS = "Redis commands, by outcome: `ok`, `error`, `denied`, `unavaila
 REDIS_TOTALS = {  # The attribute of `RedisMetrics` and the description, by metric name.
     "redis_connections": ("connections", "Open connections to the Redis port."),
     "redis_isolated": ("isolated", "Redis processes that cannot serve keys, and therefore fail `PING`."),
+    "redis_gateways_down": ("gateways_down", "Entries of `redis.gateways` that fail `PING`, summed over processes."),
+    "redis_gateway_switches_total": ("gateway_switches", "Changes of the gateway that `SENTINEL` names."),
     "redis_conflicts_total": ("conflicts", "Batches of Redis commands that ran again after a concurrent write."),
     "redis_multi_key_blocks_total": ("multi_key_blocks", "MULTI blocks with several keys, which are not atomic."),
     "redis_refusals_total": ("refusals", "Commands, also in scripts, that the gateway lacks or restricts."),

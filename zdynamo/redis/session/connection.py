@@ -5,6 +5,8 @@ from contextlib import suppress
 from typing import cast
 
 from zdynamo.redis.replies import Error
+from zdynamo.redis.resp import encode
+from zdynamo.redis.sentinel.events import Event
 from zdynamo.redis.session.buffers import SMALL_BYTES_MAX
 from zdynamo.redis.session.pipeline import NO_MEMORY, SHUTTING_DOWN, Pipeline
 from zdynamo.redis.session.state import Gateway
@@ -88,6 +90,13 @@ class Connection(asyncio.Protocol):
         """Answer the commands that are still in progress at shutdown."""
         self.pipeline.interrupt()
         self._advance()
+
+    def publish(self, events: list[Event]) -> None:
+        """Send the events to which the client has subscribed."""
+        session = self.pipeline.session
+        if session.subscriptions and not self.pipeline.is_stopped:
+            self.pipeline.output += encode(session.subscriptions.select(events), session.protocol)
+            self._schedule()
 
     def close_if_stuck(self, now_s: float) -> None:
         """Enforce the time limits. The server calls this periodically."""

@@ -46,6 +46,8 @@ def _pong(session: Session, arguments: Arguments) -> Reply:
         raise CommandError(NOT_AUTHENTICATED)
     if len(arguments) > 2:
         raise arity_error("ping")
+    if session.subscriptions and session.protocol == 2:
+        return [b"pong", b"".join(arguments[1:])]
     return arguments[1] if len(arguments) == 2 else PONG
 
 

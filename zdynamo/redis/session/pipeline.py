@@ -14,9 +14,9 @@ from msgspec import Struct
 
 from zdynamo.gateway.redis_metrics import UNSUPPORTED, outcome_of
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
-from zdynamo.redis.replies import OK, CommandError, Error, Refusal, Reply, check_arity
+from zdynamo.redis.replies import OK, CommandError, Error, Pushes, Refusal, Reply, Unanswerable, check_arity
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
-from zdynamo.redis.session import transactions
+from zdynamo.redis.session import discovery, transactions
 from zdynamo.redis.session.buffers import SMALL_BYTES_MAX
 from zdynamo.redis.session.fanout import TOO_LARGE, Fanout, Group, as_unknown
 from zdynamo.redis.session.keyless import NOT_AUTHENTICATED
@@ -203,7 +203,9 @@ class Pipeline:
     def _start_single(self, job: Job, arguments: Arguments) -> bool:
         """Start a data command without a `Fanout` if the database accepts it as single. Otherwise return False."""
         session, gateway, name = self.session, self._gateway, arguments[0].lower()
-        if name not in COMMANDS or session.block or not session.is_authenticated or self.running >= WINDOW:
+        if name not in COMMANDS or self.running >= WINDOW:
+            return False
+        if session.block or session.subscriptions or not session.is_authenticated:
             return False
         try:
             operations = plan(arguments).operations
@@ -330,6 +332,11 @@ class Pipeline:
         if isinstance(error, CommandError):
             self._finish(job, error.reply)
             return
+        if isinstance(error, Unanswerable):
+            self._gateway.metrics.command(job.name, "unavailable")
+            job.name = b""
+            self._take(job, Hangup(Pushes([])))
+            return
         trace = "".join(traceback.format_tb(error.__traceback__))  # The message could contain a key or a value.
         self._gateway.log.note("error", "redis.internal_error", {"error": type(error).__name__, "traceback": trace})
         self._finish(job, INTERNAL_ERROR)
@@ -387,6 +394,8 @@ def _dispatch(session: Session, arguments: Arguments) -> tuple[bytes, Step]:
             check_arity(row.name.decode(), row.arity, len(arguments))
         if row.needs_authentication and not session.is_authenticated:
             raise CommandError(NOT_AUTHENTICATED)
+        if session.subscriptions:
+            discovery.check_allowed_while_subscribed(session, row.name)
         if session.block is not None and row.kind is not Kind.CONTROL:
             return row.name, transactions.enqueue(session.block, row, arguments)
         return row.name, _step_of(session, row, arguments)

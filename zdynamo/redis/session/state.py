@@ -21,6 +21,8 @@ from zdynamo.redis.isolation import IsolationMonitor
 from zdynamo.redis.refusals import Refusals
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES
 from zdynamo.redis.scripting.scripts import Scripts
+from zdynamo.redis.sentinel.events import Subscriptions
+from zdynamo.redis.sentinel.monitor import SentinelMonitor
 from zdynamo.redis.session.buffers import BufferBudget
 
 CONNECTIONS_MAX = 10_000  # A further connection gets an error and is closed.
@@ -43,6 +45,7 @@ class Gateway:
             client, self.clock, timeout_ms=settings.timeout_ms, metrics=metrics, run_batch=self.scripts.run_batch
         )
         self.isolation = IsolationMonitor(client, settings.timeout_ms)
+        self.sentinel = SentinelMonitor(settings.gateways, metrics, log)
         self.stalls = StallDetector()
         self.buffers = BufferBudget()
         self.connections_max = limit_connections(CONNECTIONS_MAX)
@@ -96,6 +99,7 @@ class Session:
     block: Block | None = None
     watch: Watch | None = None
     has_failed_watch: bool = False  # The client may rely on a condition that does not exist, so EXEC fails.
+    subscriptions: Subscriptions | None = None  # None unless the connection is subscribed.
 
     def unwatch(self) -> None:
         self.watch, self.has_failed_watch = None, False

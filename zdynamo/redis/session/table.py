@@ -9,7 +9,7 @@ from msgspec import Struct
 from zdynamo.redis.commands import COMMANDS, Arguments
 from zdynamo.redis.database.keyspace import ARITIES
 from zdynamo.redis.replies import OK, CommandError, Reply
-from zdynamo.redis.session import keyless
+from zdynamo.redis.session import discovery, keyless
 from zdynamo.redis.session.info import info
 from zdynamo.redis.session.rename import rename
 from zdynamo.redis.session.state import Gateway, Session
@@ -86,11 +86,14 @@ ROWS = (
     Row(b"command|help", 2, handler=keyless.help_listing(b"DOCS [name ...]")),
     Row(b"config|get", -3, handler=keyless.config_get),
     Row(b"config|help", 2, handler=keyless.help_listing(b"GET pattern ...")),
+    Row(b"role", 1, handler=discovery.role),
+    *(Row(name, arity, handler=handler, is_allowed_in_block=False) for name, arity, handler in discovery.COMMANDS),
+    Row(b"sentinel|help", 2, handler=keyless.help_listing(*discovery.USAGES)),
 )
 _COMMANDS = {row.name: row for row in ROWS if b"|" not in row.name}
 _SUBCOMMANDS = {row.name: row for row in ROWS if b"|" in row.name}
 # These commands need a subcommand, so their rows only produce an arity error. A bare COMMAND is unsupported instead.
-_CONTAINERS = {name: Row(name, -2) for name in (b"client", b"config", b"script")}
+_CONTAINERS = {name: Row(name, -2) for name in (b"client", b"config", b"script", b"sentinel")}
 
 
 def find_row(arguments: Arguments) -> Row | None:
