@@ -3,6 +3,7 @@
 import asyncio
 
 from support.asgi import Http
+from support.http_peers import exchange
 
 from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.system.backlog import AFTER_MS
@@ -43,3 +44,13 @@ def test_after_a_stall_possibly_expired_writes_are_briefly_rejected(http: Http) 
     assert [answer.status_and_code for answer in given_up] == [(503, "refused_for_now")] * 3
     assert {answer.headers["retry-after"] for answer in given_up} == {"1"}
     assert (read.body, patient.status, later.status) == (b"before", 204, 204)
+
+
+def test_the_shortcut_takes_no_write_after_a_stall(http: Http) -> None:
+    clock = Clock()
+    http.state.stalls = StallDetector(clock)
+    http.run(watched(http.state.stalls))
+
+    clock.ms += 15_000
+
+    assert exchange(http, "PUT", KEY, b"late")[0].status_and_code == (503, "refused_for_now")

@@ -37,10 +37,14 @@ class TokenVerifier:
         """True if the gateway has a token of its own, which implies that the cluster uses authentication."""
         return self._client.has_token
 
+    def is_verified(self, token: bytes) -> bool:
+        """Return True if the cluster has recently accepted the token."""
+        return self._cached_until_ms.get(token, 0) > now_ms()
+
     async def use(self, token: bytes | None) -> None:
         """Use a token, or the process's own if None, for the rest of the task. Raise RequestError if it is rejected."""
         _caller_token.set(token)
-        if token is None or self._cached_until_ms.get(token, 0) > now_ms():
+        if token is None or self.is_verified(token):
             return
         await self._client.topology(deadline_ms=VERIFY_TIMEOUT_MS)
         if len(self._cached_until_ms) >= CACHED_MAX:

@@ -51,6 +51,7 @@ class AppState:
         self.spans = spans
         self.names = names
         self.log = log or ProcessLog(served_by)
+        self.report_at_s = 0.0  # No traceback is logged before this monotonic time.
         self.unsent_bytes = 0
         self.stalls = StallDetector()
         self.bodies_bytes = 0  # Memory reserved for request bodies.

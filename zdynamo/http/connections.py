@@ -6,13 +6,14 @@ import re
 from collections import deque
 from contextlib import suppress
 from typing import cast
-from urllib.parse import unquote
 
 import httptools
 from starlette.types import ASGIApp, Scope
 
+from zdynamo.http.app_state import AppState
 from zdynamo.http.exchange import CLOSE, Exchange, encode_head
 from zdynamo.http.framework.problems import Problem, busy, malformed
+from zdynamo.http.shortcut import KeyRequest
 
 CONNECTIONS_MAX = 1_000  # One more replaces the connection that was idle longest, or gets 429 if none is idle.
 HEAD_BYTES_MAX = 64 * 2**10  # Limit of unfinished headers or trailers, checked after each read. More gets 431.
@@ -22,6 +23,8 @@ READING_S = 30.0  # A connection that reads nothing of its response for this lon
 KEEP_ALIVE_S = 75.0  # A connection that is idle between requests for this long is closed.
 DISCARD_BYTES_MAX = 128 * 2**20  # Input discarded after an error. With more, the client may see a reset instead.
 REQUEST_LINE = re.compile(rb"\s*([\w-]{1,64}) \S+ HTTP/1\.\d\r\n")
+
+InProgress = set[asyncio.Task[None] | KeyRequest]
 
 
 class Connection(asyncio.Protocol):
@@ -34,9 +37,10 @@ class Connection(asyncio.Protocol):
     transport: asyncio.Transport
 
     def __init__(
-        self, app: ASGIApp, connections: set["Connection"], tasks: set[asyncio.Task[None]], connections_max: int
+        self, state: AppState, app: ASGIApp, connections: set["Connection"], tasks: InProgress, connections_max: int
     ) -> None:
         """Create a connection that registers itself in `connections` and its running request in `tasks`."""
+        self._state = state
         self._app = app
         self._connections = connections
         self._connections_max = connections_max
@@ -94,14 +98,16 @@ class Connection(asyncio.Protocol):
             if self._unparsed_bytes > DISCARD_BYTES_MAX:
                 self.transport.abort()
             return
-        is_between_requests = self._arriving_since is None
+        is_between_requests, was_serving = self._arriving_since is None, bool(self._exchanges)
         try:
             self._parse(data)
         except httptools.HttpParserError as error:
             self._refuse(_problem_of(error, data if is_between_requests and not self._exchanges else b""))
-            return
-        if self._unparsed_bytes > HEAD_BYTES_MAX:
-            self._refuse(Problem(431, "head_too_large", f"headers or trailers exceed {HEAD_BYTES_MAX} bytes"))
+        else:
+            if self._unparsed_bytes > HEAD_BYTES_MAX:
+                self._refuse(Problem(431, "head_too_large", f"headers or trailers exceed {HEAD_BYTES_MAX} bytes"))
+        if self._exchanges and not was_serving:  # By now, a small request usually has its body.
+            self._start(self._exchanges[0])
 
     def eof_received(self) -> bool:
         """Keep the connection open until all complete requests are answered (RFC 9112, 9.6)."""
@@ -143,9 +149,7 @@ class Connection(asyncio.Protocol):
             raise malformed(f"the request has {hosts} Host headers: send one")
         self._arriving = exchange
         self._exchanges.append(exchange)
-        if len(self._exchanges) == 1:
-            self._start(exchange)
-        else:
+        if len(self._exchanges) > 1:
             self.transport.pause_reading()
 
     def on_body(self, data: bytes) -> None:
@@ -210,13 +214,14 @@ class Connection(asyncio.Protocol):
             raise malformed("the request target contains #: write it as %23")
         url = httptools.parse_url(self._target)
         path = url.path or b"/"
+        if not path.isascii():
+            raise malformed("the path is not ASCII: percent-encode it")
         return {
             "type": "http",
             "asgi": {"version": "3.0", "spec_version": "2.3"},
             "http_version": min(version, "1.1"),  # Later minor versions are compatible (RFC 9110, 2.5).
             "method": method,
             "scheme": self._scheme,
-            "path": unquote(path.decode("ascii")),
             "raw_path": path,
             "query_string": url.query or b"",
             "headers": self._headers,
@@ -224,21 +229,32 @@ class Connection(asyncio.Protocol):
         }
 
     def _start(self, exchange: Exchange) -> None:
+        if not KeyRequest(self._state, exchange, self._tasks, self._continue_with).start():
+            self._continue_with(self._app)
+
+    def _continue_with(self, app: ASGIApp | None) -> None:
+        """Let an application respond to the first exchange. If there is none, the exchange is finished."""
+        if app is None:
+            self._finish()
+            return
         # An empty context keeps the token and the span of one request from reaching the next.
-        task = self._loop.create_task(self._serve(exchange), context=contextvars.Context())
+        task = self._loop.create_task(self._serve(app, self._exchanges[0]), context=contextvars.Context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _serve(self, exchange: Exchange) -> None:
+    async def _serve(self, app: ASGIApp, exchange: Exchange) -> None:
         try:
-            await self._app(exchange.scope, exchange.receive, exchange.send)
+            await app(exchange.scope, exchange.receive, exchange.send)
         finally:
-            self._exchanges.popleft()
-            self._idle_since, self._idle_s_max = self._loop.time(), KEEP_ALIVE_S
-            if exchange.is_answered and exchange.keep_alive and not self.transport.is_closing():
-                self._serve_next()
-            else:
-                self._close()
+            self._finish()
+
+    def _finish(self) -> None:
+        exchange = self._exchanges.popleft()
+        self._idle_since, self._idle_s_max = self._loop.time(), KEEP_ALIVE_S
+        if exchange.is_answered and exchange.keep_alive and not self.transport.is_closing():
+            self._serve_next()
+        else:
+            self._close()
 
     def _serve_next(self) -> None:
         if self._arriving_since is not None:  # Time spent behind an earlier request does not count.

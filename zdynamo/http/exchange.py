@@ -2,7 +2,6 @@
 
 import asyncio
 import functools
-import re
 import time
 from collections.abc import Iterable
 from email.utils import formatdate
@@ -15,7 +14,7 @@ from zdynamo.http.framework.request import ENDS_WITH_INPUT
 
 PIECE_BYTES = 256 * 2**10  # Bodies are buffered and written in pieces of this size, so that progress is visible.
 STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}".encode() for status in HTTPStatus}
-CONTROL_CHARACTER = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
+CONTROL_CHARACTERS = bytes([*range(0x09), *range(0x0A, 0x20), 0x7F])
 CLOSE = (b"connection", b"close")
 
 
@@ -41,6 +40,22 @@ class Exchange:
         self._disconnect: Message | None = None
         self._head = b""  # The response head is written together with the first piece of the body.
         self._is_chunked = False
+
+    @property
+    def is_ready(self) -> bool:
+        """True if the whole request has arrived, and `respond` would not add to unread responses."""
+        return self._is_complete and self._disconnect is None and self._writable.is_set()
+
+    def peek_body(self) -> bytes:
+        """Return the body that has arrived, without consuming it."""
+        return bytes(self._body)
+
+    def respond(self, status: int, headers: Iterable[tuple[bytes, bytes]], body: bytes | memoryview) -> None:
+        """Write a whole small response immediately, instead of using `send`."""
+        self._start_response(status, dict(headers))
+        if not self._transport.is_closing():
+            self._transport.write(self._head + body)
+            self.is_answered = True
 
     def add_body(self, data: bytes) -> None:
         self._body += data
@@ -113,7 +128,8 @@ class Exchange:
 def encode_head(status: int, headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Return the status line and headers of a response. Raises ValueError if a header has a control character."""
     lines = [STATUS_LINES[status], _date_header(int(time.time())), *map(b": ".join, headers)]
-    if CONTROL_CHARACTER.search(b"".join(lines)):
+    text = b"".join(lines)
+    if len(text.translate(None, CONTROL_CHARACTERS)) != len(text):
         raise ValueError("a response header contains a control character")
     return b"\r\n".join(lines) + b"\r\n\r\n"
 

@@ -5,10 +5,9 @@ import ipaddress
 import random
 import socket
 import sys
-from collections.abc import Coroutine, Iterable
+from collections.abc import Awaitable, Coroutine, Iterable
 from typing import Any
 
-from starlette.routing import Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from zdynamo.client.io.loop import LoopClient
@@ -18,7 +17,7 @@ from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.server import CHECK_S, GatewayServer, limit_connections
 from zdynamo.gateway.settings import GatewaySettings
 from zdynamo.http.app_state import UNSENT_BYTES_MAX, AppState
-from zdynamo.http.connections import CONNECTIONS_MAX, READING_S, Connection
+from zdynamo.http.connections import CONNECTIONS_MAX, READING_S, Connection, InProgress
 from zdynamo.http.framework.openapi import documentation
 from zdynamo.http.framework.operation import Operation, by_path
 from zdynamo.http.framework.resource import Resource, unknown_path
@@ -35,12 +34,16 @@ OPERATIONS: tuple[Operation, ...] = tuple(each for group in GROUPS for each in g
 def application(state: AppState) -> ASGIApp:
     """Build the router. Requests go directly to their handlers, without middleware."""
     paths = by_path((*OPERATIONS, documentation(OPERATIONS), *assets.OPERATIONS))
-    routes = [Resource(state, path, operations) for path, operations in paths.items()]
-    return Router(routes, redirect_slashes=False, default=_unknown)
+    resources = [Resource(state, path, operations) for path, operations in paths.items()]
 
+    def route(scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
+        for resource in resources:
+            if (parameters := resource.match(scope)) is not None:
+                scope["path_params"] = parameters
+                return resource.handle(scope, receive, send)
+        return unknown_path(scope).response()(scope, receive, send)
 
-async def _unknown(scope: Scope, receive: Receive, send: Send) -> None:
-    await unknown_path(scope).response()(scope, receive, send)
+    return route
 
 
 class Server(GatewayServer[Connection]):
@@ -49,12 +52,12 @@ class Server(GatewayServer[Connection]):
     def __init__(self, state: AppState, *, connections_max: int = CONNECTIONS_MAX, check_s: float = CHECK_S) -> None:
         super().__init__(finish_s=FINISH_S, check_s=check_s)
         self.state = state
-        self.tasks: set[asyncio.Task[None]] = set()  # The requests in progress.
+        self.tasks: InProgress = set()  # The requests in progress.
         self._app = application(state)
         self._connections_max = limit_connections(connections_max)
 
     def _create_connection(self) -> Connection:
-        return Connection(self._app, self.connections, self.tasks, self._connections_max)
+        return Connection(self.state, self._app, self.connections, self.tasks, self._connections_max)
 
     def _watchers(self) -> Iterable[Coroutine[Any, Any, None]]:
         return [self.state.stalls.watch()]

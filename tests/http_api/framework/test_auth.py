@@ -11,6 +11,7 @@ import pytest
 from structlog.testing import capture_logs
 from support.asgi import Http, HttpResponse, ask, http_app
 from support.deadlines import growing_deadline
+from support.http_peers import exchange
 from support.secured import secured_node, token
 
 from zdynamo.client.io.loop import LoopClient
@@ -220,3 +221,15 @@ def test_only_tokens_that_expire_soon_or_have_expired_are_logged(http):
 
     events = {line["name"]: line["event"] for line in logged if line["event"].startswith("token.")}
     assert events == {"past": "token.expired", "soon": "token.expiring"}
+
+
+def test_the_shortcut_sends_the_callers_token_once_the_cluster_has_accepted_it(http: Http) -> None:
+    def status_and_path(method: str, headers: dict[str, str]) -> tuple[int, bool]:
+        response, is_shortcut = exchange(http, method, "/v1/buckets/default/keys/a", b"", headers)
+        return response.status, is_shortcut
+
+    reader = bearer(token("shortcut", reads=("default",)))
+
+    assert [status_and_path("GET", reader) for _ in range(2)] == [(200, False), (200, True)]
+    assert status_and_path("PUT", reader) == (403, True)
+    assert [status_and_path("GET", each) for each in ({}, bearer(token()[:-4] + "AAAA"))] == [(401, False)] * 2

@@ -167,13 +167,15 @@ class LoopClient(AsyncClient):
         """Send requests with bounded concurrency and return their raw outcomes in order."""
         return await self._wait(Batch(requests, read=list, deadline_ms=self._within_ms(deadline_ms)))
 
-    def send(self, request: ClientRequest, deadline_ms: int, on_outcome: Callable[[Outcome], None]) -> None:
+    def send(self, request: ClientRequest, deadline_ms: int | None, on_outcome: Callable[[Outcome], None]) -> None:
         """Send a request with its own `token` field, untraced, and call `on_outcome` once with its raw outcome.
 
         The callback runs later on the event loop, and must not raise. If the client is closed, it gets `DriverEnded`.
         """
-        call = Call(request, read=raw_outcome, deadline_ms=deadline_ms, completion=on_outcome)
-        call.due_ms = now_ms() + deadline_ms
+        if deadline_ms is None:
+            deadline_ms = self._deadline_ms
+        due_ms = now_ms() + deadline_ms
+        call = Call(request, read=raw_outcome, deadline_ms=deadline_ms, due_ms=due_ms, completion=on_outcome)
         try:
             self._driver().submit(call)
         except RequestError as error:

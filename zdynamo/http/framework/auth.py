@@ -2,10 +2,13 @@
 
 from base64 import b64decode
 from collections.abc import Iterable
+from functools import lru_cache
 
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.http.framework.problems import denied
 from zdynamo.security.tokens import credentials_of
+
+PARSED_MAX = 256  # The number of parsed Authorization headers that are cached.
 
 Headers = Iterable[tuple[bytes, bytes]]
 
@@ -20,8 +23,12 @@ async def authenticate(tokens: TokenVerifier, headers: Headers, *, is_open: bool
 
 def token_in(headers: Headers) -> bytes:
     """Return the Authorization header's token in wire format, or b"" if there is none. Raises: Problem."""
-    given = dict(headers).get(b"authorization", b"").decode("latin-1")
-    scheme, _, word = given.partition(" ")
+    return _parse_authorization(dict(headers).get(b"authorization", b""))
+
+
+@lru_cache(PARSED_MAX)
+def _parse_authorization(header: bytes) -> bytes:
+    scheme, _, word = header.decode("latin-1").partition(" ")
     try:
         if scheme.lower() == "basic":
             word = b64decode(word, validate=True).decode().partition(":")[2]

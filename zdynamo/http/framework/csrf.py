@@ -16,7 +16,7 @@ Headers = Iterable[tuple[bytes, bytes]]
 def check_host(headers: Headers, names: frozenset[str]) -> None:
     """Raise Problem unless the Host header is an IP address, localhost or one of `names`."""
     host = dict(headers).get(b"host", b"localhost")
-    if not _is_allowed_host(host, names):
+    if not is_allowed_host(host, names):
         message = (
             f"the Host {_host_name(host)[:100]!r} is not allowed on a loopback address: use localhost, or "
             "add the name to node.http_names (--name for a gateway)"
@@ -34,7 +34,7 @@ def check_origin(headers: Headers) -> None:
 
 
 @functools.lru_cache(maxsize=256)
-def _is_allowed_host(host: bytes, names: frozenset[str]) -> bool:
+def is_allowed_host(host: bytes, names: frozenset[str]) -> bool:
     name = _host_name(host)
     if not name or name == "localhost" or name.endswith(".localhost") or name in names:
         return True

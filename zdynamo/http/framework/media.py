@@ -51,7 +51,7 @@ def is_document(given: str | None) -> bool:
 
 def stored_body(given: str | None, body: bytes) -> tuple[str, bytes]:
     """Return the content type and bytes to store. Raises Problem if the body is not of the given type."""
-    if not given:
+    if not given or given == OCTET_STREAM:
         return OCTETS, body
     if len(given) > TYPE_BYTES_MAX or not MEDIA_TYPE.fullmatch(given) or given.startswith("multipart/"):
         raise Problem(415, "content_type", "Content-Type must be one non-multipart media type of at most 255 bytes")
@@ -92,7 +92,7 @@ def response_type(stored: str) -> str:
     """Return the Content-Type for a stored type. An invalid media type becomes application/octet-stream."""
     if stored == TEXT:
         return "text/plain; charset=utf-8"
-    return stored if MEDIA_TYPE.fullmatch(stored) else OCTET_STREAM
+    return stored if stored and MEDIA_TYPE.fullmatch(stored) else OCTET_STREAM
 
 
 def data_of(sibling: SiblingValue) -> Any:

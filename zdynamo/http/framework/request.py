@@ -46,10 +46,12 @@ class Request:
     def header(self, name: str) -> str | None:
         """Return a header's value, or None if it is absent. Raises: Problem if it is repeated."""
         header_name = name.lower().encode()
+        if header_name not in self.header_names:
+            return None
         found = [value for key, value in self.headers if key == header_name]
         if len(found) > 1:
             raise malformed(f"the header {name} appears {len(found)} times: send it once")
-        return found[0].decode("latin-1") if found else None
+        return found[0].decode("latin-1")
 
     def header_list(self, name: str) -> list[str]:
         """Return the comma-separated elements of all headers with this lower-case name, including empty elements."""

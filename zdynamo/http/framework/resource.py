@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Iterable
 from contextlib import suppress
 
-from starlette.routing import BaseRoute, Match
+from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from zdynamo.client.base import DEADLINE_MS
@@ -27,10 +27,11 @@ WATCH = "/v1/buckets/{bucket}/watch"  # Not traced, because the trace of a strea
 RESTRICTIONS = frozenset(b"if range content-range zdynamo-context".split())
 VERSION_CONDITIONS = (b"zdynamo-context", b"if-match")
 UNENCODED = ("", "identity", "utf-8", "utf8")  # Some clients send their charset as the Content-Encoding.
-REPORT_EVERY_S = 1.0  # Minimum interval between logged tracebacks, per path.
+REPORT_EVERY_S = 1.0  # Minimum interval between logged tracebacks.
+NO_STORE = (b"cache-control", b"no-store")
 
 
-class Resource(BaseRoute):
+class Resource:
     """A route that matches the raw request path, before percent-decoding."""
 
     def __init__(self, state: AppState, path: str, operations: Iterable[Operation]) -> None:
@@ -43,16 +44,16 @@ class Resource(BaseRoute):
         self._operations = {operation.method: operation for operation in operations}
         if "GET" in self._operations:
             self._operations["HEAD"] = self._operations["GET"]
-        self._reported_at = -REPORT_EVERY_S
 
-    def matches(self, scope: Scope) -> tuple[Match, Scope]:
-        if scope["type"] != "http":
-            return Match.NONE, {}
+    def match(self, scope: Scope) -> dict[str, bytes] | None:
+        """Return the path parameters, or None if the request is for another resource."""
         raw: bytes = scope["raw_path"]
+        if not raw.startswith(self._literal):
+            return None
         if raw == self._with_slash and scope["method"] in self._operations:
-            return Match.FULL, {"path_params": {}}
-        found = self._pattern.fullmatch(raw) if raw.startswith(self._literal) else None
-        return (Match.FULL, {"path_params": found.groupdict()}) if found else (Match.NONE, {})
+            return {}
+        found = self._pattern.fullmatch(raw)
+        return found.groupdict() if found else None
 
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         spans = self._state.spans if self._is_traced and scope["method"] in self._operations else None
@@ -66,7 +67,6 @@ class Resource(BaseRoute):
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> int:
         """Respond to the request, and return the status."""
         request = Request(self._state, scope, receive)
-        reserved = 0
         try:
             operation = self._operation(request)
             await authenticate(self._state.tokens, request.headers, is_open=operation.is_open)
@@ -80,26 +80,11 @@ class Resource(BaseRoute):
             if not operation.body and request.method not in READING:
                 await request.check_no_body()
             response = await operation.handler(request)
-            if request.method == "GET":
-                reserved = self._state.reserve_response(len(getattr(response, "body", b"")))
-        except Problem as problem:
-            response = problem.response()
-        except ZdynamoError as error:
-            response = problem_of(error, is_write=request.method not in READING).response()
-        except asyncio.CancelledError:  # The server is shutting down.
-            response = interrupted(reading=request.method in READING).response()
-        except Exception:
-            self._report()
-            response = Problem(500, "unexpected", "internal error: see the traceback in the server log").response()
+        except (Exception, asyncio.CancelledError) as error:
+            response = error_response(self._state, request.method, error)
         finally:
             request.close()
-        if b"cache-control" not in dict(response.raw_headers):
-            response.raw_headers.append((b"cache-control", b"no-store"))
-        try:
-            await response(scope, receive, send)
-        finally:
-            self._state.release_response(reserved)
-        return response.status_code
+        return await send_response(self._state, response, scope, receive, send)
 
     def _operation(self, request: Request) -> Operation:
         """Return the operation for the request. Raises: Problem if the host, method or origin is not allowed."""
@@ -114,13 +99,35 @@ class Resource(BaseRoute):
             check_origin(request.headers)
         return operation
 
-    def _report(self) -> None:
-        """Print the current traceback to standard error, at most once per `REPORT_EVERY_S`."""
-        now = time.monotonic()
-        if now - self._reported_at >= REPORT_EVERY_S:
-            self._reported_at = now
-            with suppress(OSError, ValueError):  # Respond even if standard error is closed.
-                traceback.print_exc(file=sys.stderr)
+
+def error_response(state: AppState, method: str, error: BaseException) -> Response:
+    """Return the response to a failed request. For a bug, also print the traceback to standard error."""
+    if isinstance(error, Problem):
+        return error.response()
+    if isinstance(error, ZdynamoError):
+        return problem_of(error, is_write=method not in READING).response()
+    if isinstance(error, asyncio.CancelledError):  # The server is shutting down.
+        return interrupted(reading=method in READING).response()
+    if (now_s := time.monotonic()) >= state.report_at_s:
+        state.report_at_s = now_s + REPORT_EVERY_S
+        with suppress(OSError, ValueError):  # Respond even if standard error is closed.
+            traceback.print_exception(error, file=sys.stderr)
+    return Problem(500, "unexpected", "internal error: see the traceback in the server log").response()
+
+
+async def send_response(state: AppState, response: Response, scope: Scope, receive: Receive, send: Send) -> int:
+    """Send a response, or an error if a large response to a GET does not fit in memory. Return the status."""
+    try:
+        reserved = state.reserve_response(len(getattr(response, "body", b""))) if scope["method"] == "GET" else 0
+    except Problem as problem:
+        response, reserved = problem.response(), 0
+    if b"cache-control" not in dict(response.raw_headers):
+        response.raw_headers.append(NO_STORE)
+    try:
+        await response(scope, receive, send)
+    finally:
+        state.release_response(reserved)
+    return response.status_code
 
 
 def check_write_headers(request: Request, operation: Operation) -> None:

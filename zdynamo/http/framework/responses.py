@@ -12,6 +12,16 @@ JSON = "application/json"
 BUFFER_BYTES = 256 * 2**10  # A generated body is sent whenever this much has accumulated.
 
 
+class BareResponse(Response):
+    """A response that is cheaper to create, because its headers are complete, ASCII, and have lower-case names."""
+
+    background = None
+
+    def __init__(self, body: bytes, status: int, headers: dict[str, str]) -> None:
+        self.body, self.status_code = body, status
+        self.raw_headers = list(zip(map(str.encode, headers), map(str.encode, headers.values()), strict=True))
+
+
 class JsonResponse(Response):
     """A response that msgspec encodes as one line of JSON."""
 

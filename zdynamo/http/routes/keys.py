@@ -11,14 +11,15 @@ from zdynamo.client.api.buckets import buckets_of
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
 from zdynamo.client.api.linearizable import EXPIRES_MS_MAX, make_compare_and_delete, make_compare_and_set
 from zdynamo.client.api.validation import make_delete, make_explain, make_get, make_touch
-from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.engine.outcomes import Outcome, answer_of
+from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import Value, value_of
 from zdynamo.http.framework.media import is_document, stored_body, stored_json
 from zdynamo.http.framework.operation import Answer, Body, Header, operation
 from zdynamo.http.framework.parameters import EXACT, PR, PW, TIMEOUT, TTL, Query, R, W
 from zdynamo.http.framework.problems import CONTEXT, EXPIRES, VERSION, context_headers, malformed, not_found
 from zdynamo.http.framework.request import Request
-from zdynamo.http.framework.responses import JSON, JsonResponse
+from zdynamo.http.framework.responses import JSON, BareResponse, JsonResponse
 from zdynamo.http.routes.conditions import (
     CONTEXT_HEADERS,
     IF_VERSION,
@@ -103,14 +104,18 @@ async def get(request: Request) -> Response:
     bucket, query = request.bucket, request.query
     message = make_get(request.key, bucket, r=query.get("r"), pr=query.get("pr"))
     outcome = await request.client.ask(message, request.deadline_ms)
+    accept = ",".join(request.header_list("accept"))
+    response = read_response(request.client, bucket, outcome, accept, exact=bool(query.get("exact")))
+    return response if response.status_code == 300 else evaluate_read(request, answer_of(outcome, Found), response)
+
+
+def read_response(client: LoopClient, bucket: str, outcome: Outcome, accept: str, *, exact: bool = False) -> Response:
+    """Return a 200 with the value that a get found, or a 300 with its siblings. Raises: Problem, ZdynamoError."""
     if isinstance(outcome, Absent):
         raise not_found(outcome.context)
     found = answer_of(outcome, Found)
-    value = merge_siblings(request.client, bucket, found.siblings)
-    accept = ",".join(request.header_list("accept"))
-    if value is None:
-        return choices_response(found, accept)
-    return evaluate_read(request, found, value_response(value, found, accept, exact=bool(query.get("exact"))))
+    value = merge_siblings(client, bucket, found.siblings)
+    return choices_response(found, accept) if value is None else value_response(value, found, accept, exact=exact)
 
 
 @operation(
@@ -140,10 +145,16 @@ async def put(request: Request) -> Response:
             request.key, stored, request.bucket, version=version, ttl_ms=ttl_ms, expires_ms=expires_ms
         )
         return await _write_if_version(request, message)
-    headers = context_headers(await put_value(request, request.bucket, request.key, stored, ttl_ms))
-    if stored[1] == body:  # An ETag claims that the client has the stored bytes (RFC 9110, 9.3.4).
+    context = await put_value(request, request.bucket, request.key, stored, ttl_ms)
+    return stored_response(context, is_verbatim=stored[1] == body)
+
+
+def stored_response(context: bytes, *, is_verbatim: bool) -> Response:
+    """Return the 204 for a put. `is_verbatim` means that the stored bytes are exactly the body."""
+    headers = context_headers(context)
+    if is_verbatim:  # An ETag claims that the client has the stored bytes (RFC 9110, 9.3.4).
         headers["etag"] = entity_tag(headers[CONTEXT])
-    return Response(None, 204, headers)
+    return BareResponse(b"", 204, headers)
 
 
 @operation(

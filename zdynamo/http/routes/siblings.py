@@ -12,7 +12,7 @@ from zdynamo.client.values import MSGPACK, encode_value, ends_ms
 from zdynamo.errors import Malformed, MergeFunctionError
 from zdynamo.http.framework.media import data_of, json_of, needs_json, parse_accept, response_type
 from zdynamo.http.framework.problems import CONTEXT, EXPIRES, Problem, context_headers
-from zdynamo.http.framework.responses import JSON, JsonResponse
+from zdynamo.http.framework.responses import JSON, BareResponse, JsonResponse
 from zdynamo.http.routes.conditions import entity_tag
 from zdynamo.protocol.client import Found, SiblingValue
 
@@ -63,7 +63,8 @@ def value_response(value: SiblingValue, found: Found, accept: str, *, exact: boo
         headers[EXPIRES] = str(value.expires_ms)
     if is_converted:
         return JsonResponse(json_of(value, exact=exact), 200, {**headers, STORED_TYPE: value.content_type})
-    return Response(value.value, 200, {**headers, "content-type": response_type(value.content_type)})
+    headers["content-type"], headers["content-length"] = response_type(value.content_type), str(len(value.value))
+    return BareResponse(value.value, 200, headers)
 
 
 def version_headers(found: Found, *, is_converted: bool = False) -> dict[str, str]:
