@@ -28,7 +28,7 @@ ALLOWED = name_sets({
     "merge": "errors",
     "protocol": "errors",
     "system": "parsing",
-    "core": "errors keyspace protocol",
+    "core": "errors keyspace merge protocol",
     "security": "errors parsing system",
     "admin": "client core errors protocol security system",
     "config": "compat errors keyspace merge parsing protocol security system",

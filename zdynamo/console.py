@@ -94,15 +94,15 @@ def short_latency(p50_ms: float | None, p99_ms: float | None) -> str:
 
 
 def short_duration(duration_ms: int) -> str:
-    """Format a duration, such as `17 s`, `3 min 5 s`, `2 h 40 min` or `12 d 3 h`."""
+    """Format a duration, such as `17 s`, `3 min 5 s`, `30 min` or `12 d 3 h`."""
     seconds = duration_ms // 1000
     if seconds < 60:
         return f"{seconds} s"
     if seconds < 3_600:
-        return f"{seconds // 60} min {seconds % 60} s"
+        return f"{seconds // 60} min {seconds % 60} s".removesuffix(" 0 s")
     if seconds < 86_400:
-        return f"{seconds // 3_600} h {seconds % 3_600 // 60} min"
-    return f"{seconds // 86_400} d {seconds % 86_400 // 3_600} h"
+        return f"{seconds // 3_600} h {seconds % 3_600 // 60} min".removesuffix(" 0 min")
+    return f"{seconds // 86_400} d {seconds % 86_400 // 3_600} h".removesuffix(" 0 h")
 
 
 def _short_ms(ms: float) -> str:

@@ -381,3 +381,16 @@ def test_gateways_can_be_written_as_urls():
 def test_invalid_sentinel_settings_are_refused(flags, remedy):
     with pytest.raises(ConfigError, match=remedy):
         load(None, {}, flags)
+
+
+def test_the_variables_of_a_service_link_are_ignored() -> None:
+    links = {
+        "ZDYNAMO_NODE_PORT": "tcp://10.0.0.9:7400",
+        "ZDYNAMO_HTTP_PORT_7403_TCP": "tcp://10.0.0.9:7403",
+        "ZDYNAMO_REDIS_PORT_6379_TCP_PORT": "6379",
+        "ZDYNAMO_REDIS_SERVICE_HOST": "10.0.0.9",
+        "ZDYNAMO_REDIS_SERVICE_PORT_REDIS": "6379",
+    }
+
+    assert load(None, links, {}) == load(None, {}, {})
+    assert load(None, links | {"ZDYNAMO_NODE_PORT": "7500"}, {}).node.port == 7500

@@ -183,7 +183,7 @@ def test_a_client_of_another_cluster_is_rejected_and_logged() -> None:
     ("seen", "notices"),
     [
         (view(), ()),
-        (view(down="b"), ("down: b",)),
+        (view(down="b"), ("b is down",)),
         (view(others="", layout="a"), ("each key has 1 of 3 replicas: add more nodes",)),
         (view(layout="a", min_members=5), ("the cluster is forming: 3 of 5 members have joined",)),
     ],

@@ -43,6 +43,8 @@ from zdynamo.protocol.client import (
     OTHER_CLUSTER,
     Absent,
     BucketChanged,
+    BucketsMeasured,
+    BucketUsage,
     ChangeBucket,
     ChangeMember,
     Changes,
@@ -68,6 +70,7 @@ from zdynamo.protocol.client import (
     GetDigest,
     KeysListed,
     ListKeys,
+    MeasureBuckets,
     MemberChanged,
     Modified,
     Modify,
@@ -231,6 +234,7 @@ REQUESTS: dict[ClientRequest, str] = {
     RecoverPartitions(REQUEST, "cl", 7, (3, 17), 9): "9711c410000102030405060708090a0b0c0d0e0fa2636c0792031109c400",
     Compact(REQUEST, "cl", True): "950dc410000102030405060708090a0b0c0d0e0fa2636cc3c400",
     FinalizeUpgrade(REQUEST, "cl", 2): "950cc410000102030405060708090a0b0c0d0e0fa2636c02c400",
+    MeasureBuckets(REQUEST, "cl", 7, ("b",)): "9619c410000102030405060708090a0b0c0d0e0fa2636c0791a162c400",
     RebuildTrees(REQUEST, "cl", 7, True): "9614c410000102030405060708090a0b0c0d0e0fa2636c07c3c400",
     Repair(REQUEST, "cl", 7, 300): "9607c410000102030405060708090a0b0c0d0e0fa2636c07cd012cc400",
     Checkpoint(
@@ -287,6 +291,9 @@ ANSWERS: dict[ClientAnswer, str] = {
         "9512c410000102030405060708090a0b0c0d0e0fa1619207019401c410000102030405060708090a0b0c0d0e0fc40000"
     ),
     RecoveryProgress(REQUEST, (17,)): "9317c410000102030405060708090a0b0c0d0e0f9111",
+    BucketsMeasured(REQUEST, 7, True, (BucketUsage("b", 1, 9),), (0, 1), (1,), 2): (
+        "981fc410000102030405060708090a0b0c0d0e0f07c39193a1620109920001910102"
+    ),
     RebuildProgress(REQUEST, 1, 2): "941ac410000102030405060708090a0b0c0d0e0f0102",
     CompactionProgress(REQUEST, False, 1, 2, 3, ""): "9711c410000102030405060708090a0b0c0d0e0fc2010203a0",
     Modified(REQUEST, -7): "9319c410000102030405060708090a0b0c0d0e0ff9",
@@ -558,6 +565,7 @@ def test_tags_never_change() -> None:
             "Get": 0, "Put": 1, "Delete": 2, "DescribeCluster": 3, "DescribeNode": 4, "ListKeys": 5, "Explain": 6,
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
             "Compact": 13, "GetDigest": 14, "Mutate": 15, "ChangeBucket": 16, "RecoverPartitions": 17,
+            "MeasureBuckets": 25,
             "PollChanges": 18, "Modify": 19, "RebuildTrees": 20,
         },
         "ClientAnswer": {
@@ -565,6 +573,7 @@ def test_tags_never_change() -> None:
             "Refused": 6, "Topology": 7, "NodeDescription": 8, "KeysListed": 9, "Explained": 10, "ConditionFailed": 11,
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
             "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18, "Mutated": 19, "WrongType": 20, "Stale": 21,
+            "BucketsMeasured": 31,
             "BucketChanged": 22, "RecoveryProgress": 23, "Changes": 24, "Modified": 25, "RebuildProgress": 26,
         },
         "PeerMessage": {

@@ -20,6 +20,7 @@ from zdynamo.protocol.client import (
     Get,
     GetDigest,
     ListKeys,
+    MeasureBuckets,
     Modify,
     Mutate,
     PollChanges,
@@ -47,6 +48,7 @@ REQUESTS: dict[type, ClientRequest] = {
     PollChanges: PollChanges(ID, "", "orders", b"k", False, ID, 0, 0),
     Explain: Explain(ID, "", 1, "orders", b"k"),
     GetDigest: GetDigest(ID, "", "orders", b"k", 1),
+    MeasureBuckets: MeasureBuckets(ID, ""),
     Modify: Modify(ID, "", 1, "orders", b"k", "counter"),
     Mutate: Mutate(ID, "", 1, "orders", b"k", "increment"),
     ChangeBucket: ChangeBucket(ID, "", 1, "orders", "create"),
@@ -60,7 +62,7 @@ REQUESTS: dict[type, ClientRequest] = {
     Checkpoint: Checkpoint(ID, "", "nightly", "hold"),
     ReadCheckpoint: ReadCheckpoint(ID, "", "nightly", "000012.sst", 0),
 }
-LOOKING = {DescribeCluster, DescribeNode}
+LOOKING = {DescribeCluster, DescribeNode, MeasureBuckets}
 READING = LOOKING | {Get, GetDigest, ListKeys, Explain, PollChanges}
 WRITING = READING | {Put, Delete, Touch, Mutate, Modify}
 
@@ -102,6 +104,24 @@ def test_every_request_type_requires_a_permission() -> None:
 )
 def test_a_token_allows_only_its_grants(text: str, may: set[type]) -> None:
     assert allowed(Authorizer((KEY,), ()), text) == may
+
+
+@pytest.mark.parametrize(
+    ("text", "only", "narrowed"),
+    [
+        (token(), None, ()),
+        (token(reads=("orders",), writes=("carts",)), None, ("orders", "carts")),
+        (token(reads=("orders",)), ("orders", "secrets"), ("orders",)),
+        (token(reads=("*",)), None, None),
+    ],
+    ids=["no rights", "some buckets", "other buckets requested", "all buckets"],
+)
+def test_every_request_for_bucket_usage_is_narrowed_to_the_readable_buckets(text, only, narrowed) -> None:
+    request = MeasureBuckets(ID, "", 0, only, shown(text))
+
+    requests, _ = Authorizer((KEY,), ()).authorize([request, request], NOW_S)
+
+    assert [each.only for each in requests] == [narrowed, narrowed]
 
 
 def test_a_token_is_required_unless_unencrypted_links_are_accepted() -> None:

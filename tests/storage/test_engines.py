@@ -82,6 +82,14 @@ def test_a_scan_returns_its_range_in_order_including_staged_writes(store: Store)
     assert list(store.scan(b"d", b"e")) == list(store.scan(b"c", b"c")) == []
 
 
+def test_a_seeker_finds_the_first_committed_key_at_or_after_any_position(store: Store) -> None:
+    store.put(b"b", b"")
+    store.put(b"d", b"")
+    store.commit()
+
+    assert list(map(store.seeker(), (b"c", b"e", b"b", b""))) == [b"d", None, b"b", b"b"]
+
+
 def test_a_scan_reads_a_snapshot(store: Store) -> None:
     store.put(b"a", b"old")
     store.put(b"b", b"old")

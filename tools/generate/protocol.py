@@ -19,6 +19,8 @@ from zdynamo.protocol import client, cluster, codec, statistics
 from zdynamo.protocol.client import (
     Absent,
     BucketChanged,
+    BucketsMeasured,
+    BucketUsage,
     ChangeBucket,
     ChangeMember,
     Changes,
@@ -44,6 +46,7 @@ from zdynamo.protocol.client import (
     GetDigest,
     KeysListed,
     ListKeys,
+    MeasureBuckets,
     MemberChanged,
     Modified,
     Modify,
@@ -145,6 +148,7 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("a direct read", Get(ID, "c1", 5000, "default", b"key", layout=2)),
     ("the second request of a direct read", GetDigest(ID, "c1", "default", b"key", 2)),
     ("recover partitions", RecoverPartitions(ID, "c1", 7, (3, 17))),
+    ("start a search for buckets", MeasureBuckets(ID, "")),
     ("start to rebuild all Merkle trees", RebuildTrees(ID, "", -1, True)),
     ("start a compaction", Compact(ID, "", True)),
     ("an increment", Mutate(ID, "", 5000, "locks", b"key", "increment", ISSUED_MS, by=1)),
@@ -185,7 +189,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     (
         "a node's status",
         NodeDescription(
-            ID, A, "a", "c1", {"puts": 1}, ("down: b",), "memory", "never", 12, (HintsHeld(B, 3, 4096, 5000),),
+            ID, A, "a", "c1", {"puts": 1}, ("b is down",), "memory", "never", 12, (HintsHeld(B, 3, 4096, 5000),),
             Statistics(
                 2, 2, (250, 500), (RequestCounts("put", {"done": 1}, Histogram(300, (0, 1, 0))),),
                 Histogram(70, (1, 0, 0)), StoreSizes(7, 4096, -1), Digests(1, 2, 3), (), (),
@@ -207,6 +211,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("a vote with a result", Vote(ID, "0123456789abcdef", (7, 0, 1, 1, 1), Absent(ID, CONTEXT))),
     ("a vote without a result", Vote(ID, "fedcba9876543210", (7, 0, 1, 1, 1))),
     ("progress of a recovery", RecoveryProgress(ID, (17,))),
+    ("the buckets of a node", BucketsMeasured(ID, 1, True, (BucketUsage("carts", 2, 180),), (0, 1), (), 2)),
     ("progress of rebuilding trees", RebuildProgress(ID, 64, 256)),
     ("progress of a compaction", CompactionProgress(ID, False, 1, 4, 2**30, "")),
     ("the result of an increment", Mutated(ID, 2**20 + 1, 42)),

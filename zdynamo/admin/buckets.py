@@ -10,8 +10,15 @@ from zdynamo.protocol.cluster import Bucket, ClusterBucket, Consistency
 
 
 def bucket_document(info: BucketInfo) -> dict[str, Any]:
-    """Return the settings and state of a bucket, without `created`, which describes a call."""
-    return {name: value for name, value in asdict(info).items() if name != "created"}
+    """Return the settings, state and any usage of a bucket, without `created`, which describes a call."""
+    return {name: value for name, value in asdict(info).items() if name != "created" and value is not None}
+
+
+def name_warning(name: str) -> str:
+    """Return a warning if a bucket's name has characters that are easy to overlook, or an empty string."""
+    if name == name.strip() and name.isprintable():
+        return ""
+    return f"the name {name!r} has surrounding spaces or invisible characters, which every request must repeat"
 
 
 def are_valid_settings(name: str, consistency: Consistency, settings: dict[str, Any], n: int) -> bool:

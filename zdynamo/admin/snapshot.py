@@ -40,14 +40,18 @@ class ClusterSnapshot(NamedTuple):
         return min((each.ms for each in reported if each.peer == node), default=None)
 
     def notices(self, members: Iterable[MemberView]) -> list[str]:
-        """Return the warnings that the members report, and the errors of unresponsive members not marked down."""
-        lines = []
+        """Return each warning that the members report once, and the errors of unresponsive members not marked down."""
+        reporters: dict[str, list[str]] = {}
         for member in members:
             id, name = member.record.id, member.record.name
             description, error = self.descriptions.get(id), self.errors.get(id, DOWN)
             notices = description.notices if description else (error,) if error != DOWN else ()
-            lines += [f"{name}: {notice}" for notice in notices]
-        return lines
+            for notice in notices:
+                reporters.setdefault(notice, []).append(name)
+        return [
+            f"{names[0]}: {notice}" if len(names) == 1 else f"{notice} (reported by {', '.join(names)})"
+            for notice, names in reporters.items()
+        ]
 
 
 def by_name(topology: Topology) -> list[MemberView]:

@@ -10,8 +10,8 @@ from typing import Any, Concatenate
 
 from msgspec import UNSET, UnsetType
 
+from zdynamo.client.api import bucket_usage, convergent, linearizable, operations
 from zdynamo.client.api import buckets as bucket_operations
-from zdynamo.client.api import convergent, linearizable, operations
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
@@ -114,6 +114,7 @@ class Client(BaseClient):
     create_bucket = stepping(bucket_operations.create_bucket)
     set_bucket = stepping(bucket_operations.set_bucket)
     buckets = blocking(bucket_operations.buckets)
+    all_buckets = stepping(bucket_usage.all_buckets)
     explain = blocking(operations.explain)
     topology = blocking(operations.topology)
     members = blocking(operations.members)

@@ -1,6 +1,7 @@
 """Loads the configuration from flags, the environment, a TOML file and the defaults, in that order of precedence."""
 
 import json
+import re
 import tomllib
 import typing
 from collections.abc import Iterator, Mapping
@@ -22,6 +23,8 @@ ENVIRONMENT_PREFIX = "ZDYNAMO_"
 CLIENT_ENVIRONMENT = frozenset(  # Ignored.
     {"ZDYNAMO_NODES", "ZDYNAMO_TOKEN", "ZDYNAMO_FENCING_TOKEN", ADDRESS_VARIABLE, COMPAT_VARIABLE}
 )
+# The variables that Kubernetes and Docker links set for each service, as NAME=VALUE. No setting has such a form.
+SERVICE_LINK = re.compile(r"\w+_(PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)[_=]|SERVICE_(HOST=|PORT[_=]))")
 UNKNOWN = "Object contains unknown field "  # Prefix of msgspec's error message.
 
 T = TypeVar("T")
@@ -117,7 +120,11 @@ def _from_flags(flags: Mapping[str, Any], names: Mapping[str, str]) -> Iterator[
 
 def _from_environment(environment: Mapping[str, str]) -> Iterator[Override]:
     for name, text in sorted(environment.items()):
-        if not name.startswith(ENVIRONMENT_PREFIX) or name in CLIENT_ENVIRONMENT:
+        if (
+            not name.startswith(ENVIRONMENT_PREFIX)
+            or name in CLIENT_ENVIRONMENT
+            or SERVICE_LINK.match(f"{name}={text}")
+        ):
             continue
         section, _, key = name.removeprefix(ENVIRONMENT_PREFIX).lower().partition("_")
         if section == BUCKETS:

@@ -36,8 +36,7 @@ def normalize(section: str, key: str, value: Any) -> Any:
     if setting in PATHS:
         return values.parse_path(value)
     if key == "conflict":
-        mode, colon, function = value.strip().partition(":")
-        return mode.lower() + colon + function
+        return values.parse_conflict(value)
     return value.strip()
 
 

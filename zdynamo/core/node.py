@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from zdynamo.core.admin.bucket_changes import BucketChanges
 from zdynamo.core.admin.bucket_surveys import BucketReports
+from zdynamo.core.admin.bucket_usage import BucketUsages
 from zdynamo.core.admin.checkpoints import Checkpoints
 from zdynamo.core.admin.compaction import Compaction
 from zdynamo.core.admin.explain import Explanations
@@ -170,9 +171,8 @@ class Node:
             cleanup,
             Upgrades(self._handshakes),
             LayoutProgress(context, transfers, cleanup),
-            Compaction(context),
+            *(Compaction(context), MemberChanges(), BucketUsages(context)),
             Explanations(context, self._reaper.pending_reason),
-            MemberChanges(),
             bucket_reports := BucketReports(context),
             bucket_changes := BucketChanges(context, bucket_reports),
             *request_path,

@@ -1,7 +1,7 @@
 """The interface between the core and a storage engine."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Literal, Protocol
 
 from msgspec import Struct
@@ -71,6 +71,13 @@ class Store(Protocol):
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate in order over a snapshot of the pairs with start <= key < end. Valid until the next commit."""
+        ...
+
+    def seeker(self) -> Callable[[bytes], bytes | None]:
+        """Return a function that finds the first committed key at or after its argument. Valid until the next commit.
+
+        Repeated calls cost less than a `scan` each.
+        """
         ...
 
     def has_records(self) -> bool:

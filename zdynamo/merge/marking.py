@@ -13,6 +13,7 @@ from zdynamo.errors import MergeFunctionError
 
 MARK = "__zdynamo_merge_function__"
 FORM = "MODULE:FUNCTION, such as zdynamo.merge:union"
+BUILT_IN_PREFIX = "merge:zdynamo.merge:"
 
 MergeFunction = Callable[[Any, Any], Any]
 F = TypeVar("F", bound=MergeFunction)
@@ -46,6 +47,15 @@ def check_synchronous(label: str, function: Callable[..., Any]) -> None:
 def is_merge_function(function: object) -> bool:
     """Return True if the object is marked with `merge_function`."""
     return callable(function) and getattr(function, MARK, False) is True
+
+
+def built_in_error(conflict: str) -> str:
+    """Return an error message if a `conflict` setting names a built-in function that does not exist."""
+    if not conflict.startswith(BUILT_IN_PREFIX):
+        return ""
+    names = importlib.import_module("zdynamo.merge").__all__  # The package imports this module.
+    is_known = conflict.removeprefix(BUILT_IN_PREFIX) in names
+    return "" if is_known else f"{conflict} is not a built-in function: use one of {', '.join(names)}"
 
 
 def load_merge_function(reference: str) -> MergeFunction:

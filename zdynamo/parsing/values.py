@@ -77,6 +77,12 @@ def parse_choice(text: str, choices: Collection[str]) -> str:
     return choice
 
 
+def parse_conflict(text: str) -> str:
+    """Return a bucket's `conflict` setting in canonical form. The name of a merge function keeps its case."""
+    mode, colon, function = text.strip().partition(":")
+    return mode.lower() + colon + function
+
+
 def parse_list(*texts: str) -> list[str]:
     """Return the comma-separated items of all texts, trimmed and without empty items."""
     return [item.strip() for text in texts for item in text.split(",") if item.strip()]

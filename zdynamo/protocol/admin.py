@@ -28,6 +28,16 @@ class ChangeBucket(Struct, array_like=True, tag=16, frozen=True):
     token: bytes = b""
 
 
+class MeasureBuckets(Struct, array_like=True, tag=25, frozen=True):
+    """Start a search for the buckets that this node stores, or poll for its result. Requires feature level 3."""
+
+    request: RequestId
+    cluster: str
+    scan: int = 0  # 0 starts a search; otherwise, the `scan` of the previous response
+    only: tuple[str, ...] | None = None  # the buckets to report, or nil for all that the token may read
+    token: bytes = b""
+
+
 class ChangeMember(Struct, array_like=True, tag=8, frozen=True):
     """Let a member own data (`join`), decommission it (`leave`), or permanently remove a dead member (`remove`)."""
 
@@ -122,6 +132,26 @@ class BucketChanged(Struct, array_like=True, tag=22, frozen=True):
     created: bool  # false if the bucket already existed
 
 
+class BucketUsage(Struct, array_like=True, frozen=True):
+    """An estimate of a bucket's contents in the partitions that one node has searched."""
+
+    name: str
+    keys: int  # without deleted and expired keys
+    size_bytes: int  # of those keys and their records, before compression
+
+
+class BucketsMeasured(Struct, array_like=True, tag=31, frozen=True):
+    """The response to `MeasureBuckets`. The fields after `done` are set only if it is true."""
+
+    request: RequestId
+    scan: int  # pass this in `MeasureBuckets` to poll again
+    done: bool
+    buckets: tuple[BucketUsage, ...] = ()  # those that have settings or may have keys, sorted by name
+    partitions: tuple[int, ...] = ()  # the partitions that were searched
+    recovering: tuple[int, ...] = ()  # those of them in which the node may lack writes
+    r: int = 0  # the node's default read quorum
+
+
 class MemberChanged(Struct, array_like=True, tag=13, frozen=True):
     """The node accepted the change. Gossip and rebalancing continue in the background."""
 
@@ -194,9 +224,9 @@ class FinalizeStarted(Struct, array_like=True, tag=16, frozen=True):
 CheckpointRequest = Checkpoint | ReadCheckpoint
 AdminRequest = (
     Repair | ChangeMember | CheckpointRequest | FinalizeUpgrade | Compact | ChangeBucket | RecoverPartitions
-    | RebuildTrees
+    | MeasureBuckets | RebuildTrees
 )  # fmt: skip
 AdminResponse = (
     RepairProgress | MemberChanged | CheckpointStepped | CheckpointPart | FinalizeStarted | CompactionProgress
-    | BucketChanged | RecoveryProgress | RebuildProgress
+    | BucketChanged | BucketsMeasured | RecoveryProgress | RebuildProgress
 )  # fmt: skip

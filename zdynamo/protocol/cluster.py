@@ -86,10 +86,12 @@ class Bucket(Struct, array_like=True, frozen=True):
     conflict: str = "siblings"  # or "lww", "merge:MODULE:FUNCTION", "counter", "set" or "map"
 
 
+SETTINGS = Bucket.__struct_fields__[1:]
 Consistency = Literal["eventual", "linearizable"]
 DataType = Literal["counter", "set", "map"]  # The values of `Bucket.conflict` that select a convergent data type.
 DATA_TYPES: tuple[DataType, ...] = get_args(DataType)
 BUCKETS_MAX = 1000  # In a layout, and in a configuration file.
+REDIS_BUCKETS = (*(f"redis{number}" for number in range(16)), "redis-meta")  # The Redis databases, and their scripts.
 
 
 class ClusterBucket(Struct, array_like=True, frozen=True):

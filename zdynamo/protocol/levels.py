@@ -24,6 +24,7 @@ PRIORITY_LEVEL = 3  # Members announce their priority. Release 0.3 would drop it
 EVEN_SPREAD_LEVEL = 3  # Layouts limit the replicas of a partition in each zone; see `core/ring/assignment.py`.
 TIME_INDEX_LEVEL = 3  # The tombstone index is ordered by time; see `core/replica/tombstones.py`.
 REBUILD_LEVEL = 3  # Nodes rebuild their Merkle trees on request.
+USAGE_LEVEL = 3  # Nodes report the buckets that they store; see `core/admin/bucket_usage.py`.
 SCAN_LEVEL = 3  # A Redis cursor may point into a partition. A gateway of release 0.3 would end the scan there.
 SORTED_SETS_LEVEL = 3  # Values may be Redis sorted sets, which a gateway of release 0.3 would read as strings.
 LIFETIMES_LEVEL = 3  # Counters record when they were created; see `core/records/lifetimes.py`.

@@ -10,6 +10,7 @@ from zdynamo.protocol.levels import (
     DIRECT_READS_LEVEL,
     OLDEST_LEVEL,
     REBUILD_LEVEL,
+    USAGE_LEVEL,
     WATCH_LEVEL,
     level_required,
 )
@@ -42,6 +43,7 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
     client.Explain: RequestType("explain", "read", (client.Explained,)),
     client.DescribeCluster: RequestType("describe_cluster", "any", (client.Topology,)),
     client.DescribeNode: RequestType("describe_node", "any", (client.NodeDescription,)),
+    client.MeasureBuckets: RequestType("measure_buckets", "any", (client.BucketsMeasured,), level=USAGE_LEVEL),
     client.Checkpoint: RequestType("checkpoint", "read all", (client.CheckpointStepped,)),
     client.ReadCheckpoint: RequestType("read_checkpoint", "read all", (client.CheckpointPart,)),
     client.Repair: RequestType("repair", "write all", (client.RepairProgress,)),

@@ -2,9 +2,11 @@
 
 from collections.abc import Collection, Iterable
 
+from msgspec.structs import replace
+
 from zdynamo.core.peers.clock_monitor import MEASURING
 from zdynamo.keyspace import BUCKET_BYTES_MAX
-from zdynamo.protocol.client import ClientRequest, Refused
+from zdynamo.protocol.client import ClientRequest, MeasureBuckets, Refused
 from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.security.keys import Keyring
 from zdynamo.security.tokens import ALL, Grant, grant_of
@@ -36,16 +38,19 @@ class Authorizer:
         known_s = now_s if is_time_known else None
         for request in requests:
             cache_key = request.token, type(request), getattr(request, "bucket", "")
-            if self._allowed.get(cache_key, 0) > now_s or (refusal := self._refusal(request, known_s)) is None:
+            if self._allowed.get(cache_key, 0) > now_s:
                 allowed.append(request)
+            elif isinstance(checked := self._check(request, known_s), Refused):
+                refused.append(checked)
             else:
-                refused.append(refusal)
+                allowed.append(checked)
         return allowed, refused
 
-    def _refusal(self, request: ClientRequest, now_s: int | None) -> Refused | None:
+    def _check(self, request: ClientRequest, now_s: int | None) -> ClientRequest | Refused:
+        """Return the request to execute, or its refusal."""
         token = request.token
         if self._allows_anonymous and not token:
-            return None
+            return request
         grant = next(filter(None, (grant_of(key, token) for key in self._keys)), None)
         if grant is None:
             reason = "the token is missing or invalid for this cluster: request one from its operator (zdynamo token)"
@@ -58,12 +63,15 @@ class Authorizer:
             return Refused(request.request, f"the token {grant.name} has expired", denied="token")
         if reason := _denial_reason(grant, request):
             return Refused(request.request, f"the token {grant.name} {reason}", denied="rights")
+        if isinstance(request, MeasureBuckets) and not grant.may_read(ALL):  # Never cached, so always narrowed.
+            wanted = grant.reads + grant.writes if request.only is None else request.only
+            return replace(request, only=tuple(filter(grant.may_read, wanted)))
         if len(self._allowed) >= ALLOWED_MAX:
             self._allowed.clear()
         bucket = getattr(request, "bucket", "")
         if len(bucket) <= BUCKET_BYTES_MAX:  # The core refuses a longer name, so it is not worth caching.
             self._allowed[token, type(request), bucket] = grant.until_s or NO_EXPIRY
-        return None
+        return request
 
 
 def _denial_reason(grant: Grant, request: ClientRequest) -> str:

@@ -1,6 +1,6 @@
 """The in-memory storage engine. Its records are lost when the process exits."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from sortedcontainers import SortedDict  # type: ignore[import-untyped]
 
@@ -32,6 +32,9 @@ class MemoryStore(StagingStore):
             else:
                 committed[key] = value
         self._staged.clear()
+
+    def seeker(self) -> Callable[[bytes], bytes | None]:
+        return lambda start: next(self._committed.irange(start), None)
 
     def sync(self) -> None:
         """Do nothing: this engine is not durable."""

@@ -98,6 +98,22 @@ class RocksStore(StagingStore):
         if (now_s := self._clock()) >= self._compactor.poll_at_s:
             self._compactor.poll(now_s)
 
+    def seeker(self) -> Callable[[bytes], bytes | None]:
+        """Return a function that reuses one iterator, and raises StoreDamaged."""
+        keys = self._database.iter()
+
+        def seek(start: bytes) -> bytes | None:
+            try:
+                keys.seek(start)
+                key: bytes | None = keys.key()
+                if key is None:
+                    keys.status()  # An iterator stops without raising on a read error.
+            except Exception as error:
+                raise self._damaged(error) from None
+            return key
+
+        return seek
+
     def compact(self) -> None:
         self._compactor.request()
 

@@ -60,7 +60,17 @@ def test_control_characters_in_a_name_are_escaped(cluster):
     shown = change(cluster, "create", "red\x1b[31m").stdout + cluster.run("bucket", "list").stdout
 
     assert "\x1b" not in shown
-    assert shown.count(r"red\x1b[31m") == 2
+    assert shown.count(r"'red\x1b[31m'") == 2
+
+
+def test_a_padded_name_gets_a_warning_and_all_adds_usage(cluster):
+    created = change(cluster, "create", "carts ", "--conflict", " LWW", "--expiry", "30m")
+
+    rows = [" ".join(line.split()) for line in change(cluster, "list", "--all").stdout.splitlines()]
+
+    assert "warning: the name 'carts '" in created.stderr
+    assert rows[0].endswith("CONFLICT KEYS SIZE")
+    assert "'carts ' eventual active cluster - - - - 30 min lww 0 0 B" in rows
 
 
 @pytest.mark.parametrize(
@@ -84,16 +94,18 @@ def test_invalid_input_is_one_line_with_a_remedy(cluster, arguments, code, messa
     assert message in done.stderr
 
 
-def test_a_change_needs_write_access_to_all_buckets(tmp_path):
+def test_a_token_for_one_bucket_accepts_and_lists_it_but_cannot_create_it(tmp_path):
     with secured_node(tmp_path) as address:
         options = "--node", address, f"--timeout-ms={SETUP_MS}"
 
-        def create(text):
-            return as_text(zdynamo("bucket", "create", "shop", *options, ZDYNAMO_TOKEN=text))
+        def run(rights, line):
+            return as_text(zdynamo("bucket", *line.split(), *options, ZDYNAMO_TOKEN=token(writes=(rights,))))
 
-        refused, allowed = create(token(writes=("shop",))), create(token(writes=("*",)))
+        refused, allowed = run("shop", "create shop --if-not-exists"), run("*", "create shop -r 1")
+        existing, listed = run("shop", "create shop --if-not-exists"), run("shop", "list --all --json")
 
-    assert (refused.returncode, allowed.returncode) == (1, 0)
+    assert (refused.returncode, allowed.returncode, existing.returncode) == (1, 0, 0)
+    assert [each["name"] for each in json.loads(listed.stdout)] == ["shop"]
 
 
 @pytest.mark.parametrize("line", ["create carts", "set carts -r 1"])

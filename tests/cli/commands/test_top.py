@@ -19,7 +19,7 @@ def cells(line: str) -> list[str]:
 def test_the_table_has_a_line_per_node_and_a_total() -> None:
     before = snapshot(description("a", uptime_ms=1_000), description("b", uptime_ms=1_000), "down", down="c")
     after = snapshot(
-        description("a", uptime_ms=2_000, puts_us=(700,) * 40, busy_us=250_000, held=HELD, notices=("down: c",)),
+        description("a", uptime_ms=2_000, puts_us=(700,) * 40, busy_us=250_000, held=HELD, notices=("c is down",)),
         description("b", uptime_ms=2_000, gets_us=(3_000,) * 60, repairs__sent=7),
         "down",
         down="c",
@@ -46,7 +46,7 @@ def test_the_table_has_a_line_per_node_and_a_total() -> None:
     assert cells(b) == ["b", "alive", "0%", "0", "-", "60", "2.5/3.0", "0", "0", "7"]
     assert cells(c) == ["c", "down", *"--------"]
     assert cells(total) == ["all", "12%", "40", "0.8/1.0", "60", "2.5/3.0", "0", "12.3k", "7"]
-    assert reported == ["a: down: c"]
+    assert reported == ["a: c is down"]
 
 
 def test_updates_of_counters_sets_and_maps_count_as_puts() -> None:

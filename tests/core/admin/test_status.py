@@ -42,7 +42,7 @@ def test_a_healthy_node_has_no_notices() -> None:
 
 
 def test_a_notice_names_down_members() -> None:
-    assert notices(LoneNode(view(down="cb"))) == ("down: b, c",)
+    assert notices(LoneNode(view(down="cb"))) == ("b, c are down",)
 
 
 def test_a_notice_names_unreachable_members() -> None:
@@ -50,7 +50,7 @@ def test_a_notice_names_unreachable_members() -> None:
     cut = tuple(replace(each, state="unreachable") if each.record.id == "c" else each for each in seen.members)
 
     assert notices(LoneNode(replace(seen, members=cut))) == (
-        "down: b",
+        "b is down",
         "reachable only through other nodes: c (check the network)",
     )
 

@@ -6,9 +6,10 @@ from support.nodes import LoneNode, delete, get, put, responses, sent, view
 from zdynamo.core.buckets.catalog import Buckets, table_digest
 from zdynamo.core.buckets.types import LAST_WRITE_WINS
 from zdynamo.core.records.record import decode_record
+from zdynamo.core.ring.layout import amended
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Delete, Done, Get, Put, QuorumNotMet, Refused
-from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaStored, StoreReplica
 
 LIMITS = NodeLimits(r=2, w=2)
@@ -144,7 +145,7 @@ def test_a_put_to_an_unconfigured_bucket_raises_a_temporary_notice() -> None:
         node.submit(put(number, bucket=bucket))
 
     written = [notice for notice in node.describe().notices if "unconfigured buckets" in notice]
-    assert written == ["recent writes used unconfigured buckets: onne (check the names in [buckets])"]
+    assert written == ["recent writes used unconfigured buckets: onne (compare the names in zdynamo bucket list)"]
     node.monotonic_ms += 600_000
     assert not [notice for notice in node.describe().notices if "onne" in notice]
 
@@ -154,6 +155,22 @@ def test_without_configured_buckets_no_name_raises_a_notice() -> None:
     node.submit(put(bucket="onne"))
 
     assert not [notice for notice in node.describe().notices if "onne" in notice]
+
+
+@pytest.mark.parametrize(("created", "notices"), [("sessions", 1), ("redis0", 0)])
+def test_a_created_bucket_enables_that_notice_unless_it_belongs_to_the_redis_gateway(created, notices) -> None:
+    buckets = Buckets((), NodeLimits())
+    buckets.follow(amended(view().layout, (ClusterBucket(Bucket(created)),), ()))
+
+    buckets.put_refusal("session", 0)
+
+    assert len(buckets.notices(0)) == notices
+
+
+def test_a_configured_merge_function_that_is_not_built_in_raises_a_notice() -> None:
+    (notice,) = Buckets([Bucket("carts", conflict="merge:zdynamo.merge:unoin")], NodeLimits()).notices(0)
+
+    assert notice.startswith("in bucket carts, merge:zdynamo.merge:unoin is not a built-in function")
 
 
 def test_puts_to_unconfigured_buckets_can_be_forbidden() -> None:

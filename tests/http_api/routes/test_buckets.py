@@ -19,6 +19,27 @@ def test_put_creates_a_bucket_once(http):
     assert expected in http.get("/v1/buckets").json["buckets"]
 
 
+def test_settings_are_read_as_in_the_file_and_exist_ok_keeps_them(http):
+    created = http.ask(
+        "PUT", "/v1/buckets/padded%20", {"consistency": "Eventual", "conflict": "LWW", "expiry_ms": "1m"}
+    )
+    again = http.ask("PUT", "/v1/buckets/padded%20?exist_ok=1", {"r": 1})
+
+    assert (created.status, again.status, again.json) == (201, 200, created.json)
+    assert (created.json["conflict"], created.json["expiry_ms"]) == ("lww", 60_000)
+    assert "surrounding spaces" in created.json["warning"]
+
+
+def test_all_adds_buckets_without_settings_and_their_usage(http):
+    http.ask("PUT", "/v1/buckets/unlisted/keys/k", b"v")
+
+    listed = {each["name"]: each for each in http.get("/v1/buckets?all=1").json["buckets"]}
+
+    assert listed["unlisted"].pop("size_bytes") > 0
+    assert listed["unlisted"] == {**DEFAULTS, "name": "unlisted", "source": "defaults", "keys": 1}
+    assert "unlisted" not in [each["name"] for each in http.get("/v1/buckets").json["buckets"]]
+
+
 def test_patch_changes_only_the_given_settings_and_moves_them_from_the_file_to_the_cluster(http):
     before = http.get("/v1/buckets/sets").json
 
@@ -60,6 +81,8 @@ def test_an_unknown_path_below_a_bucket_is_not_a_bucket_name(http):
         ("PUT", "bad", b"", "malformed"),
         ("PUT", "bad", {"consistancy": "linearizable"}, "malformed"),
         ("PUT", "bad", {"consistency": "strong"}, "malformed"),
+        ("PUT", "bad", {"expiry_ms": "soon"}, "malformed"),
+        ("PUT", "bad", {"expiry_ms": "9999w"}, "refused"),
         ("PUT", "bad", {"r": -1}, "malformed"),
         ("PUT", "bad", {"r": 4}, "refused"),
         ("PUT", "bad", {"conflict": "newest"}, "refused"),

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any, get_args
 
 import typer
 
-from zdynamo.admin.buckets import bucket_document
+from zdynamo.admin.buckets import bucket_document, name_warning
 from zdynamo.cli.commands.recover import recover
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -18,14 +18,15 @@ from zdynamo.cli.options import (
     parse_ttl_ms,
 )
 from zdynamo.cli.outcomes import exit_if_unknown
-from zdynamo.console import note, short_duration, show_json, show_line, show_table
-from zdynamo.parsing.values import parse_choice
+from zdynamo.console import note, short_bytes, short_count, short_duration, show_json, show_line, show_table
+from zdynamo.parsing.values import parse_choice, parse_conflict
 from zdynamo.protocol.cluster import Consistency
 
 if TYPE_CHECKING:
     from zdynamo.client import BucketInfo
 
 COLUMNS = ("NAME", "CONSISTENCY", "STATE", "SOURCE", "R", "W", "PR", "PW", "EXPIRY", "CONFLICT")
+USAGE_COLUMNS = ("KEYS", "SIZE")
 CHANGE_PENDING = "the change may still take effect, and the command is safe to repeat"
 
 Name = Annotated[str, typer.Argument(metavar="NAME", show_default=False, help="The name of the bucket.")]
@@ -65,6 +66,9 @@ def create(
     nodes: NodesOption = DEFAULT_NODES,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
+    if_not_exists: Annotated[
+        bool, typer.Option("--if-not-exists", help="Accept an existing bucket of the same consistency and data type.")
+    ] = False,
 ) -> None:
     """Create a bucket on all nodes.
 
@@ -72,7 +76,8 @@ def create(
     --conflict counter, set or map, a bucket stores that type, which cannot be changed later. Creating either kind of
     bucket requires that all members are up and that no key is stored under its name.
 
-    The command is safe to repeat: it succeeds if the bucket exists with the same settings. Buckets cannot be dropped.
+    The command is safe to repeat: it succeeds if the bucket exists with the same settings. With --if-not-exists, an
+    existing bucket keeps its settings even if they differ, and the token needs no write access.
 
     Example: zdynamo bucket create locks --consistency linearizable
 
@@ -83,13 +88,15 @@ def create(
     model: Any = parse_option(partial(parse_choice, choices=get_args(Consistency)), consistency, "--consistency")
     settings = _given_settings(r, w, pr, pw, expiry, conflict)
     with connect(nodes, timeout_ms) as client, exit_if_unknown(CHANGE_PENDING):
-        info = client.create_bucket(name, consistency=model, **settings)
+        info = client.create_bucket(name, consistency=model, exist_ok=if_not_exists, **settings)
+    if warning := name_warning(name):
+        note(f"warning: {warning}")
     if as_json:
         show_json({**bucket_document(info), "created": info.created})
     elif info.created:
-        show_line(f"Created bucket {name}.")
+        show_line(f"Created bucket {_shown_name(name)}.")
     else:
-        show_line(f"Bucket {name} already exists with these settings.")
+        show_line(f"Bucket {_shown_name(name)} already exists{'' if if_not_exists else ' with these settings'}.")
 
 
 @bucket.command("set")
@@ -124,21 +131,29 @@ def change(
 
 @bucket.command("list")
 def list_buckets(
-    nodes: NodesOption = DEFAULT_NODES, timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS, as_json: JsonOption = False
+    nodes: NodesOption = DEFAULT_NODES,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+    lists_all: Annotated[
+        bool, typer.Option("--all", help="Also list buckets without settings, and estimate keys and sizes.")
+    ] = False,
+    r: Annotated[
+        int, typer.Option("-r", min=0, metavar="N", help="With --all, the owners of each partition that must respond.")
+    ] = 0,
 ) -> None:
-    """List the buckets that have settings.
+    """List the buckets that have settings, or with --all every bucket that the token may read.
 
-    SOURCE is "cluster" if all nodes share the settings, and "file" if they come from the configuration file of the
-    node that responded. Buckets that are not listed are eventually consistent and use the cluster's defaults.
+    SOURCE is "cluster" if all nodes share the settings, "file" if they come from the configuration file of the node
+    that responded, and "defaults" if the bucket has none. SIZE is that of one replica, before compression.
 
-    Example: zdynamo bucket list
+    Example: zdynamo bucket list --all
     """
     with connect(nodes, timeout_ms) as client:
-        buckets = client.buckets()
+        buckets = client.all_buckets(r=r) if lists_all else client.buckets()
     if as_json:
         show_json(list(map(bucket_document, buckets)))
     else:
-        show_table(COLUMNS, map(_row, buckets))
+        show_table(COLUMNS + USAGE_COLUMNS * lists_all, map(_row, buckets), right=USAGE_COLUMNS)
         for info in buckets:
             if info.obstacle:
                 note(f"bucket {info.name!r} refuses requests: {info.obstacle}")
@@ -152,6 +167,7 @@ def _given_settings(
 ) -> dict[str, Any]:
     """Return the settings that the command line specifies. Raises: typer.BadParameter."""
     expiry_ms = parse_ttl_ms(expiry, "--expiry")
+    conflict = conflict and parse_conflict(conflict)
     settings = {"r": r, "w": w, "pr": pr, "pw": pw, "expiry_ms": expiry_ms, "conflict": conflict}
     return {name: value for name, value in settings.items() if value is not None}
 
@@ -160,4 +176,10 @@ def _row(info: "BucketInfo") -> tuple[object, ...]:
     quorums = (count or "-" for count in (info.r, info.w, info.pr, info.pw))
     expiry = f"{info.expiry_ms} ms" if info.expiry_ms % 1000 else short_duration(info.expiry_ms)
     conflict = "-" if info.consistency == "linearizable" else info.conflict
-    return info.name, info.consistency, info.state, info.source, *quorums, expiry if info.expiry_ms else "-", conflict
+    usage = () if info.keys is None else (short_count(info.keys), short_bytes(info.size_bytes or 0))
+    settings = *quorums, expiry if info.expiry_ms else "-", conflict
+    return _shown_name(info.name), info.consistency, info.state, info.source, *settings, *usage
+
+
+def _shown_name(name: str) -> str:
+    return repr(name) if name_warning(name) else name

@@ -13,7 +13,7 @@ from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import Outcome, answer_of, raw_outcome
 from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, OutcomeUnknown, Topology
-from zdynamo.protocol.cluster import ClusterBucket, Consistency
+from zdynamo.protocol.cluster import DATA_TYPES, SETTINGS, ClusterBucket, Consistency
 
 
 class BucketInfo(Struct, frozen=True):
@@ -22,7 +22,8 @@ class BucketInfo(Struct, frozen=True):
     name: str
     consistency: Consistency = "eventual"
     state: Literal["creating", "active"] = "active"
-    source: Literal["cluster", "file"] = "cluster"  # "file" if the settings are from one node's configuration file.
+    # "file" if the settings are from one node's configuration file, and "defaults" if the bucket has none.
+    source: Literal["cluster", "file", "defaults"] = "cluster"
     r: int = 0
     w: int = 0
     pr: int = 0
@@ -31,6 +32,8 @@ class BucketInfo(Struct, frozen=True):
     conflict: str = "siblings"
     created: bool = False  # True only in the result of the call that created the bucket.
     obstacle: str = ""  # In a listing, why a bucket in state "creating" is not active yet, if known.
+    keys: int | None = None  # From `all_buckets`, the approximate number of keys that have a value.
+    size_bytes: int | None = None  # From `all_buckets`, the approximate size of one uncompressed replica of those keys.
 
 
 def create_bucket(
@@ -44,7 +47,8 @@ def create_bucket(
     pw: int | None = None,
     expiry_ms: Duration | None = None,
     conflict: str | None = None,
-    deadline_ms: int | None = None,
+    exist_ok: bool = False,
+    deadline_ms: Duration | None = None,
 ) -> Steps:
     """Create a bucket on all nodes. Repeating the call with the same settings is harmless.
 
@@ -59,6 +63,8 @@ def create_bucket(
         expiry_ms: The default TTL. If zero, values never expire.
         conflict: "siblings", "lww", "merge:MODULE:FUNCTION", or a data type: "counter", "set" or "map". A data type
             cannot be changed later, and its bucket must have no keys yet.
+        exist_ok: If True, accept an existing bucket that has this consistency and data type, and leave its other
+            settings unchanged. That needs no write access, so use it when an application starts.
         deadline_ms: The time limit for the change, which may have to wait for a rebalance. Defaults to the client's.
 
     Returns:
@@ -75,6 +81,8 @@ def create_bucket(
         raise errors.Refused(f'consistency is {consistency!r}: use "eventual" or "linearizable"')
     settings = _check_settings(r, w, pr, pw, expiry_ms, conflict)
     request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "create", consistency, *settings)
+    if exist_ok:
+        return _create_unless_exists(self, request, self._within_ms(deadline_ms))
     return _change(request, self._within_ms(deadline_ms))
 
 
@@ -153,6 +161,30 @@ def _with_awaited(topology: Topology) -> list[BucketInfo]:
 def _newest_topology(driver: Driver, outcome: Outcome) -> Topology:
     topology = answer_of(outcome, Topology)
     return driver.newest_topology or topology  # The responding node may lag behind a recent change.
+
+
+def _create_unless_exists(client: BaseClient, request: ChangeBucket, deadline_ms: int) -> Steps:
+    existing = _matching(request, (yield buckets(client, deadline_ms=deadline_ms)))
+    if existing and existing.state == "active":
+        return existing
+    if existing and existing.state == "creating":  # A request with the same settings waits for that creation.
+        request = replace(request, **{name: getattr(existing, name) for name in SETTINGS})
+    try:
+        return (yield from _change(request, deadline_ms))
+    except errors.Refused:  # Another client may have created the bucket with other settings.
+        latest = _matching(request, (yield buckets(client, deadline_ms=deadline_ms)))
+        if latest in (None, existing):
+            raise
+    return (yield from _create_unless_exists(client, request, deadline_ms))
+
+
+def _matching(request: ChangeBucket, listed: list[BucketInfo]) -> BucketInfo | None:
+    """Return the listed bucket that has the request's name, consistency and data type."""
+    for each in listed:
+        is_same_type = each.conflict == request.conflict or {each.conflict, request.conflict}.isdisjoint(DATA_TYPES)
+        if (each.name, each.consistency) == (request.bucket, request.consistency) and is_same_type:
+            return each
+    return None
 
 
 def _change_current_revision(driver: Driver, request: ChangeBucket, deadline_ms: int) -> Steps:

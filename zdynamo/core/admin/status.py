@@ -90,7 +90,7 @@ class Status(Service):
             yield f"each key has {replicas} of {view.constants.n} replicas: add more nodes"
         down = [member.record.name for member in view.members if member.state == "down"]
         if down:
-            yield f"down: {', '.join(sorted(down))}"
+            yield f"{', '.join(sorted(down))} {'is' if len(down) == 1 else 'are'} down"
         unreachable = [member.record.name for member in view.members if member.state == "unreachable"]
         if unreachable:
             yield f"reachable only through other nodes: {', '.join(sorted(unreachable))} (check the network)"

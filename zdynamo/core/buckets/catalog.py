@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from zdynamo.core.buckets.types import LINEARIZABLE, SIBLINGS, BucketType, type_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, split_storage_key
-from zdynamo.protocol.cluster import Bucket, ClusterBucket, DataType, Layout
+from zdynamo.merge.marking import built_in_error
+from zdynamo.protocol.cluster import REDIS_BUCKETS, Bucket, ClusterBucket, DataType, Layout
 
 UNCONFIGURED_MAX = 8  # Maximum number of unconfigured bucket names to remember.
 REMEMBERED_MS = 600_000  # How long an unconfigured bucket is reported after its last put.
@@ -57,6 +58,7 @@ class Buckets:
         self.register_buckets = frozenset(name.encode() for name in self.linearizable if name in self.entries)
         self._settings = {bucket.name: self._with_defaults(bucket) for bucket in self.table}
         self._names = {DEFAULT_BUCKET, *self._settings}
+        self._has_own_buckets = not self._settings.keys() <= set(REDIS_BUCKETS)
         self._types = {bucket.name.encode(): type_of(bucket) for bucket in self.table}
         self._types |= dict.fromkeys(self.register_buckets, LINEARIZABLE)
 
@@ -99,14 +101,14 @@ class Buckets:
     def put_refusal(self, name: str, now_ms: int) -> str:
         """Return the reason why a bucket refuses puts, or "" if it accepts them.
 
-        If the file configures any buckets, remember an unconfigured name for `notices`, because it may be a typo.
+        If any bucket has settings, except the Redis gateway's, remember an unconfigured name: it may be a typo.
         """
         if name in self._names:
             return ""
         if self._limits.buckets == "named":
             known = ", ".join(sorted(self._names))
             return f"there is no bucket {name}: use one of {known}, or run zdynamo bucket create {name}"
-        if self._sections:
+        if self._has_own_buckets:
             self._unconfigured.pop(name, None)
             self._unconfigured[name] = now_ms
             if len(self._unconfigured) > UNCONFIGURED_MAX:
@@ -114,7 +116,7 @@ class Buckets:
         return ""
 
     def notices(self, now_ms: int) -> list[str]:
-        """Return notices for operators about recent writes to unconfigured buckets, and about overridden sections."""
+        """Return notices for operators about unconfigured buckets, overridden sections and unknown merge functions."""
         recent = {name for name, put_ms in self._unconfigured.items() if now_ms - put_ms < REMEMBERED_MS} - self._names
         overridden = [
             name
@@ -123,10 +125,11 @@ class Buckets:
             and (entry.settings, entry.consistency) != (section.settings, section.consistency)
         ]
         notices = (
-            (recent, "recent writes used unconfigured buckets: {} (check the names in [buckets])"),
+            (recent, "recent writes used unconfigured buckets: {} (compare the names in zdynamo bucket list)"),
             (overridden, "the cluster's settings override the configuration of buckets: {} (remove their sections)"),
         )
-        return [notice.format(", ".join(sorted(names))) for names, notice in notices if names]
+        unknown = [f"in bucket {each.name}, {error}" for each in self.table if (error := built_in_error(each.conflict))]
+        return [notice.format(", ".join(sorted(names))) for names, notice in notices if names] + unknown
 
     @property
     def rules(self) -> tuple[Bucket, ...]:

@@ -8,11 +8,9 @@ from msgspec.structs import replace
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.validation import settings_error
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.merge.marking import BUILT_IN_PREFIX, built_in_error
 from zdynamo.protocol.client import ChangeBucket
-from zdynamo.protocol.cluster import DATA_TYPES, Bucket, ClusterBucket
-
-SETTINGS = Bucket.__struct_fields__[1:]
-BUILT_IN_FUNCTIONS = "merge:zdynamo.merge:"
+from zdynamo.protocol.cluster import DATA_TYPES, SETTINGS, Bucket, ClusterBucket
 
 
 def creator_of(request: ChangeBucket) -> int:
@@ -41,7 +39,9 @@ def requested_entry(request: ChangeBucket, buckets: Buckets, n: int) -> ClusterB
 
 def _function_error(conflict: str, buckets: Buckets) -> str:
     """Refuse a merge function that no operator has configured, because clients run its module's code on import."""
-    if not conflict.startswith("merge:") or conflict.startswith(BUILT_IN_FUNCTIONS) or buckets.uses_conflict(conflict):
+    if conflict.startswith(BUILT_IN_PREFIX):  # Not in `settings_error`, because older layouts must stay valid.
+        return built_in_error(conflict)
+    if not conflict.startswith("merge:") or buckets.uses_conflict(conflict):
         return ""
     return (
         f"{conflict} is not a built-in function, and clients would import its module: first set it as the conflict of "

@@ -1,20 +1,23 @@
 """The routes that create, change and list buckets."""
 
-from typing import Annotated, Any, Literal
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Any, Literal, TypeVar, get_args
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import asdict
 from starlette.responses import Response
 
-from zdynamo.admin.buckets import are_valid_settings, bucket_document
+from zdynamo.admin.buckets import are_valid_settings, bucket_document, name_warning
 from zdynamo.client.api.buckets import BucketInfo
 from zdynamo.errors import NotAllowed, Refused
 from zdynamo.http.framework.operation import Answer, Body, operation
-from zdynamo.http.framework.parameters import COPIES_MAX, TIMEOUT
+from zdynamo.http.framework.parameters import COPIES_MAX, TIMEOUT, Query, R
 from zdynamo.http.framework.problems import Problem, malformed
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.parsing.values import parse_choice, parse_conflict, parse_duration_ms
 from zdynamo.protocol.client import TTL_MS_MAX
 from zdynamo.protocol.cluster import Consistency
 
@@ -22,8 +25,14 @@ PATH = "/v1/buckets/{bucket}"
 SETTINGS_BYTES_MAX = 64 * 2**10
 NO_BUCKET = Answer("The bucket has no settings (`no_bucket`).")
 CONFLICT_MODES = "siblings, lww or merge:MODULE:FUNCTION, or one of the permanent types counter, set and map."
+ALL = Query("all", "If 1, list every bucket that the token may read, with `keys` and `size_bytes`.", most=1)
+EXIST_OK = Query(
+    "exist_ok", "If 1, accept an existing bucket of the same consistency and data type, and keep its settings.", most=1
+)
 
+T = TypeVar("T")
 Quorum = Annotated[int, Meta(ge=0, le=COPIES_MAX)]
+Duration = Annotated[str, Meta(description="A duration, such as `30m`.")]
 
 
 class BucketSettings(Struct, forbid_unknown_fields=True):
@@ -33,36 +42,43 @@ class BucketSettings(Struct, forbid_unknown_fields=True):
     w: Quorum | UnsetType = UNSET
     pr: Quorum | UnsetType = UNSET
     pw: Quorum | UnsetType = UNSET
-    expiry_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | UnsetType = UNSET
+    expiry_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | Duration | UnsetType = UNSET
     conflict: Annotated[str, Meta(description=CONFLICT_MODES)] | UnsetType = UNSET
 
 
 class NewBucket(BucketSettings):
     """A bucket to create. Its consistency cannot be changed later. A linearizable bucket accepts only `expiry_ms`."""
 
-    consistency: Consistency = "eventual"
+    consistency: Annotated[str, Meta(extra_json_schema={"enum": list(get_args(Consistency))})] = "eventual"
 
 
 class BucketDescription(BucketSettings, kw_only=True):
     """A bucket with all of its settings. `source` is "file" if they are from one node's configuration file."""
 
     name: str
+    expiry_ms: int = 0
     consistency: Consistency
     state: Literal["creating", "active"]
-    source: Literal["cluster", "file"]
+    source: Literal["cluster", "file", "defaults"]
     obstacle: Annotated[str, Meta(description="Why a bucket in state `creating` is not active yet, or empty.")]
+    keys: Annotated[int, Meta(description="With `all`, the approximate number of keys.")] | UnsetType = UNSET
+    size_bytes: Annotated[int, Meta(description="With `all`, the approximate size of one replica.")] | UnsetType = UNSET
+    warning: Annotated[str, Meta(description="After a PUT, why the name may be a mistake.")] | UnsetType = UNSET
 
 
 class BucketList(Struct):
-    """The buckets that have settings, sorted by name."""
+    """Buckets, sorted by name."""
 
     buckets: list[BucketDescription]
 
 
-@operation("GET", "/v1/buckets", {200: Answer("The buckets.", {JSON: BucketList})}, query=(TIMEOUT,))
+@operation("GET", "/v1/buckets", {200: Answer("The buckets.", {JSON: BucketList})}, query=(ALL, R, TIMEOUT))
 async def list_buckets(request: Request) -> Response:
     """List the buckets that have settings. Other buckets are eventually consistent and use the cluster's defaults."""
-    buckets = await request.client.buckets(deadline_ms=request.deadline_ms)
+    if request.query.get("all"):
+        buckets = await request.client.all_buckets(r=request.query.get("r"), deadline_ms=request.deadline_ms)
+    else:
+        buckets = await request.client.buckets(deadline_ms=request.deadline_ms)
     return JsonResponse({"buckets": list(map(bucket_document, buckets))})
 
 
@@ -76,24 +92,26 @@ async def show_bucket(request: Request) -> Response:
     "PUT",
     PATH,
     {
-        200: Answer("The bucket already exists with these settings.", {JSON: BucketDescription}),
+        200: Answer("The bucket already has these settings, or `exist_ok` accepts it.", {JSON: BucketDescription}),
         201: Answer("Created on all nodes.", {JSON: BucketDescription}),
         409: Answer("The bucket has other settings, or the cluster's state prevents its creation (`bucket_conflict`)."),
     },
-    query=(TIMEOUT,),
+    query=(EXIST_OK, TIMEOUT),
     body=Body("The settings. Omitted ones have their defaults.", NewBucket, (JSON,), {"consistency": "linearizable"}),
 )
 async def create_bucket(request: Request) -> Response:
-    """Create a bucket. Needs write access to all buckets."""
+    """Create a bucket. Needs write access to all buckets, unless `exist_ok` accepts an existing one."""
     name, given = request.bucket, await request.json(NewBucket, SETTINGS_BYTES_MAX)
-    settings = _specified(given)
+    consistency: Any = _parse("consistency", partial(parse_choice, choices=get_args(Consistency)), given.consistency)
+    settings, exist_ok = _specified(given), bool(request.query.get("exist_ok"))
     try:
         info = await request.client.create_bucket(
-            name, consistency=given.consistency, deadline_ms=request.deadline_ms, **settings
+            name, consistency=consistency, exist_ok=exist_ok, deadline_ms=request.deadline_ms, **settings
         )
     except Refused as error:
-        raise await _classify(request, error, given.consistency, settings) from None
-    return JsonResponse(bucket_document(info), 201 if info.created else 200)
+        raise await _classify(request, error, consistency, settings) from None
+    warning = {"warning": text} if (text := name_warning(name)) else {}
+    return JsonResponse(bucket_document(info) | warning, 201 if info.created else 200)
 
 
 @operation(
@@ -120,7 +138,20 @@ async def change_bucket(request: Request) -> Response:
 
 
 def _specified(given: BucketSettings) -> dict[str, Any]:
-    return {name: value for name, value in asdict(given).items() if value is not UNSET and name != "consistency"}
+    """Return the settings in the body, reading text as the configuration file does. Raises: Problem."""
+    settings = {name: value for name, value in asdict(given).items() if value is not UNSET and name != "consistency"}
+    if isinstance(given.conflict, str):
+        settings["conflict"] = parse_conflict(given.conflict)
+    if isinstance(given.expiry_ms, str):
+        settings["expiry_ms"] = _parse("expiry_ms", partial(parse_duration_ms, default_unit="ms"), given.expiry_ms)
+    return settings
+
+
+def _parse(name: str, parser: Callable[[str], T], text: str) -> T:
+    try:
+        return parser(text)
+    except ValueError as error:
+        raise malformed(f"{name} is {text!r:.80}: {error}") from None
 
 
 async def _find(request: Request) -> BucketInfo:

@@ -8,10 +8,11 @@ from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import NOT_EMPTY, BucketChanged, ChangeBucket, Topology
+from zdynamo.protocol.cluster import REDIS_BUCKETS
 
-DATABASES = 16
-META_BUCKET = "redis-meta"  # Stores scripts.
-BUCKETS = (*(f"redis{number}" for number in range(DATABASES)), META_BUCKET)
+BUCKETS = REDIS_BUCKETS
+DATABASES = len(BUCKETS) - 1
+META_BUCKET = BUCKETS[-1]  # Stores scripts.
 CREATION_MS = 10_000
 
 
