@@ -1,13 +1,19 @@
-"""Builds the update that gives a counter, set or map the value of a line in a dump."""
+"""Counters, sets and maps in a dump: the expiry of their elements, and the updates that restore them."""
 
+import math
+from collections.abc import Sequence
+from itertools import chain, cycle
 from typing import Any
 
 import xxhash
 
+from zdynamo.backup.jsonl import Stored
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
-from zdynamo.client.values import Value
+from zdynamo.client.values import Value, decode_value
+from zdynamo.core.records.convergent import ENTRY, name_hash
+from zdynamo.core.records.markers import REQUEST_BYTES
 from zdynamo.errors import Refused
-from zdynamo.protocol.client import Modify
+from zdynamo.protocol.client import Explained, Found, Modify
 from zdynamo.protocol.cluster import DataType
 
 VALUE_TYPES: dict[DataType, tuple[tuple[type, ...], str]] = {
@@ -17,30 +23,78 @@ VALUE_TYPES: dict[DataType, tuple[tuple[type, ...], str]] = {
 }
 
 
-def replacing_update(
-    key: bytes, bucket: str, data_type: DataType, value: Any, current: Value, ttl_ms: int | None
-) -> Modify | None:
-    """Return one update that changes the key from `current` to `value`, or None if no update is needed.
+def has_mixed_expiries(found: Found) -> bool:
+    """Return True if the members of a set or the fields of a map expire at different times."""
+    return found.kind in ("set", "map") and found.next_expiry_ms != found.siblings[0].expires_ms
+
+
+def element_names(value: Any) -> list[Any]:
+    """Return the members of a set in their order, or the sorted fields of a map, whose order JSON may not keep."""
+    return sorted(value) if isinstance(value, dict) else list(value)
+
+
+def element_expiries(found: Found, explained: Explained) -> list[int]:
+    """Return the expiry time of each element of a set or map, or 0 for never.
+
+    A get reports only the first and the last. The others are from the replica that has the element's latest entry. An
+    element that was removed after the get receives the last.
+    """
+    latest: dict[bytes, tuple[int, float]] = {}  # The write time and the end of each element, by the hash of its name.
+    for replica in explained.replicas:
+        here: dict[bytes, tuple[int, float]] = {}
+        for entry in (each for each in replica.siblings if each.content_type == ENTRY and not each.tombstone):
+            name = entry.request[REQUEST_BYTES:]
+            time_ms, end_ms = here.get(name, (0, 0))
+            here[name] = max(time_ms, entry.time_ms), max(end_ms, entry.expires_ms or math.inf)
+        latest |= {name: max(each, latest.get(name, each)) for name, each in here.items()}
+    (whole,) = found.siblings
+    names = element_names(decode_value(whole.content_type, whole.value))
+    ends_ms = (latest.get(name_hash(name), (0, whole.expires_ms))[1] for name in names)
+    return [0 if end_ms == math.inf else int(end_ms) for end_ms in ends_ms]
+
+
+def replacing_updates(
+    stored: Stored, data_type: DataType, value: Any, ttls_ms: Sequence[int | None], current: Value
+) -> list[Modify]:
+    """Return the updates that change a key from `current` to `value`. Elements with the same TTL share an update.
+
+    `ttls_ms` has one TTL for the whole value, or one for each element. An element with a negative TTL is omitted.
 
     Raises:
         Refused: The bucket cannot store the value.
     """
+    key, bucket = stored.key, stored.bucket
     types, expected = VALUE_TYPES[data_type]
     if type(value) not in types:
         raise Refused(f"bucket {bucket!r} is a {data_type} bucket: the value must be {expected}")
     if data_type == "counter":
         if value == current.value:
-            return None
+            return []
         # Two loads that read the same state use the same ID, so that the difference counts once.
         name = b"load-" + xxhash.xxh3_64_hexdigest(current.context).encode() if current else b"load"
-        return make_counter_add(key, bucket, amount=value - (current.value or 0), id=name, ttl_ms=ttl_ms)
-    if not value and not current:
-        return None
+        return [make_counter_add(key, bucket, amount=value - (current.value or 0), id=name, ttl_ms=ttls_ms[0])]
     try:
-        kept = set(value)
+        groups = _by_ttl(element_names(value), ttls_ms)
+        kept = set(chain.from_iterable(groups.values()))
         removed = [name for name in current.value or () if name not in kept]
-        if data_type == "set":
-            return make_set_update(key, bucket, add=value, remove=removed, ttl_ms=ttl_ms)
-        return make_map_update(key, bucket, fields=value, remove=removed, ttl_ms=ttl_ms)
+        updates = []
+        for ttl_ms, names in (groups or ({None: []} if removed else {})).items():
+            if data_type == "set":
+                updates.append(make_set_update(key, bucket, add=names, remove=removed, ttl_ms=ttl_ms))
+            else:
+                fields = {name: value[name] for name in names}
+                updates.append(make_map_update(key, bucket, fields=fields, remove=removed, ttl_ms=ttl_ms))
+            removed = []
     except TypeError as error:
         raise Refused(f"bucket {bucket!r} is a {data_type} bucket, which cannot store the value: {error}") from None
+    return updates
+
+
+def _by_ttl(names: list[Any], ttls_ms: Sequence[int | None]) -> dict[int | None, list[Any]]:
+    if len(ttls_ms) not in (1, len(names)):
+        raise Refused(f"element_expires_ms has {len(ttls_ms)} times for {len(names)} elements: correct or remove it")
+    groups: dict[int | None, list[Any]] = {}
+    for name, ttl_ms in zip(names, cycle(ttls_ms)):
+        if ttl_ms is None or ttl_ms >= 0:
+            groups.setdefault(ttl_ms, []).append(name)
+    return groups

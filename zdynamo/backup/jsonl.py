@@ -3,25 +3,31 @@
 import base64
 import json
 import re
+import time
+from collections.abc import Sequence
 from typing import Any, Literal
 
 import msgpack
 import msgspec
-from msgspec import UNSET, Struct
+from msgspec import UNSET, Raw, Struct
 
 from zdynamo.admin.json_values import decode_context, encode_context, json_value
-from zdynamo.client.api.validation import check_bucket, check_key
+from zdynamo.client.api.buckets import BucketInfo
+from zdynamo.client.api.validation import check_bucket, check_key, check_ttl
 from zdynamo.client.values import MSGPACK, check_nesting, decode_value, encode_value
 from zdynamo.console import CONTROL_CHARACTERS
 from zdynamo.errors import Malformed, Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.text import BOMS
+from zdynamo.parsing.values import parse_duration_ms
 from zdynamo.protocol.client import Found, SiblingValue
+from zdynamo.protocol.cluster import Consistency
 from zdynamo.protocol.linearizable import version_in
 
 # A line of `keys --json`, `dump` or an HTTP listing. If `jq -S` has sorted the fields of a dump, the key is not first.
 # The outer group is atomic because early 3.11 releases mishandle a possessive group whose last repetition fails.
 JSON_LINE = re.compile(rb'\s*\{\s*(?>(?:"(?:bucket|context)"\s*:\s*"(?:[^"\\]|\\.)*+"\s*,\s*)*)"(key|cursor)"\s*:')
+SETTINGS_LINE = re.compile(rb'\s*\{\s*"bucket"\s*:\s*"(?:[^"\\]|\\.)*+"\s*,\s*"settings"\s*:')
 KEY_BYTES_MAX = 2**16  # The highest setting of limits.key_bytes_max.
 BYTES = "base64"  # The only field of an object that encodes binary data.
 
@@ -44,6 +50,34 @@ class KeyLine(Struct, forbid_unknown_fields=True, omit_defaults=True):
     context: str = ""
     value: Any = UNSET
     type: Literal["", "counter", "set", "map"] = ""  # If not empty, the only sibling is the computed value.
+    # If the members or fields expire at different times, the `expires_ms` of each, in the order of `element_names`.
+    element_expires_ms: list[int] = []
+    ttl_ms: int | str | None = None  # For the values without an `expires_ms`, from the time of loading.
+
+
+class LineSettings(Struct, forbid_unknown_fields=True):
+    """The arguments of `create_bucket`."""
+
+    consistency: Consistency = "eventual"
+    r: int = 0
+    w: int = 0
+    pr: int = 0
+    pw: int = 0
+    expiry_ms: int = 0
+    conflict: str = "siblings"
+
+
+class BucketLine(Struct, forbid_unknown_fields=True):
+    """A bucket's settings. `dump --all` prints these lines before any key."""
+
+    bucket: str
+    settings: LineSettings
+
+
+class AnyLine(Struct):
+    """The field that distinguishes a `BucketLine` from a `KeyLine`."""
+
+    settings: Raw = Raw()
 
 
 class Stored(Struct):
@@ -54,13 +88,20 @@ class Stored(Struct):
     siblings: list[tuple[str, bytes, int]]  # (content type, value, expires_ms)
     is_linearizable: bool = False  # The line was dumped from a linearizable bucket.
     data_type: str = ""  # The type of the counter, set or map bucket that the line was dumped from.
+    element_expires_ms: list[int] = []  # As in `KeyLine`.
 
 
-def format_line(bucket: str, key: bytes, found: Found) -> bytes:
+def format_bucket_line(info: BucketInfo) -> bytes:
+    settings = msgspec.convert(info, LineSettings, from_attributes=True)
+    return msgspec.json.encode(BucketLine(info.name, settings)) + b"\n"
+
+
+def format_line(bucket: str, key: bytes, found: Found, element_expires_ms: Sequence[int] = ()) -> bytes:
     siblings = [
         LineSibling(_encode_value(each), each.content_type, each.written_ms, each.expires_ms) for each in found.siblings
     ]
     line = KeyLine(json_value(key), bucket, siblings, encode_context(found.context), type=found.kind)
+    line.element_expires_ms = list(element_expires_ms)
     return msgspec.json.encode(line) + b"\n"
 
 
@@ -69,10 +110,12 @@ def escape_for_terminal(line: bytes) -> bytes:
     return CONTROL_CHARACTERS.sub(lambda match: f"\\u{ord(match[0]):04x}", line.decode().rstrip("\n")).encode() + b"\n"
 
 
-def parse_line(line: bytes) -> Stored:
+def parse_line(line: bytes) -> Stored | BucketLine:
     """Parse and validate one line. Raise ValueError with the reason if it is invalid."""
     try:
-        given = msgspec.json.decode(line, type=KeyLine)
+        given = _decode_line(line)
+        if isinstance(given, BucketLine):
+            return given
         if given.value is not UNSET and given.siblings:
             raise ValueError('the line has both "value" and "siblings": remove one')
         siblings = [(each.type, _decode_value(each.type, each.value), each.expires_ms) for each in given.siblings]
@@ -83,10 +126,31 @@ def parse_line(line: bytes) -> Stored:
             siblings = [(*encode_value(given.value), -1)]
         if not siblings:
             raise ValueError('the line has no "value"')
+        if given.ttl_ms is not None:
+            expires_ms = _expires_ms(given.ttl_ms)
+            siblings = [(kind, value, expires_ms if at < 0 else at) for kind, value, at in siblings]
         bucket, key = check_bucket(given.bucket), check_key(decode_key(given.key))
-        return Stored(bucket, key, siblings, _has_version(given.context), given.type)
+        return Stored(bucket, key, siblings, _has_version(given.context), given.type, given.element_expires_ms)
     except (msgspec.MsgspecError, TypeError, Refused, Malformed, RecursionError, OverflowError) as error:
         raise ValueError(str(error)) from None
+
+
+def _decode_line(line: bytes) -> KeyLine | BucketLine:
+    try:
+        return msgspec.json.decode(line, type=KeyLine)
+    except msgspec.ValidationError:
+        if not msgspec.json.decode(line, type=AnyLine).settings:
+            raise
+    return msgspec.json.decode(line, type=BucketLine)
+
+
+def _expires_ms(ttl: int | str) -> int:
+    """Return the Unix time at which a TTL ends, or 0 for never. Raises: ValueError, Refused."""
+    try:
+        ttl_ms = check_ttl(parse_duration_ms(ttl, "ms") if isinstance(ttl, str) else ttl)
+    except ValueError as error:
+        raise ValueError(f"ttl_ms is {ttl!r:.80}: {error}") from None
+    return ttl_ms and time.time_ns() // 1_000_000 + ttl_ms
 
 
 def _has_version(context: str) -> bool:
@@ -115,6 +179,8 @@ def parse_key_line(line: bytes, bucket: str) -> bytes:
         ValueError: The line is invalid, or a key of a named bucket would be applied to the default bucket.
     """
     key = line
+    if SETTINGS_LINE.match(line):
+        raise ValueError("the input is from dump --all, and has keys of several buckets: dump one bucket instead")
     if match := JSON_LINE.match(line):
         try:
             parsed = KeyLine("") if match[1] == b"cursor" else msgspec.json.decode(line, type=KeyLine)

@@ -1,16 +1,17 @@
-"""Writes the lines of a dump to a cluster, in batches that contain each key at most once."""
+"""Creates the buckets and writes the keys of a dump, in batches that contain each key at most once."""
 
 import asyncio
 import shlex
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import groupby
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from zdynamo.backup.convergent import replacing_update
-from zdynamo.backup.jsonl import Stored, parse_line
-from zdynamo.client.api.buckets import buckets_of
+from zdynamo.backup.convergent import replacing_updates
+from zdynamo.backup.jsonl import BucketLine, Stored, parse_line
+from zdynamo.client.api.buckets import BucketInfo
 from zdynamo.client.api.linearizable import make_compare_and_set
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import answer_of, context_of
@@ -23,6 +24,9 @@ from zdynamo.protocol.cluster import DATA_TYPES, DataType
 
 BATCH_LINES = 200
 BATCH_BYTES = 16 * 2**20
+BATCH_BUCKETS = 32  # Buckets that are created concurrently, and therefore share changes of the layout.
+CREATION_MS = 60_000
+SEVERAL_BUCKETS = "loading stopped because the file is from dump --all: omit --bucket, which would merge its buckets"
 NOT_LINEARIZABLE = (
     "loading stopped because the key is from a linearizable bucket, which this cluster lacks: "
     "run zdynamo bucket create {bucket} --consistency linearizable, or choose a bucket with --bucket"
@@ -40,10 +44,24 @@ class Line(Struct):
 
     number: int
     size: int = 0
-    stored: Stored | None = None  # None if the line could not be parsed.
+    stored: Stored | None = None  # Set for a valid line with a key.
+    settings: BucketLine | None = None  # Set for a valid line with a bucket's settings.
     error: str = ""
+    is_fatal: bool = False  # Loading stops after this line's batch.
     is_expired: bool = False
     is_weakened: bool = False  # A key of a linearizable bucket is loaded into an eventually consistent one.
+    bucket: BucketInfo | None = None  # The bucket that `settings` has created or found.
+    has_other_settings: bool = False  # That bucket existed, and keeps settings that differ from the line's.
+
+    @property
+    def identity(self) -> object:
+        """A value that is equal for lines that must be applied one after the other."""
+        if self.stored:
+            return self.stored.bucket, self.stored.key
+        return self.settings.bucket if self.settings else self.number
+
+    def stop(self, error: str) -> None:
+        self.error, self.is_fatal = error, True
 
 
 async def load_lines(
@@ -54,24 +72,27 @@ async def load_lines(
     *,
     throttle: bool,
 ) -> None:
-    """Write numbered lines and report each, in order. If `throttle`, pause after each batch for as long as it took."""
-    topology = await client.topology()
-    linearizable = {each.settings.name for each in topology.layout.buckets if each.consistency == "linearizable"}
-    conflicts = {each.name: each.conflict for each in buckets_of(topology)}
-    batches = _batches(_parse(lines, bucket, linearizable, conflicts))
+    """Apply numbered lines and report each, in order. If `throttle`, pause after each write for as long as it took."""
+    buckets = {each.name: each for each in await client.buckets()}
+    batches = _batches(_parse(lines, bucket))
     while batch := await asyncio.to_thread(lambda: next(batches, [])):  # Reading may block.
         started = time.monotonic()
-        await _write(client, batch, linearizable, conflicts)
+        if is_settings := batch[0].settings is not None:
+            await asyncio.gather(*(_create(client, line, line.settings) for line in batch if line.settings))
+            buckets |= {line.bucket.name: line.bucket for line in batch if line.bucket}
+        else:
+            batch = _up_to_wrong_type(batch, buckets, is_redirected=bool(bucket))
+            await _write(client, [line for line in batch if not line.error], buckets)
         for line in batch:
             report(line)
-        if throttle:
+        if any(line.is_fatal for line in batch):
+            return
+        if throttle and not is_settings:
             await asyncio.sleep(time.monotonic() - started)
 
 
-def _parse(
-    lines: Iterable[tuple[int, bytes]], bucket: str, linearizable: Set[str], conflicts: Mapping[str, str]
-) -> Iterator[Line]:
-    """Parse each line. Input that cannot be read or loaded any further ends with one failed line."""
+def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
+    """Parse each line. Input that cannot be read any further ends with one failed line."""
     number = 0
     try:
         for index, (number, text) in enumerate(lines):
@@ -79,54 +100,88 @@ def _parse(
                 yield Line(number, error="expected JSON Lines, one object per line: convert an array with jq -c '.[]'")
                 return
             try:
-                stored = parse_line(text)
+                parsed = parse_line(text)
             except ValueError as error:
                 yield Line(number, error=str(error))
+                continue
+            if isinstance(parsed, Stored):
+                parsed.bucket = bucket or parsed.bucket
+                yield Line(number, len(text), parsed)
+            elif bucket:
+                yield Line(number, error=SEVERAL_BUCKETS)
+                return
             else:
-                stored.bucket = bucket or stored.bucket
-                if stored.data_type and conflicts.get(stored.bucket) != stored.data_type:
-                    name = "NAME" if stored.bucket in (*conflicts, DEFAULT_BUCKET) else shlex.quote(stored.bucket)
-                    yield Line(number, error=WRONG_TYPE.format(type=stored.data_type, bucket=stored.bucket, name=name))
-                    return
-                is_weakened = stored.is_linearizable and stored.bucket not in linearizable
-                if is_weakened and not bucket:  # Once the bucket has keys, it can no longer be made linearizable.
-                    yield Line(number, error=NOT_LINEARIZABLE.format(bucket=shlex.quote(stored.bucket)))
-                    return
-                yield Line(number, len(text), stored, is_weakened=is_weakened)
+                yield Line(number, settings=parsed)
     except ValueError as error:
         yield Line(number + 1, error=f"loading stopped because {error}; check the input, or raise --line-bytes-max")
 
 
 def _batches(lines: Iterable[Line]) -> Iterator[list[Line]]:
-    batch: dict[object, Line] = {}
-    size = 0
-    for line in lines:
-        key = (line.stored.bucket, line.stored.key) if line.stored else line.number
-        if key in batch or len(batch) >= BATCH_LINES or size >= BATCH_BYTES:
-            yield list(batch.values())
-            batch, size = {}, 0
-        batch[key] = line
-        size += line.size
-    yield list(batch.values())
+    """Group consecutive lines. A batch has either settings or keys, and no bucket or key twice."""
+    for is_settings, run in groupby(lines, lambda line: line.settings is not None):
+        batch: dict[object, Line] = {}
+        size, lines_max = 0, BATCH_BUCKETS if is_settings else BATCH_LINES
+        for line in run:
+            if line.identity in batch or len(batch) >= lines_max or size >= BATCH_BYTES:
+                yield list(batch.values())
+                batch, size = {}, 0
+            batch[line.identity] = line
+            size += line.size
+        yield list(batch.values())
 
 
-async def _write(client: LoopClient, batch: list[Line], linearizable: Set[str], conflicts: Mapping[str, str]) -> None:
+async def _create(client: LoopClient, line: Line, given: BucketLine) -> None:
+    """Create a bucket unless one of its type exists, and record the outcome in its line."""
+    settings = asdict(given.settings)
+    try:
+        line.bucket = await client.create_bucket(given.bucket, exist_ok=True, deadline_ms=CREATION_MS, **settings)
+    except ZdynamoError as error:  # Keys must not be stored under another type, which they would make permanent.
+        line.stop(f"loading stopped because bucket {given.bucket!r} was not created: {error}")
+    else:
+        line.has_other_settings = any(getattr(line.bucket, name) != value for name, value in settings.items())
+
+
+def _up_to_wrong_type(batch: list[Line], buckets: Mapping[str, BucketInfo], *, is_redirected: bool) -> list[Line]:
+    """Return the batch, or its lines up to a fatal one whose bucket has another type than that of its source."""
+    for count, line in enumerate(batch, 1):
+        if (stored := line.stored) is None:
+            continue
+        kind, quoted = _kind_of(stored.bucket, buckets), shlex.quote(stored.bucket)
+        is_weakened = stored.is_linearizable and kind != "linearizable"
+        if stored.data_type and kind != stored.data_type:
+            name = "NAME" if stored.bucket in (*buckets, DEFAULT_BUCKET) else quoted
+            line.stop(WRONG_TYPE.format(type=stored.data_type, bucket=stored.bucket, name=name))
+        elif is_weakened and not is_redirected:  # Once the bucket has keys, it can no longer be made linearizable.
+            line.stop(NOT_LINEARIZABLE.format(bucket=quoted))
+        if line.is_fatal:
+            return batch[:count]
+        line.is_weakened = is_weakened
+    return batch
+
+
+def _kind_of(name: str, buckets: Mapping[str, BucketInfo]) -> str:
+    """Return "linearizable" or a bucket's `conflict` setting, which is empty if the bucket has no settings."""
+    info = buckets.get(name)
+    return "" if info is None else info.conflict if info.consistency == "eventual" else info.consistency
+
+
+async def _write(client: LoopClient, batch: list[Line], buckets: Mapping[str, BucketInfo]) -> None:
     """Overwrite each key, and record the outcome in its line.
 
     An overwrite needs the context of a read, except in a linearizable bucket, where a context would be a condition.
     """
-    valid = [(line, line.stored) for line in batch if line.stored]
-    to_read = [stored for _, stored in valid if stored.bucket not in linearizable]
-    reads = iter(await client.ask_many([make_get(stored.key, stored.bucket) for stored in to_read]))
+    valid = [(line, line.stored, _kind_of(line.stored.bucket, buckets)) for line in batch if line.stored]
+    gets = [make_get(stored.key, stored.bucket) for _, stored, kind in valid if kind != "linearizable"]
+    reads = iter(await client.ask_many([*gets]))
     writes: list[tuple[Line, Write]] = []
     puts: Sequence[Write]
     now_ms = time.time_ns() // 1_000_000
-    for line, stored in valid:
+    for line, stored, kind in valid:
         try:
-            if stored.bucket in linearizable:
+            if kind == "linearizable":
                 puts = _single_put(stored, now_ms)
-            elif (conflict := conflicts.get(stored.bucket)) in DATA_TYPES:
-                puts = _updates(stored, conflict, value_of(next(reads)), now_ms)
+            elif kind in DATA_TYPES:
+                puts = _updates(stored, kind, value_of(next(reads)), now_ms)
             else:
                 read = next(reads)
                 puts = list(
@@ -137,7 +192,14 @@ async def _write(client: LoopClient, batch: list[Line], linearizable: Set[str], 
         else:
             line.is_expired = not _unexpired(stored, now_ms)
             writes += [(line, put) for put in puts]
-    for (line, _), outcome in zip(writes, await client.ask_many([put for _, put in writes]), strict=True):
+    for start in range(0, len(writes), BATCH_LINES):  # A set may need an update for each member.
+        await _send(client, writes[start : start + BATCH_LINES], time.time_ns() // 1_000_000 - now_ms)
+
+
+async def _send(client: LoopClient, writes: list[tuple[Line, Write]], elapsed_ms: int) -> None:
+    """Send writes whose TTLs were computed `elapsed_ms` ago, and record each failure in its line."""
+    puts = (replace(put, ttl_ms=max(1, put.ttl_ms - elapsed_ms)) if put.ttl_ms > 0 else put for _, put in writes)
+    for (line, _), outcome in zip(writes, await client.ask_many([*puts]), strict=True):
         try:
             if not isinstance(outcome, Mutated | Modified):
                 context_of(outcome)
@@ -158,12 +220,11 @@ def _single_put(stored: Stored, now_ms: int) -> list[Mutate]:
 
 
 def _updates(stored: Stored, data_type: DataType, current: Value, now_ms: int) -> list[Modify]:
-    """Return the update for a counter, set or map, if one is needed. Raises: Refused, Malformed."""
-    updates = [
-        replacing_update(stored.key, stored.bucket, data_type, decode_value(kind, value), current, _ttl_ms(at, now_ms))
-        for kind, value, at in _at_most_one(stored, data_type, now_ms)
-    ]
-    return [update for update in updates if update]
+    """Return the updates for a counter, set or map, if any are needed. Raises: Refused, Malformed."""
+    for kind, value, expires_ms in _at_most_one(stored, data_type, now_ms):
+        ttls_ms = [_ttl_ms(at, now_ms) for at in stored.element_expires_ms or [expires_ms]]
+        return replacing_updates(stored, data_type, decode_value(kind, value), ttls_ms, current)
+    return []
 
 
 def _puts(stored: Stored, context: bytes, now_ms: int) -> Iterator[Put]:
@@ -174,7 +235,8 @@ def _puts(stored: Stored, context: bytes, now_ms: int) -> Iterator[Put]:
 
 
 def _ttl_ms(expires_ms: int, now_ms: int) -> int | None:
-    return None if expires_ms < 0 else expires_ms - now_ms if expires_ms else 0
+    """Return None for the bucket's default, 0 for no expiry, and a negative TTL if the time has come."""
+    return None if expires_ms < 0 else (expires_ms - now_ms or -1) if expires_ms else 0
 
 
 def _at_most_one(stored: Stored, bucket_kind: str, now_ms: int) -> list[tuple[str, bytes, int]]:

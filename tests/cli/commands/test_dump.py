@@ -9,9 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zdynamo.backup.jsonl import format_line, parse_line
+from zdynamo.backup.jsonl import format_bucket_line, format_line, parse_key_line, parse_line
 from zdynamo.backup.loader import load_lines
 from zdynamo.cli.commands.dump import write_keys
+from zdynamo.client import BucketInfo
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import encode_value
 from zdynamo.protocol.client import Found, SiblingValue
@@ -95,3 +96,31 @@ def test_dump_and_load_preserve_siblings_and_expiry(
             assert [db.get(f"cart-{at}", bucket=bucket).value for at in (1, 299)] == [{"items": 1}, {"items": 299}]
     again = [json.loads(line) for line in written(cluster, "copy", b"cart-299", capfdbinary).splitlines()]
     assert 3_000_000 < again[0]["siblings"][0]["expires_ms"] - time.time() * 1000 <= 3_600_000
+
+
+@pytest.mark.parametrize(("ttl", "ttl_ms"), [(60_000, 60_000), ("1m", 60_000), (0, 0)])
+def test_ttl_ms_sets_the_expiry_of_a_line(ttl, ttl_ms) -> None:
+    started_ms = time.time_ns() // 1_000_000
+
+    ((_, _, expires_ms),) = parse_line(json.dumps({"key": "k", "value": 1, "ttl_ms": ttl}).encode()).siblings
+
+    assert started_ms <= expires_ms - ttl_ms <= time.time() * 1000 if ttl_ms else expires_ms == 0
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ('{"key": "k", "value": 1, "ttl_ms": "soon"}', "ttl_ms is 'soon'"),
+        ('{"key": "k", "value": 1, "ttl_ms": -5}', "ttl_ms is -5"),
+        ('{"bucket": "b", "settings": {"expiry": 5}}', "unknown field `expiry`"),
+        ('{"bucket": "b", "value": {"settings": 1}}', "missing required field `key`"),
+    ],
+)
+def test_an_invalid_line_names_its_field(line, message) -> None:
+    with pytest.raises(ValueError, match=message):
+        parse_line(line.encode())
+
+
+def test_a_dump_of_all_buckets_is_not_a_list_of_keys() -> None:
+    with pytest.raises(ValueError, match="several buckets"):
+        parse_key_line(format_bucket_line(BucketInfo('a"b')).strip(), "carts")

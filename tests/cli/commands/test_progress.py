@@ -18,5 +18,5 @@ def test_bulk_commands_report_their_progress_only_on_standard_error(tmp_path, mo
 
     assert [len([*map(json.loads, done.stdout.splitlines())]) for done in (load, dump, delete)] == [30, 30, 1]
     assert "loading: 810 B of 810 B" in load.stderr
-    assert "dumping: 8 of " in dump.stderr and "dumping: 30 of 30 keys" in dump.stderr
+    assert "dumping default: 8 of " in dump.stderr and "dumping default: 30 of 30 keys" in dump.stderr
     assert "counting: 30 of 30 keys" in delete.stderr and "deleting: 30 of 30 keys" in delete.stderr

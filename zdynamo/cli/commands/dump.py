@@ -1,11 +1,14 @@
-"""The command `dump`: prints the keys of a bucket as JSON Lines."""
+"""The command `dump`: prints the keys of a bucket, or every bucket with its settings, as JSON Lines."""
 
 import os
+import shlex
 import sys
-import time
+from collections.abc import Iterable
+from contextlib import suppress
+from difflib import get_close_matches
 from typing import TYPE_CHECKING, Annotated
 
-from typer import Option
+from typer import BadParameter, Option
 
 from zdynamo.cli.commands.kv import R
 from zdynamo.cli.options import (
@@ -17,14 +20,11 @@ from zdynamo.cli.options import (
     check_addresses,
 )
 from zdynamo.console import counted, note, progress_bar
+from zdynamo.errors import RequestError, Unreachable
 from zdynamo.keyspace import DEFAULT_BUCKET
 
 if TYPE_CHECKING:
     from zdynamo.client.io.loop import LoopClient
-
-BATCH_KEYS = 200
-FIRST_BATCH_KEYS = 8
-BATCH_BYTES = 16 * 2**20  # The size of the previous batch's values determines the number of keys in the next.
 
 
 def dump(
@@ -37,58 +37,98 @@ def dump(
     r: R = 0,
     full_speed: FullSpeed = False,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    dumps_all: Annotated[bool, Option("--all", help="Export every bucket, with its settings.")] = False,
 ) -> None:
-    """Export a bucket as JSON Lines.
+    """Export a bucket, or the whole cluster, as JSON Lines.
 
     Prints each key with its siblings, types and expiry times, in the format that `zdynamo load` reads. Keys are read at
     different times, so a dump is not a point-in-time snapshot. With -r 1, a single surviving node can be dumped.
 
     Example: zdynamo dump --bucket carts > carts.json
+
+    Example: zdynamo dump --all > cluster.json
     """
     addresses = check_addresses(nodes, timeout_ms)
+    if dumps_all and (after or bucket != DEFAULT_BUCKET):
+        raise BadParameter("omit --bucket and --after, which apply to a single bucket", param_hint="--all")
     import asyncio
 
     from zdynamo.client.io.loop import LoopClient
 
-    async def write() -> int:
+    async def write() -> None:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            return await write_keys(client, bucket, os.fsencode(prefix), after, throttle=not full_speed, r=r)
+            if dumps_all:
+                await write_buckets(client, os.fsencode(prefix), throttle=not full_speed, r=r)
+                return
+            written = await write_keys(client, bucket, os.fsencode(prefix), after, throttle=not full_speed, r=r)
+            advice = "" if written or after else await _advice_if_unknown(client, bucket, r)
+            note(f"{counted(written, 'key')} dumped from bucket {bucket}{advice}")
 
-    note(f"{counted(asyncio.run(write()), 'key')} dumped from bucket {bucket}")
+    asyncio.run(write())
+
+
+async def write_buckets(client: "LoopClient", prefix: bytes, *, throttle: bool, r: int = 0) -> None:
+    """Print the settings of all buckets, and then their keys.
+
+    A bucket that fails does not stop the others, which may need fewer owners. Its error is raised at the end.
+    """
+    from zdynamo.backup.jsonl import format_bucket_line
+    from zdynamo.security.tokens import ALL, claimed_grant, own_credentials
+
+    buckets = [each for each in await client.all_buckets(r=r) if each.state != "dropping"]
+    if any(grant and not grant.may_read(ALL) for grant in (claimed_grant(each.token) for each in own_credentials())):
+        note("warning: the token cannot read all buckets, so the dump omits any others")
+    _print_lines(format_bucket_line(each) for each in buckets if each.source != "defaults")
+    remaining = [each.name for each in buckets if each.state == "active" or each.keys]
+    failures: dict[str, RequestError] = {}
+    written = 0
+    for index, name in enumerate(remaining):
+        try:
+            written += await write_keys(client, name, prefix, "", throttle=throttle, r=r)
+        except Unreachable as error:
+            failures |= dict.fromkeys(remaining[index:], error)
+            break
+        except RequestError as error:
+            note(f"bucket {name!r} failed: {error}")
+            failures[name] = error
+    if failures:
+        note(f"the dump is incomplete: append the output of dump --bucket for {shlex.join(failures)}")
+        raise next(iter(failures.values()))
+    note(f"{counted(written, 'key')} dumped from {counted(len(buckets), 'bucket')}")
 
 
 async def write_keys(
     client: "LoopClient", bucket: str, prefix: bytes, after: str, *, throttle: bool, r: int = 0
 ) -> int:
     """Print keys and values as JSON Lines and return the count. On RequestError, print a resume cursor and re-raise."""
-    import asyncio
+    from zdynamo.backup.dumper import BucketDump
 
-    from zdynamo.backup.jsonl import escape_for_terminal, format_line
-    from zdynamo.client.api.validation import make_get
-    from zdynamo.client.engine.outcomes import answer_of
-    from zdynamo.errors import RequestError
-    from zdynamo.protocol.client import Absent, Found
-
-    keys = client.keys(prefix=prefix, bucket=bucket, after=after or None, r=r)
-    written, cursor, batch_keys, started = 0, after, FIRST_BATCH_KEYS, time.monotonic()
-    is_terminal = sys.stdout.isatty()
+    source, written = BucketDump(client, bucket, prefix, after, r), 0
     try:
-        with progress_bar("dumping", unit="keys", is_shown=not is_terminal) as update:
-            while batch := [key for _ in range(batch_keys) if (key := await anext(keys, None))]:
-                largest = 1
-                outcomes = await client.ask_many([make_get(key, bucket, r=r) for key in batch])
-                for key, outcome in zip(batch, outcomes, strict=True):
-                    if not isinstance(outcome, Absent):  # Otherwise the key was deleted after it was listed.
-                        line = format_line(bucket, key, answer_of(outcome, Found))
-                        sys.stdout.buffer.write(escape_for_terminal(line) if is_terminal else line)
-                        largest, written = max(largest, len(line)), written + 1
-                sys.stdout.buffer.flush()
-                cursor, batch_keys = keys.cursor, min(BATCH_KEYS, BATCH_BYTES // largest + 1)
-                update(completed=written, total=keys._listing.estimated_count)
-                await asyncio.sleep(time.monotonic() - started if throttle else 0)
-                started = time.monotonic()
+        with progress_bar(f"dumping {bucket}", unit="keys", is_shown=not sys.stdout.isatty()) as update:
+            async for lines in source.batches(throttle=throttle):
+                _print_lines(lines)
+                written += len(lines)
+                update(completed=written, total=source.estimated_count)
     except RequestError:
         if written:
-            note(f"{counted(written, 'key')} so far; resume with --after {cursor}")
+            note(f"{counted(written, 'key')} so far; resume with --after {source.cursor}")
         raise
     return written
+
+
+def _print_lines(lines: Iterable[bytes]) -> None:
+    from zdynamo.backup.jsonl import escape_for_terminal
+
+    sys.stdout.buffer.writelines(map(escape_for_terminal, lines) if sys.stdout.isatty() else lines)
+    sys.stdout.buffer.flush()
+
+
+async def _advice_if_unknown(client: "LoopClient", bucket: str, r: int) -> str:
+    """Return the end of a sentence about a bucket that has neither keys nor settings, or else an empty string."""
+    with suppress(RequestError):  # The dump has succeeded, and the cluster may be unable to list its buckets.
+        names = [each.name for each in await client.all_buckets(r=r)]
+        if bucket not in names:
+            similar = "".join(f"try --bucket {shlex.quote(name)}, or " for name in get_close_matches(bucket, names, 1))
+            return f", which has no keys and no settings: {similar}see zdynamo bucket list --all"
+    return ""

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Annotated, BinaryIO
+from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 import typer
 from typer import Argument, Option
@@ -27,6 +27,9 @@ from zdynamo.cli.options import (
 )
 from zdynamo.console import FAILED, counted, note, progress_bar, show_json
 from zdynamo.parsing.text import read_lines
+
+if TYPE_CHECKING:
+    from zdynamo.backup.loader import Line
 
 LINE_BYTES_MAX = 256 * 2**20  # JSON escapes can make a record of the default maximum size six times as long.
 
@@ -50,32 +53,33 @@ def load(
 ) -> None:
     """Write keys from JSON Lines, such as the output of dump.
 
-    Each line overwrites its key, so the last line for a key wins. A minimal line is {"key": ..., "value": ...}. Expired
-    lines are skipped. A line that fails is reported with its number, loading continues, and the exit code is 1. With
-    --json, the outcome of every line is printed.
+    Each line overwrites its key, so the last line for a key wins. A minimal line is {"key": ..., "value": ...}, and
+    may also have "bucket" and "ttl_ms". Expired lines are skipped. A line that fails is reported with its number,
+    loading continues, and the exit code is 1. With --json, the outcome of every line is printed.
 
-    In a linearizable bucket, which you must create first, keys get new versions and a line with siblings fails.
-    A counter, set or map bucket must also exist, and accepts integers, lists or objects respectively.
+    The output of dump --all creates the missing buckets with their settings. For other input, create a linearizable,
+    counter, set or map bucket first. In a linearizable bucket, keys get new versions and a line with siblings fails.
+    A counter, set or map bucket accepts integers, lists or objects respectively.
 
     Example: zdynamo load carts.json
     """
     addresses = check_addresses(nodes, timeout_ms)
     import asyncio
 
-    from zdynamo.backup.loader import Line, load_lines
+    from zdynamo.backup.loader import load_lines
     from zdynamo.client.io.loop import LoopClient
 
     outcomes: Counter[str] = Counter()
 
-    def report(line: Line) -> None:
-        outcomes["failed" if line.error else "expired" if line.is_expired else "put"] += 1
+    def report(line: "Line") -> None:
+        outcomes[_outcome(line)] += 1
         outcomes["weakened"] += line.is_weakened
         if line.is_weakened and outcomes["weakened"] == 1:
             note(f"warning: the keys are from a linearizable bucket, but bucket {bucket} is eventually consistent")
+        if line.bucket and line.has_other_settings:
+            note(f"warning: bucket {line.bucket.name!r} exists, and keeps settings that differ from line {line.number}")
         if as_json:
-            outcome = {"written": False, "expired": True} if line.is_expired else {"written": True}
-            key = line.stored and json_value(line.stored.key)
-            show_json({"line": line.number, "key": key, **({"error": line.error} if line.error else outcome)})
+            show_json(_document(line))
         elif line.error:
             note(f"line {line.number}: {line.error}")
         advance()
@@ -89,9 +93,27 @@ def load(
         asyncio.run(run())
     if not as_json:
         others = [f"{outcomes[name]} {name}" for name in ("expired", "failed") if outcomes[name]]
-        print(", ".join([f"{counted(outcomes['put'], 'key')} written", *others]))
+        created = [f"{counted(outcomes['created'], 'bucket')} created"] * bool(outcomes["created"])
+        print(", ".join([*created, f"{counted(outcomes['put'], 'key')} written", *others]))
     if outcomes["failed"]:
         raise typer.Exit(FAILED)
+
+
+def _outcome(line: "Line") -> str:
+    if line.bucket:
+        return "created" if line.bucket.created else "existed"
+    return "failed" if line.error else "expired" if line.is_expired else "put"
+
+
+def _document(line: "Line") -> dict[str, object]:
+    document: dict[str, object] = {"line": line.number, "key": line.stored and json_value(line.stored.key)}
+    if line.settings:
+        document["bucket"] = line.settings.bucket
+    if line.error:
+        return document | {"error": line.error}
+    if line.bucket:
+        return document | {"created": line.bucket.created}
+    return document | ({"written": False, "expired": True} if line.is_expired else {"written": True})
 
 
 @contextmanager

@@ -253,8 +253,13 @@ def _new_entry(edit: Edit, name: Name, value: Raw) -> Sibling:
     return Sibling(edit.mint(), edit.time, edit.expires_ms, False, ENTRY, encode((name, value)), request, gone)
 
 
+def name_hash(name: Name) -> bytes:
+    """Return the bytes that follow the request ID in each entry of a member or field."""
+    return xxhash.xxh3_64_digest(encode(name))
+
+
 def _entry_id(edit: Edit, name: Name) -> bytes:
-    return edit.request + xxhash.xxh3_64_digest(encode(name))
+    return edit.request + name_hash(name)
 
 
 def _is_later(entry: Sibling, edit: Edit) -> bool:

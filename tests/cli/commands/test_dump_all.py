@@ -1,0 +1,112 @@
+"""`dump --all` and `load` carry every bucket to another cluster."""
+
+import json
+
+import pytest
+from support.deadlines import SETUP_MS
+from support.ipc_cluster import ipc_cluster
+
+from zdynamo.client.api.fairness import RESERVATION_PREFIX
+
+pytestmark = pytest.mark.slow
+
+HOUR_MS = 3_600_000
+PATIENT = ("--full-speed", f"--timeout-ms={SETUP_MS}")
+BUCKETS = {
+    "sessions": {"conflict": "lww", "expiry_ms": HOUR_MS, "r": 1},
+    "merged": {"conflict": "merge:zdynamo.merge:union"},
+    "locks": {"consistency": "linearizable", "expiry_ms": HOUR_MS},
+    "visits": {"conflict": "counter"},
+    "carts": {"conflict": "set", "expiry_ms": HOUR_MS},
+    "profiles": {"conflict": "map"},
+    "unused": {"w": 1},
+}
+
+
+@pytest.fixture(scope="module")
+def source():
+    with ipc_cluster(1, partitions=4) as cluster:
+        client = cluster.client(deadline_ms=SETUP_MS)
+        for name, settings in BUCKETS.items():
+            client.create_bucket(name, **settings)
+        for bucket in ("default", "orders", "sessions", "merged", "locks"):
+            client.put("permanent", [1], bucket=bucket, ttl_ms=0)
+            client.put(b"\xff", b"\xfe", bucket=bucket, ttl_ms=2 * HOUR_MS)
+        client.put(RESERVATION_PREFIX + b"job", 1, bucket="locks")
+        client.counter_add("home", 7, bucket="visits", ttl_ms=HOUR_MS)
+        for member, ttl_ms in (("milk", HOUR_MS), (b"tea", 3 * HOUR_MS), (5, 0)):
+            client.set_update("ada", add=[member], bucket="carts", ttl_ms=ttl_ms)
+            client.map_update("ada", {str(member): member}, bucket="profiles", ttl_ms=ttl_ms)
+        yield cluster
+
+
+def lines_of(cluster):
+    done = cluster.run("dump", "--all", *PATIENT)
+    assert done.returncode == 0, done.stderr
+    return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+def load(cluster, lines, folder, *arguments):
+    (folder / "dump.json").write_text("".join(json.dumps(line, sort_keys=True) + "\n" for line in lines))
+    return cluster.run("load", str(folder / "dump.json"), *PATIENT, *arguments)
+
+
+def contents(lines):
+    """Return the lines without what a load changes, and separately their expiry times."""
+    keys = [line for line in lines if "key" in line]
+    values = [
+        (each.get("bucket"), each["key"], [(it["type"], it["value"]) for it in each["siblings"]]) for each in keys
+    ]
+    expiries = [at for each in keys for at in (each["siblings"][0]["expires_ms"], *each.get("element_expires_ms", ()))]
+    return [line for line in lines if "settings" in line] + values, expiries
+
+
+def test_an_empty_cluster_receives_every_bucket_with_its_settings_and_ttls(source, tmp_path):
+    dumped = lines_of(source)
+
+    with ipc_cluster(1, partitions=4) as target:
+        first, second = load(target, dumped, tmp_path), load(target, dumped, tmp_path)
+        (values, expiries), (copied_values, copied_expiries) = contents(dumped), contents(lines_of(target))
+
+    assert (first.stdout, second.stdout) == ("7 buckets created, 13 keys written\n", "13 keys written\n")
+    assert copied_values == values
+    assert copied_expiries == pytest.approx(expiries, abs=HOUR_MS / 10)
+    (cart,) = [line for line in dumped if line.get("type") == "set"]
+    never, milk, tea = cart["element_expires_ms"]
+    assert (never, round((tea - milk) / HOUR_MS)) == (0, 2)
+
+
+def test_an_expired_member_is_not_loaded(source, tmp_path):
+    line = {"bucket": "carts", "key": "bob", "value": ["milk", "tea"], "element_expires_ms": [1, 0]}
+
+    load(source, [line], tmp_path)
+
+    with source.client(deadline_ms=SETUP_MS) as client:
+        assert list(client.get("bob", bucket="carts").value) == ["tea"]
+        client.delete("bob", bucket="carts")
+
+
+@pytest.mark.parametrize(
+    ("settings", "arguments", "message"),
+    [({}, (), "bucket 'carts' was not created"), ({"conflict": "set"}, ("--bucket", "one"), "omit --bucket")],
+)
+def test_no_key_is_loaded_after_settings_that_cannot_be_applied(source, tmp_path, settings, arguments, message):
+    done = load(source, [{"bucket": "carts", "settings": settings}, {"key": "k", "value": 1}], tmp_path, *arguments)
+
+    assert (done.returncode, done.stdout) == (1, "0 keys written, 1 failed\n")
+    assert message in done.stderr
+
+
+def test_an_existing_bucket_keeps_its_settings_with_a_warning(source, tmp_path):
+    done = load(source, [{"bucket": "sessions", "settings": {}}], tmp_path, "--json")
+
+    assert json.loads(done.stdout) == {"line": 1, "key": None, "bucket": "sessions", "created": False}
+    assert "keeps settings that differ from line 1" in done.stderr
+
+
+def test_a_misspelt_bucket_gets_a_suggestion(source):
+    misspelt, unused = (source.run("dump", "--bucket", name, *PATIENT) for name in ("order", "unused"))
+
+    assert (misspelt.returncode, misspelt.stdout) == (0, "")
+    assert "no keys and no settings: try --bucket orders" in misspelt.stderr
+    assert unused.stderr == "zdynamo: 0 keys dumped from bucket unused\n"

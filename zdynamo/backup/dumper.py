@@ -1,0 +1,61 @@
+"""Reads the keys of a bucket from a cluster as the lines of a dump, in batches."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+
+from zdynamo.backup.convergent import element_expiries, has_mixed_expiries
+from zdynamo.backup.jsonl import format_line
+from zdynamo.client.api.fairness import RESERVATION_PREFIX
+from zdynamo.client.api.validation import UNSENT, make_get
+from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.protocol.client import Absent, Explain, Explained, Found
+from zdynamo.protocol.linearizable import version_in
+
+BATCH_KEYS = 200
+FIRST_BATCH_KEYS = 8
+BATCH_BYTES = 16 * 2**20  # The size of the previous batch's values determines the number of keys in the next.
+EXPLAINED_KEYS = 16  # Per batch. The response describes every element on every replica, and can be large.
+
+
+class BucketDump:
+    """The export of one bucket. Invariant: every key before `cursor` is in a batch that the caller has consumed."""
+
+    def __init__(self, client: LoopClient, bucket: str, prefix: bytes, after: str, r: int) -> None:
+        self.cursor = after
+        self._client, self._bucket, self._r = client, bucket, r
+        self._keys = client.keys(prefix=prefix, bucket=bucket, after=after or None, r=r)
+
+    @property
+    def estimated_count(self) -> int | None:
+        return self._keys._listing.estimated_count
+
+    async def batches(self, *, throttle: bool) -> AsyncIterator[list[bytes]]:
+        """Yield batches of lines. If `throttle`, pause after each for as long as it took. Raises: RequestError."""
+        batch_keys, started = FIRST_BATCH_KEYS, time.monotonic()
+        while keys := [key for _ in range(batch_keys) if (key := await anext(self._keys, None))]:
+            lines = await self._read(keys)
+            yield lines
+            self.cursor = self._keys.cursor
+            batch_keys = min(BATCH_KEYS, BATCH_BYTES // max(map(len, lines), default=1) + 1)
+            await asyncio.sleep(time.monotonic() - started if throttle else 0)
+            started = time.monotonic()
+
+    async def _read(self, keys: list[bytes]) -> list[bytes]:
+        """Return the lines of the keys, except those deleted since they were listed and those of lock waiters."""
+        client, bucket = self._client, self._bucket
+        outcomes = zip(keys, await client.ask_many([make_get(key, bucket, r=self._r) for key in keys]), strict=True)
+        found = {key: answer_of(outcome, Found) for key, outcome in outcomes if not isinstance(outcome, Absent)}
+        mixed = [key for key, each in found.items() if has_mixed_expiries(each)]
+        expiries: dict[bytes, list[int]] = {}
+        for start in range(0, len(mixed), EXPLAINED_KEYS):
+            part = mixed[start : start + EXPLAINED_KEYS]
+            states = await client.ask_many([Explain(UNSENT, "", 0, bucket, key) for key in part])
+            for key, outcome in zip(part, states, strict=True):
+                expiries[key] = element_expiries(found[key], answer_of(outcome, Explained))
+        return [
+            format_line(bucket, key, each, expiries.get(key, ()))
+            for key, each in found.items()
+            if not (key.startswith(RESERVATION_PREFIX) and version_in(each.context) is not None)
+        ]
