@@ -84,6 +84,7 @@ nav:
       - guide/python.md
       - guide/http.md
       - guide/redis.md
+      - guide/redis-migration.md
       - guide/redis-failover.md
       - guide/cli.md
       - guide/buckets.md

@@ -98,6 +98,7 @@ ALLOWED_IN_REDIS = name_sets({
     "sentinel": "commands replies",
     "session": "commands database isolation refusals replies resp scripting sentinel",
     "server": "replies sentinel session",
+    "migration": "commands database replies session",
 })  # fmt: skip
 PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.", "zdynamo.client.values.")
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}

@@ -22,6 +22,7 @@ COMMANDS = (
     "delete",
     "keys",
     "watch",
+    "import",
     "increment",
     "append",
     "lock",

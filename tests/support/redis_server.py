@@ -11,11 +11,12 @@ from support.redis_gateway import WITHIN_S, Word, read_reply, request
 
 
 @contextmanager
-def redis_server() -> Iterator[str]:
+def redis_server(*more_options: str) -> Iterator[str]:
     """Start a Redis that keeps the insertion order of hashes with long values too, and yield its socket's path."""
     with tempfile.TemporaryDirectory() as directory:  # A path under `tmp_path` can be too long for a socket.
         path = f"{directory}/redis"
         options = ["--port", "0", "--unixsocket", path, "--save", "", "--hash-max-listpack-value", "1mb"]
+        options += more_options
         version = subprocess.run(["redis-server", "--version"], capture_output=True, check=True).stdout
         assert b" v=7.0." in version, "the gateway follows Redis 7.0: put that version of redis-server on PATH"
         with subprocess.Popen(["redis-server", *options], cwd=directory, stdout=subprocess.DEVNULL) as process:

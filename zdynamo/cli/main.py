@@ -20,7 +20,7 @@ SECTIONS = {
     "Run nodes": {"start": "start", "local": "local", "gateway": "gateway"},
     "Read and write data": {
         "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "keys": "keys", "watch": "watch", "dump": "dump",
-        "load": "load",
+        "load": "load", "import": "redis_import",
     },
     "Buckets, atomic writes and locks": {"bucket": "bucket", "increment": "atomic", "append": "atomic", "lock": "lock"},
     "Counters, sets and maps": {"counter": "convergent", "set": "convergent", "map": "convergent"},
@@ -37,7 +37,8 @@ SECTIONS = {
     "Test and measure": {"check-merge": "check_merge", "bench": "bench", "simulate": "simulate"},
 }  # fmt: skip
 COMMANDS = {command: module for commands in SECTIONS.values() for command, module in commands.items()}
-FUNCTIONS = {"check-merge": "check_merge", "set": "update_set", "map": "update_map"}  # If not the command's name.
+# The functions whose names differ from their commands'.
+FUNCTIONS = {"check-merge": "check_merge", "set": "update_set", "map": "update_map", "import": "redis_import"}
 SUGGESTIONS = {
     "del": "delete",
     "rm": "delete",
@@ -49,8 +50,8 @@ SUGGESTIONS = {
     "incr": "increment",
 }
 # Further NODE arguments arrive as extra arguments, because typer shows list types in Python syntax. `set` reads
-# them to recognize a user who means `put`.
-VARIADIC_COMMANDS = {"join", "leave", "remove", "plan", "safe", "set"}
+# them to recognize a user who means `put`, and `import` to refuse them without quoting them.
+VARIADIC_COMMANDS = {"join", "leave", "remove", "plan", "safe", "set", "import"}
 DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
 LONG_RUNNING = {"start", "local", "gateway", "top", "watch"}  # Commands for which Ctrl-C is a normal exit.
 
@@ -167,8 +168,16 @@ def main(arguments: list[str]) -> int:
     except Exception as error:
         line, code = _describe_error(error, arguments)
         if line:
-            note(line)
+            note(_without_passwords(line, arguments))
     return DONE if code == INTERRUPTED and LONG_RUNNING & set(arguments[:1]) else code
+
+
+def _without_passwords(line: str, arguments: list[str]) -> str:
+    """Cut an error where it quotes a Redis URL with credentials, which it may have escaped or shortened."""
+    for argument in arguments:
+        if (url := re.search(r"rediss?:/+(?=.+@).", argument, re.IGNORECASE | re.DOTALL)) and url[0] in line:
+            line = f"{line.partition(url[0])[0]}{url[0][:-1]}***"
+    return line
 
 
 def _describe_error(error: Exception, arguments: list[str]) -> tuple[str, int]:

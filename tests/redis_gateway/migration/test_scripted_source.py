@@ -1,0 +1,99 @@
+"""`zdynamo import` from a scripted source, which can change at an exact moment or misbehave."""
+
+import asyncio
+import re
+
+import pytest
+from support.cli import as_text, zdynamo
+from support.clusters import running
+from support.deadlines import SETUP_MS
+from support.redis_database import caller_of
+from support.scripted_redis import scripted_redis
+
+from zdynamo.redis.migration.check import unsupported_commands
+from zdynamo.redis.migration.copier import Copier
+from zdynamo.redis.migration.source import open_source
+from zdynamo.redis.migration.target import Writes
+from zdynamo.redis.migration.url import parse_url
+from zdynamo.redis.replies import Error
+
+SECRET = "hunter2"
+
+
+@pytest.fixture
+def source():
+    with scripted_redis() as server:
+        yield server
+
+
+def test_changes_before_the_stop_are_copied_and_no_outdated_value_remains(source):
+    source.strings |= dict.fromkeys([b"kept", b"changed", b"deleted", b"unsupported"], b"old")
+    source.strings[b""] = b"skipped until it is deleted"
+    skipped = []
+
+    async def follow(cluster):
+        async with caller_of(cluster) as caller, open_source(parse_url(source.url), None, follow=True) as opened:
+            writes = Writes("redis0", await caller.client.topology())
+            copier = Copier(opened, caller.client, caller.clock, writes, lambda key, _: skipped.append(key))
+            async for _ in copier.scan():
+                pass
+            source.changed = [b"changed", b"deleted", b"unsupported", b""]
+            source.strings[b"changed"] = b"new"
+            del source.strings[b"deleted"], source.strings[b""]
+            type_of = source.replies[b"TYPE"]
+            source.replies[b"TYPE"] = lambda key: b"stream" if key == b"unsupported" else type_of(key)
+            stop = asyncio.Event()
+            stop.set()
+            async for _ in copier.follow(stop):
+                pass
+            return copier.written, copier.deleted, copier.skipped
+
+    with running(1, partitions=4) as cluster:
+        db = cluster.client()
+        db.create_bucket("redis0", consistency="linearizable", deadline_ms=SETUP_MS)
+        counts = asyncio.run(follow(cluster))
+        copies = {key: db.get(key, bucket="redis0").value for key in db.keys(bucket="redis0")}
+
+    assert copies == {b"kept": b"old", b"changed": b"new"}
+    assert (counts, skipped) == ((5, 2, 1), [b"", b"unsupported"])
+
+
+@pytest.mark.parametrize(
+    ("command", "reply", "message"),
+    [
+        (b"INFO", b"redis_version:5.0.14", "has version 5.0.14: upgrade it to 6 or later"),
+        (b"INFO", b"redis_version:7.0.0\r\nredis_mode:cluster", "runs in cluster mode"),
+        (b"AUTH", Error(b"ERR unknown command 'AUTH', with args beginning with: 'hunter2'"), "rejected the user or"),
+        (b"ZRANGE", Error(b"NOPERM \x1b[2J"), r"refused ZRANGE: NOPERM \x1b[2J; allow it"),
+    ],
+)
+def test_an_unusable_source_is_refused_in_one_line_before_the_cluster_is_contacted(source, command, reply, message):
+    source.replies[command] = lambda *_: reply
+
+    done = as_text(zdynamo("import", source.url, "--replace", "--node=ipc:///absent", REDISCLI_AUTH=SECRET))
+
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
+    assert message in done.stderr and SECRET not in done.stderr
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["import", f"redis://:{SECRET}@127.0.0.1:port"],
+        ["import", "redis://:two", f"{SECRET}@127.0.0.1"],
+        ["import", "redis://127.0.0.1:1", "--node", f"redis://:{SECRET},more@127.0.0.1"],
+        ["import", "--timeout-ms", f"redis://ada:{SECRET * 20}@127.0.0.1"],
+        [f"redis://:{SECRET}@127.0.0.1"],
+    ],
+)
+def test_a_usage_error_does_not_quote_the_password(arguments):
+    done = as_text(zdynamo(*arguments))
+
+    assert done.returncode == 2
+    assert re.fullmatch(r"zdynamo: [^\n]+\n", done.stderr) and SECRET not in done.stderr
+
+
+def test_the_check_lists_only_commands_that_an_application_would_miss():
+    calls = {"get": 9, "config|set": 9, "client": 9, "xadd": 0, "subscribe": 1, "xinfo|stream": 2, "zadd": 9}
+
+    assert list(unsupported_commands(calls).items()) == [("xinfo|stream", 2), ("subscribe", 1)]

@@ -1,0 +1,119 @@
+"""A pipelined RESP2 connection to the source. It never reconnects, because notifications would be lost meanwhile."""
+
+import asyncio
+import os
+import ssl
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+import hiredis
+
+from zdynamo.errors import ZdynamoError
+from zdynamo.redis.migration.url import SourceUrl
+
+CONNECT_S = 5  # For the TCP and TLS handshakes and the first reply.
+SILENCE_S = 60  # The connection counts as lost if an expected reply makes no progress for this long.
+READ_BYTES = 2**18
+
+Command = tuple[str | bytes | int, ...]
+
+
+class SourceError(ZdynamoError):
+    """The source cannot be read, or can no longer be followed. The message contains no credentials."""
+
+
+class Connection:
+    """Sends commands and parses replies. Every method raises SourceError if the connection fails."""
+
+    def __init__(self, address: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.address = address
+        self._reader, self._writer = reader, writer
+        self._parser = hiredis.Reader()
+
+    async def call(self, *command: str | bytes | int) -> Any:
+        """Return the reply to one command. Raises: SourceError if it is an error."""
+        return (await self.pipeline([command]))[0]
+
+    async def pipeline(self, commands: Sequence[Command]) -> list[Any]:
+        """Return the replies to several commands. Raises: SourceError if one is an error."""
+        self.send(commands)
+        replies = await self.receive(len(commands))
+        for command, reply in zip(commands, replies, strict=True):
+            if type(reply) is hiredis.ReplyError:
+                raise self.refusal(str(command[0]), reply)
+        return replies
+
+    def send(self, commands: Sequence[Command]) -> None:
+        self._writer.write(b"".join(map(hiredis.pack_command, commands)))
+
+    async def receive(self, count: int) -> list[Any]:
+        """Return the next replies. An error reply is returned as a `hiredis.ReplyError`."""
+        replies: list[Any] = []
+        try:
+            while len(replies) < count:
+                if (reply := self._parser.gets()) is not False:
+                    replies.append(reply)
+                    continue
+                async with asyncio.timeout(SILENCE_S):
+                    data = await self._reader.read(READ_BYTES)
+                if not data:
+                    raise ConnectionError("the server closed the connection")
+                self._parser.feed(data)
+        except hiredis.ProtocolError:
+            raise SourceError(f"{self.address} does not speak the Redis protocol: check the URL") from None
+        except OSError as error:
+            raise ConnectionLost(f"the connection to Redis at {self.address} was lost: {_reason_of(error)}") from None
+        return replies
+
+    def refusal(self, command: str, error: Exception) -> SourceError:
+        """Return the exception for an error reply to any command but AUTH."""
+        text = str(error)
+        if text.startswith("NOAUTH"):
+            return SourceError(f"Redis at {self.address} requires a password: put it in REDISCLI_AUTH or the URL")
+        remedy = "; allow it in the user's ACL" if text.startswith("NOPERM") else ""
+        return SourceError(f"Redis at {self.address} refused {command}: {text:.200}{remedy}")
+
+    async def log_in(self, credentials: tuple[bytes, ...]) -> None:
+        """Authenticate, or without credentials, check that none are needed."""
+        if not credentials:
+            await self.call("PING")
+            return
+        self.send([("AUTH", *credentials)])
+        if await self.receive(1) != [b"OK"]:  # The reply is never shown, because it can quote the arguments.
+            raise SourceError(
+                f"Redis at {self.address} rejected the user or password: check the URL and REDISCLI_AUTH, and that the "
+                "server is Redis 6 or later and requires a password"
+            )
+
+
+class ConnectionLost(SourceError):
+    """The connection was closed, or has timed out."""
+
+
+@asynccontextmanager
+async def connect(url: SourceUrl, tls: ssl.SSLContext | None) -> AsyncIterator[Connection]:
+    """Yield an authenticated connection. Raises: SourceError."""
+    remedy = "check the URL, --cacert, --cert and --key" if tls else "check the URL, and use rediss:// for TLS"
+    writer = None
+    try:
+        try:
+            async with asyncio.timeout(CONNECT_S):
+                reader, writer = await asyncio.open_connection(url.host, url.port, ssl=tls, limit=READ_BYTES)
+                connection = Connection(url.address, reader, writer)
+                await connection.log_in(url.credentials)
+        except (OSError, ConnectionLost) as error:
+            reason = _reason_of(error) if isinstance(error, OSError) else "the server closed the connection"
+            raise SourceError(f"cannot connect to Redis at {url.address}: {reason}; {remedy}") from None
+        yield connection
+    finally:
+        if writer:
+            writer.transport.abort()
+
+
+def _reason_of(error: OSError) -> str:
+    if isinstance(error, ssl.SSLError):
+        return f"TLS failed ({getattr(error, 'verify_message', None) or error.reason})"
+    if isinstance(error, ConnectionError) and error.errno:  # asyncio replaces the text with the address.
+        return os.strerror(error.errno)
+    return error.strerror or str(error) or "the server did not respond in time"

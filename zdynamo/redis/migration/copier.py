@@ -1,0 +1,131 @@
+"""Copies the scanned and the changed keys. One task reads the source while earlier batches are being written."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Set
+
+from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.protocol.client import ClientRequest, Mutate, Mutated
+from zdynamo.redis.database.clock import ClusterClock
+from zdynamo.redis.migration.backlog import Backlog
+from zdynamo.redis.migration.reader import Reader, Reading, Skipped
+from zdynamo.redis.migration.source import PAGE_KEYS, Source
+from zdynamo.redis.migration.target import Writes
+from zdynamo.system import monotonic
+
+BATCHES_MAX = 3  # Reading pauses while this many batches are being written.
+POLL_S = 0.1  # The interval between requests for changes while the backlog is empty.
+SKIPPED_MAX = 10_000  # Further skipped keys are not remembered, so each change reports and counts them again.
+
+OnSkipped = Callable[[bytes, str], None]  # Receives a key and the reason.
+
+
+class Copier:
+    """One import. Any failed write ends it, because a write with an unknown outcome could overwrite a later one.
+
+    `scan` and `follow` raise SourceError, BacklogFull and RequestError. They yield after each step.
+    """
+
+    def __init__(
+        self, source: Source, client: LoopClient, clock: ClusterClock, writes: Writes, on_skipped: OnSkipped
+    ) -> None:
+        self.scanned = self.written = self.deleted = self.skipped = 0
+        self.backlog = Backlog()
+        self._source, self._client, self._clock, self._writes = source, client, clock, writes
+        self._on_skipped = on_skipped
+        self._reader = Reader(source.connection, clock.now_ms)
+        self._batches: deque[asyncio.Task[None]] = deque()
+        self._skipped_keys: set[bytes] = set()
+        self._is_scanned = False
+
+    @property
+    def is_caught_up(self) -> bool:
+        """True after the scan if the backlog is no larger than the batches that are written concurrently."""
+        return self._is_scanned and len(self.backlog) <= BATCHES_MAX * PAGE_KEYS
+
+    async def scan(self) -> AsyncIterator[None]:
+        """Copy all keys. Changes get at most half of each batch, so that the scan always ends."""
+        async for page in self._source.scan():
+            await self._collect_changes()
+            await self._copy(self.backlog.claim(page), self.backlog.take(PAGE_KEYS))
+            self.scanned += len(page)
+            yield
+        while self._batches:
+            await self._batches.popleft()
+        self._is_scanned = True
+
+    async def follow(self, stop: asyncio.Event) -> AsyncIterator[None]:
+        """Copy changes until `stop` is set, and then all changes that the source has acknowledged until that time."""
+        is_last = False
+        while not is_last:
+            is_last = stop.is_set()
+            await self._collect_changes()
+            if not await self._copy_changes() and not is_last:
+                await self._source.check_not_swapped()  # This also keeps the source from closing an idle connection.
+                await asyncio.sleep(POLL_S)
+            yield
+        while await self._copy_changes():
+            yield
+        async for _ in self._source.changes():  # Only to detect a flush, after which keys were read as deleted.
+            pass
+        await self._source.check_not_swapped()
+
+    async def aclose(self) -> None:
+        """Abandon the batches that are still being written after an error."""
+        for batch in self._batches:
+            batch.cancel()
+        await asyncio.gather(*self._batches, return_exceptions=True)
+
+    async def _collect_changes(self) -> None:
+        async for keys in self._source.changes():
+            self.backlog.add(keys)
+
+    async def _copy_changes(self) -> bool:
+        """Start a batch of changes, or else finish one. Return False if there is nothing to do."""
+        if keys := self.backlog.take(PAGE_KEYS):
+            await self._copy([], keys)
+        elif self._batches:
+            await self._batches.popleft()
+        else:
+            return False
+        return True
+
+    async def _copy(self, scanned: list[bytes], changed: list[bytes]) -> None:
+        self._clock.refresh(monotonic.now_ms())
+        may_exist = set(changed)
+        async for readings in self._reader.read(scanned + changed):
+            writes = [write for reading in readings if (write := self._write_for(reading, may_exist))]
+            while len(self._batches) >= BATCHES_MAX:
+                await self._batches.popleft()
+            self._batches.append(asyncio.create_task(self._write([key for key, _ in readings], writes)))
+
+    def _write_for(self, reading: Reading, may_exist: Set[bytes]) -> Mutate | None:
+        """Return the write for a key. The earlier copy of a key that is now absent or skipped must be deleted."""
+        key, state = reading
+        write = None if state is None else self._writes.build(key, state)
+        if isinstance(write, Skipped):
+            self._skip(key, write.reason)
+        elif key in self._skipped_keys:
+            self._skipped_keys.remove(key)
+            self.skipped -= 1
+        if not isinstance(write, Mutate) and key in may_exist:
+            write = self._writes.build(key, None)
+        return write if isinstance(write, Mutate) else None
+
+    async def _write(self, keys: list[bytes], writes: list[Mutate]) -> None:
+        requests: list[ClientRequest] = [*writes]
+        for write, outcome in zip(writes, await self._client.ask_many(requests), strict=True):
+            result = answer_of(outcome, Mutated).result
+            if write.operation == "put":
+                self.written += 1
+            else:
+                self.deleted += result
+        self.backlog.release(keys)
+
+    def _skip(self, key: bytes, reason: str) -> None:
+        if key not in self._skipped_keys:
+            self.skipped += 1
+            self._on_skipped(key, reason)
+            if len(self._skipped_keys) < SKIPPED_MAX:
+                self._skipped_keys.add(key)

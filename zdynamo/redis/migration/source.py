@@ -1,0 +1,105 @@
+"""The source as a whole: its requirements, its statistics, its keys and the notifications of changes."""
+
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any
+
+from zdynamo.redis.migration.connection import Connection, SourceError, connect
+from zdynamo.redis.migration.reader import check_read_rights
+from zdynamo.redis.migration.url import SourceUrl
+
+VERSION_MIN = 6  # The first with CLIENT TRACKING.
+PAGE_KEYS = 256
+CHANNEL = "__redis__:invalidate"
+
+
+class Source:
+    """One database of a Redis server. Every method raises SourceError."""
+
+    def __init__(self, connection: Connection, notifications: Connection | None, swaps: int) -> None:
+        self.connection = connection
+        self._notifications = notifications
+        self._swaps = swaps
+
+    async def count_keys(self) -> int:
+        return int(await self.connection.call("DBSIZE"))
+
+    async def scan(self) -> AsyncIterator[list[bytes]]:
+        """Yield pages that contain every key that exists throughout the scan, a few of them more than once."""
+        cursor = None
+        while cursor != b"0":
+            cursor, keys = await self.connection.call("SCAN", cursor or 0, "COUNT", PAGE_KEYS)
+            yield keys
+
+    async def changes(self) -> AsyncIterator[list[bytes]]:
+        """Yield the keys, of any database, that were written since the previous call. Yield none unless following.
+
+        Redis queues a notification before it acknowledges the write, so the reply to a PING follows the notifications
+        of all acknowledged writes. Between calls, they wait in the server's buffer for subscribers, which has a limit.
+        """
+        if not (connection := self._notifications):
+            return
+        connection.send([("PING",)])
+        while True:
+            match await connection.receive(1):
+                case [[b"pong", _]]:
+                    return
+                case [[b"message", _, list(keys)]]:
+                    yield keys
+                case [[b"message", _, None]]:
+                    raise SourceError(f"a database of Redis at {connection.address} was flushed")
+                case [error]:
+                    raise connection.refusal("PING", error)
+
+    async def check_not_swapped(self) -> None:
+        """Detect SWAPDB, which replaces all keys without a notification."""
+        before, self._swaps = self._swaps, await _count_swaps(self.connection)
+        if self._swaps > before:
+            raise SourceError(f"SWAPDB exchanged two databases of Redis at {self.connection.address}")
+
+
+@asynccontextmanager
+async def open_source(url: SourceUrl, tls: ssl.SSLContext | None, *, follow: bool = False) -> AsyncIterator[Source]:
+    """Yield the source, once it has accepted every kind of command that an import sends. Raises: SourceError."""
+    async with AsyncExitStack() as stack:
+        connection = await stack.enter_async_context(connect(url, tls))
+        _check_server(url.address, await read_info(connection, "server"))
+        await connection.pipeline([("SELECT", url.database), ("PING",), ("DBSIZE",), ("SCAN", 0, "COUNT", 1)])
+        await check_read_rights(connection)
+        notifications = None
+        if follow:
+            notifications = await stack.enter_async_context(connect(url, tls))
+            own_id = await notifications.call("CLIENT", "ID")
+            await notifications.call("CLIENT", "TRACKING", "ON", "BCAST", "REDIRECT", own_id)
+            await notifications.call("SUBSCRIBE", CHANNEL)
+        yield Source(connection, notifications, await _count_swaps(connection))
+
+
+def _check_server(address: str, server: dict[str, str]) -> None:
+    version = server.get("redis_version", "unknown")
+    major = version.partition(".")[0]
+    if not major.isdecimal() or int(major) < VERSION_MIN:
+        raise SourceError(f"Redis at {address} has version {version:.20}: upgrade it to {VERSION_MIN} or later")
+    mode = server.get("redis_mode") or server.get("server_mode", "standalone")  # Valkey uses the second name.
+    if mode != "standalone":
+        raise SourceError(f"Redis at {address} runs in {mode:.20} mode: use the address of a standalone server")
+
+
+async def read_info(connection: Connection, section: str) -> dict[str, str]:
+    """Return the fields of a section of INFO. Raises: SourceError."""
+    reply: Any = await connection.call("INFO", section)
+    lines = reply.decode(errors="replace").splitlines() if isinstance(reply, bytes) else []
+    return dict(line.partition(":")[::2] for line in lines if ":" in line)
+
+
+async def count_calls(connection: Connection) -> dict[str, int]:
+    """Return how often the server has run each command, also in scripts. Raises: SourceError."""
+    return {
+        name.removeprefix("cmdstat_"): int(fields.partition(",")[0].removeprefix("calls="))
+        for name, fields in (await read_info(connection, "commandstats")).items()
+    }
+
+
+async def _count_swaps(connection: Connection) -> int:
+    return (await count_calls(connection)).get("swapdb", 0)
