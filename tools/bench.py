@@ -34,6 +34,7 @@ The Redis gateway compared with Redis:
   failover          lost writes and write gap when a server fails
   redis-benchmark   GET and SET throughput
   idle-connections  memory use of idle connections
+  redis-import      rate, memory use and accuracy of zdynamo import
 """
 
 import sys
@@ -46,6 +47,7 @@ MODULES = [
     "wide_area.sites", "consensus.linearizable", "consensus.locks", "watches.watch", "rebalance.grow",
     "rebalance.refill", "rebalance.drain", "rebalance.throttle", "rebalance.backup",
     "redis_gateway.failover", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
+    "redis_gateway.redis_import",
 ]  # fmt: skip
 
 if __name__ == "__main__":

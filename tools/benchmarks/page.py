@@ -18,6 +18,7 @@ from benchmarks.rebalance.throttle import Result as ThrottleResult
 from benchmarks.redis_gateway.failover import Comparison as FailoverComparison
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
+from benchmarks.redis_gateway.redis_import import Result as ImportResult
 from benchmarks.volume import volume as large
 from benchmarks.watches.watch import Result as WatchResult
 from benchmarks.wide_area.deployment import ROUND_TRIPS_MS
@@ -101,6 +102,11 @@ REDIS = """`tools/bench.py redis-benchmark` uses {connections} connections to on
 requests per second by those of `AsyncClient` on the same bucket. Redis {version} is one server without replicas."""
 IDLE_CONNECTIONS = """{connections:,} idle connections add {zdynamo} MiB of resident memory to a gateway, and {redis}
 MiB to Redis (`tools/bench.py idle-connections`, one run)."""
+IMPORT = """`tools/bench.py redis-import` runs `zdynamo import --follow` on {keys:,} keys of Redis {version}, while a
+client replaces, deletes or changes the expiry of {changes} random keys per second. Six keys in ten are strings, and the
+others are hashes, lists, sets and sorted sets. Each has about 100 bytes, and half of them expire. The time includes
+the start of the command and the changes. The nodes use RocksDB. `Client.put_many` writes new 100-byte strings to
+another linearizable bucket of the same cluster. Afterwards, both systems are compared, including deleted keys."""
 DURABILITY = {
     FSYNC: "**On disk.** A put completes after fsync on two nodes. etcd's reads are linearizable in every row.",
     MEMORY: "**In memory.** A put completes on two nodes. Redis reads one node, and zdynamo reads two.",
@@ -122,7 +128,8 @@ TABLES = {
 }
 # In the order of the page.
 SECTIONS = (
-    "availability", "sites", "throttle", "peers", "linearizable", "watch", "volume", "failover", "redis", *TABLES,
+    "availability", "sites", "throttle", "peers", "linearizable", "watch", "volume", "failover", "redis", "import",
+    *TABLES,
 )  # fmt: skip
 GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
 PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
@@ -145,17 +152,18 @@ class Section(Struct, omit_defaults=True):
     sites: SiteLatencies | None = None
     throttle: ThrottleResult | None = None
     volume: large.Result | None = None
+    redis_import: ImportResult | None = None
 
     @property
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.failover or self.idle_connections
-        result = comparison or self.availability or self.sites or self.throttle or self.volume
+        result = comparison or self.availability or self.sites or self.throttle or self.volume or self.redis_import
         return result.holds if result else all(all(row.values()) for row in self.figures.values())
 
     def method(self, stated_environment: str = "") -> str:
         """Describe the measurement, omitting the environment if the page has already stated the same one."""
         environment = "" if self.environment == stated_environment else f" ({self.environment})"
-        if self.watch or self.sites or self.throttle:
+        if self.watch or self.sites or self.throttle or self.redis_import:
             return f"Figures are from one run{environment}."
         if self.rounds == 1:
             return f"Figures are from one run of {self.seconds:g} s{environment}."
@@ -189,6 +197,8 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
             blocks += _failover(section.failover)
         elif section.redis and section.idle_connections:
             blocks += _redis(section.redis, section.idle_connections)
+        elif section.redis_import:
+            blocks += _import(section.redis_import)
         else:
             blocks += _figures(name, section.figures, folder)
         if section.method() != method:
@@ -308,6 +318,13 @@ def _redis(rates: RateComparison, memory: IdleResult) -> Iterator[str]:
     yield _table(header, rows)
     zdynamo, redis = format_cell(memory.zdynamo_mib), format_cell(memory.redis_mib)
     yield IDLE_CONNECTIONS.format(connections=memory.connections, zdynamo=zdynamo, redis=redis)
+
+
+def _import(result: ImportResult) -> Iterator[str]:
+    yield "## Import from Redis"
+    yield IMPORT.format(keys=result.keys, version=result.redis_version, changes=result.changes_s)
+    yield _table(["Measurement", "Result"], ([name, format_cell(each)] for name, each in result.tabulate().items()))
+    yield from (f"Error: {problem}." for problem in result.problems)
 
 
 def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:

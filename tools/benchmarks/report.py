@@ -37,7 +37,7 @@ from benchmarks.consensus import linearizable
 from benchmarks.failures import availability
 from benchmarks.page import GENERATED, SECTIONS, Figures, Section, write_page
 from benchmarks.rebalance import throttle
-from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
+from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark, redis_import
 from benchmarks.volume import volume
 from benchmarks.watches import watch
 from benchmarks.wide_area import sites
@@ -63,6 +63,7 @@ REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, 
     ("volume", "etcd", "etcd"),
     ("failover", "redis", "redis-server"),
     ("redis", "redis", "redis-server"),
+    ("import", "redis", "redis-server"),
 ]
 
 
@@ -171,6 +172,9 @@ def measure_section(name: str, options: Options) -> Section:
         )
         memory = idle_connections.run(idle_connections.Options(redis=redis))
         return Section(environment, options.rounds, options.seconds, redis=rates, idle_connections=memory)
+    if name == "import":
+        imported = redis_import.run(redis_import.Options(redis=redis))
+        return Section(environment, 1, options.seconds, redis_import=imported)
     if name != "peers":
         measure = {each.__name__: each for each in (counters, engines, workloads, nodes, sizes, bare)}[name]
         return Section(environment, options.rounds, options.seconds, measure(options))
