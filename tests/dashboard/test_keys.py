@@ -44,7 +44,7 @@ def page(browser: Browser, server: RunningServer) -> Iterator[Page]:
 
 
 def ask(page: Page, button: str, key: str, bucket: str = "default") -> None:
-    page.get_by_label("Bucket").fill(bucket)
+    page.get_by_label("Bucket", exact=True).fill(bucket)
     page.get_by_label("Key", exact=True).fill(key)
     page.get_by_role("button", name=button, exact=True).click()
 
@@ -290,6 +290,34 @@ def test_a_value_shows_its_expiry(page: Page, cluster: InProcessCluster) -> None
     expect(page.locator("article header")).to_contain_text("expires 2")
 
 
+@pytest.mark.parametrize("is_shown", [True, False])
+def test_an_edit_keeps_the_expiry(page: Page, cluster: InProcessCluster, is_shown: bool) -> None:
+    key = f"edited-{is_shown}"
+    with cluster.client() as client:
+        client.put(key, "old", ttl_ms=3_600_000)
+        before = client.get(key).expires_ms
+        if is_shown:
+            ask(page, "Get", key)
+            expect(page.locator("article pre")).to_have_text("old")
+
+        put(page, key, "new")
+
+        expect(page.locator("article pre")).to_have_text("new")
+        assert client.get(key).expires_ms == pytest.approx(before, abs=60_000)
+
+
+def test_a_bucket_without_settings_is_listed_and_opens_in_the_explorer(page: Page, cluster: InProcessCluster) -> None:
+    with cluster.client() as client:
+        client.put("order-1", "paid", bucket=MARKUP, w=3)
+
+    page.get_by_role("button", name="Refresh").click()
+
+    row = page.get_by_role("table", name="Buckets").get_by_role("row").filter(has_text=MARKUP)
+    expect(row).to_contain_text("siblings––defaults1")
+    row.get_by_role("button").click()
+    expect(page.get_by_role("group", name="Keys")).to_have_text("order-1")
+
+
 def test_a_sibling_that_is_kept_keeps_its_expiry(page: Page, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         context = client.put("kept/brief", "old")
@@ -501,11 +529,11 @@ def test_the_form_follows_the_type_of_the_bucket_before_any_key_exists(page: Pag
     answer = page.locator("#answer")
     page.get_by_label("Key", exact=True).fill("new")
 
-    page.get_by_label("Bucket").fill("counters")
+    page.get_by_label("Bucket", exact=True).fill("counters")
     update(page, "Increment", amount=str(2**63 - 1))
     expect(answer.locator("pre")).to_have_text(str(2**63 - 1))
 
-    page.get_by_label("Bucket").fill("maps")
+    page.get_by_label("Bucket", exact=True).fill("maps")
     page.get_by_label("Format").select_option("JSON")
     update(page, "Put field", field="age", value='31, "other": 1')
     expect(answer).to_contain_text("The value is not valid JSON")
@@ -518,6 +546,6 @@ def test_the_form_follows_the_type_of_the_bucket_before_any_key_exists(page: Pag
     update(page, "Remove field", field="age")
     expect(answer).to_contain_text("There is no value")
 
-    page.get_by_label("Bucket").fill("default")
+    page.get_by_label("Bucket", exact=True).fill("default")
     expect(page.get_by_role("button", name="Put", exact=True)).to_be_visible()
     expect(page.locator("#update-form")).to_be_hidden()

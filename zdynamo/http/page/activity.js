@@ -65,5 +65,6 @@ function repairs({ nodes, total }) {
 function notices({ nodes }) {
   const reporters = new Map();
   for (const node of nodes) for (const notice of node.notices || []) reporters.set(notice, [...(reporters.get(notice) || []), node.name]);
-  return [...reporters].map(([notice, names]) => ["notice", `${names.join(", ")}: ${notice}`]);
+  return [...reporters].map(([notice, names]) =>
+    ["notice", names.length === 1 ? `${names[0]}: ${notice}` : `${notice} (reported by ${names.join(", ")})`]);
 }

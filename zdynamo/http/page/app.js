@@ -1,5 +1,6 @@
 // The dashboard's entry point. Passes events from the stream to the components.
 
+import { Buckets } from "./buckets.js";
 import { Charts } from "./charts.js";
 import { coloursOf } from "./colours.js";
 import { byId, setText } from "./dom.js";
@@ -16,7 +17,8 @@ const ring = new Ring(byId("ring"), byId("partition"), byId("legend"), byId("rin
 const nodes = new Nodes(byId("nodes"), byId("nodes-about"), id => ring.highlight(id));
 const activity = new Activity(byId("activity"));
 const charts = new Charts(byId("charts"), byId("charts-of"), history);
-new Explorer(byId("explorer"), partition => ring.choose(partition));
+const explorer = new Explorer(byId("explorer"), partition => ring.choose(partition));
+new Buckets(name => explorer.open(name));
 
 listen({
   layout: layout => ring.setLayout(layout),

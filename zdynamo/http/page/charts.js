@@ -87,7 +87,11 @@ class Chart {
     }
     parts.push(svg("text", { x: LEFT, y: HEIGHT - 4, class: "axis" }, `−${rangeMs / MINUTE_MS} min`),
       svg("text", { x: LEFT + width, y: HEIGHT - 4, class: "axis end" }, "now"));
-    lines.forEach(([key], at) => parts.push(svg("path", { d: path(points, key, x, y), class: `line-${at}` })));
+    lines.forEach(([key], at) => {
+      const all = runs(points, key, x, y), joined = all.filter(run => run.length > 1), alone = all.filter(run => run.length === 1);
+      parts.push(svg("path", { d: joined.map(run => `M${run.join("L")}`).join(""), class: `line-${at}` }));
+      if (alone.length) parts.push(svg("path", { d: alone.map(([point]) => `M${point}h0`).join(""), class: `line-${at} points` }));
+    });
     const isHovered = hovered !== null && hovered >= 0 && points.length > 0;
     const current = isHovered ? nearest(points, now - (1 - hovered) * rangeMs) : points[points.length - 1];
     if (isHovered) parts.push(svg("path", { d: `M${x(current.at)} ${TOP}V${HEIGHT - BOTTOM}`, class: "cross" }));
@@ -101,15 +105,18 @@ class Chart {
 const timeRangeMs = (points, now) => points.length
   ? Math.min(RETENTION_MS, Math.max(1, Math.ceil((now - points[0].at) / MINUTE_MS)) * MINUTE_MS) : MINUTE_MS;
 
-function path(points, key, x, y) {
-  let d = "", last = null;
+/** Return the coordinates of a line's samples, in one array for each run without a gap. */
+function runs(points, key, x, y) {
+  const all = [];
+  let last = -Infinity;
   for (const { at, values } of points) {
     const value = values[key] ?? null;
     if (value === null) continue;
-    d += `${last !== null && at - last < GAP_MS ? "L" : "M"}${x(at).toFixed(1)} ${y(value).toFixed(1)}`;
+    if (at - last >= GAP_MS) all.push([]);
+    all.at(-1).push(`${x(at).toFixed(1)} ${y(value).toFixed(1)}`);
     last = at;
   }
-  return d;
+  return all;
 }
 
 const nearest = (points, at) => points.reduce((best, point) => Math.abs(point.at - at) < Math.abs(best.at - at) ? point : best);

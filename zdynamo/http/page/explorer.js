@@ -19,7 +19,7 @@ const BYTES_MAX = 256;  // Maximum bytes shown of a binary value.
 const PAGE_KEYS = 50;  // Keys per page.
 const KEY_MAX = 40;  // Maximum characters of a key in a button or heading.
 const CONFIRM_MS = 5_000;  // Time allowed for the second click that confirms a delete.
-const ABSENT = 404, SIBLINGS = 300;
+const BAD_REQUEST = 400, ABSENT = 404, SIBLINGS = 300;
 const WRITES = ["PUT", "PATCH", "DELETE"];
 
 /** The user started another action before the response arrived. */
@@ -28,7 +28,7 @@ class Superseded extends Error {}
 export class Explorer {
   #form; #put; #updates; #response; #explained; #choose; #button;
   #action = 0;  // Number of the latest action. Responses to earlier actions are dropped.
-  #version = null;  // {bucket, key, context, type} of the displayed value.
+  #version = null;  // {bucket, key, context, type, expires} of the displayed value.
   #explainedKey = null;  // {bucket, key} of the displayed explanation.
   #confirmTimer = 0;  // Timer of a delete that awaits confirmation, or 0.
 
@@ -54,6 +54,20 @@ export class Explorer {
     for (const name of ["bucket", "key"]) this.#form.elements[name].addEventListener("input", () => this.#onTargetChanged());
     this.#form.elements.bucket.addEventListener("input", event => this.#updates.select(event.target.value));
     this.#showReplace();
+  }
+
+  /** Select a bucket and list its keys. */
+  open(bucket) {
+    this.#select(bucket, "");
+    this.#form.elements.key.focus();
+    return this.#try(request => this.#list(request, { bucket, key: "" }));
+  }
+
+  #select(bucket, key) {
+    this.#form.elements.bucket.value = bucket;
+    this.#form.elements.key.value = key;
+    this.#updates.select(bucket);
+    this.#onTargetChanged();
   }
 
   #onSubmit(form, work) {
@@ -84,14 +98,22 @@ export class Explorer {
     return response;
   }
 
-  /** Store the form's value. The key keeps its stored type, unless the user switches between text and JSON. */
+  /** Store the form's value. The key keeps its expiry, and its stored type unless the user switches between text and JSON. */
   async #putFormValue(request, target) {
     const { value: { value }, type: { value: chosen }, replace } = this.#put.elements, hasVersion = this.#hasVersion(target);
     const headers = replace.checked && hasVersion ? { [CONTEXT]: this.#version.context } : {};
-    const stored = hasVersion ? this.#version.type : await fetchStoredType(target);
+    const { type: stored, expires } = hasVersion ? this.#version : await fetchStored(target);
     const type = stored && editedAs(stored) === chosen ? stored : chosen;
     headers["content-type"] = type === DATA ? JSON_TYPE : type;
-    await this.#write(request, "PUT", target, headers, value, type === DATA ? "?convert=1" : "");
+    const query = ttl => {
+      const parameters = [type === DATA && "convert=1", expires !== null && ttl].filter(Boolean);
+      return parameters.length ? `?${parameters.join("&")}` : "";
+    };
+    const put = ttl => request("PUT", pathOf("keys", target.bucket, target.key) + query(ttl), headers, value);
+    let response = await put("keep_ttl=1");
+    // Below feature level 3, nodes refuse keep_ttl, and the browser's clock has to do.
+    if (response.status === BAD_REQUEST && expires !== null) response = await put(ttlUntil(expires));
+    await this.#showWritten(request, target, response);
   }
 
   /** Update a counter, set or map. */
@@ -168,10 +190,7 @@ export class Explorer {
       return html("span.chip-button.off", { title: "This key is binary or has line breaks: use the command line" }, name);
     }
     const get = () => {
-      this.#form.elements.bucket.value = bucket;
-      this.#form.elements.key.value = key;
-      this.#updates.select(bucket);
-      this.#onTargetChanged();
+      this.#select(bucket, key);
       return this.#try(request => this.#get(request, { bucket, key }));
     };
     return html("button.chip-button", { type: "button", onclick: get }, key);
@@ -199,13 +218,16 @@ export class Explorer {
   /** Create a button that replaces the displayed siblings with one of them, regardless of later edits to the form. */
   #keepButton(target, context, { type, bytes }, expires = 0) {
     const headers = { "content-type": type, [CONTEXT]: context };
-    const query = () => expires ? `?ttl_ms=${Math.max(1, expires - Date.now())}` : "?ttl_ms=0";
-    const keep = () => this.#try(request => this.#write(request, "PUT", target, headers, bytes, query()));
+    const keep = () => this.#try(request => this.#write(request, "PUT", target, headers, bytes, `?${ttlUntil(expires)}`));
     return html("button", { type: "button", onclick: keep }, "Keep this one");
   }
 
   async #write(request, method, target, headers, body, query = "") {
     const response = await request(method, pathOf("keys", target.bucket, target.key) + query, headers, body);
+    await this.#showWritten(request, target, response);
+  }
+
+  async #showWritten(request, target, response) {
     if (!response.ok) {
       setText(byId("request"), response.line);
       return this.#fail(errorOf(response));
@@ -223,7 +245,7 @@ export class Explorer {
   #rememberVersion(response, { bucket, key }) {
     setText(byId("request"), response.line);
     const context = response.headers.get(CONTEXT), type = storedType(response);
-    this.#version = context ? { bucket, key, context, type } : null;
+    this.#version = context ? { bucket, key, context, type, expires: expiryOf(response) } : null;
     if (type) this.#put.elements.type.value = editedAs(type);
     this.#showReplace();
   }
@@ -283,8 +305,18 @@ function storedType(response) {
   return /^(image|audio|video)\/(?!svg)|x-redis-z?set|charset=(?!"?utf-8)/i.test(type) ? null : type;
 }
 
-async function fetchStoredType({ bucket, key }) {
-  return storedType(await request("GET", pathOf("keys", bucket, key), { accept: JSON_TYPE }));
+/** Return the Unix time at which a key's last value expires, 0 for never, or null if it has no value. */
+function expiryOf(response) {
+  if (response.status !== SIBLINGS) return response.ok ? Number(response.headers.get(EXPIRES)) : null;
+  const times = jsonOf(response).siblings.map(sibling => sibling.expires_ms ?? 0);
+  return times.includes(0) ? 0 : Math.max(...times);
+}
+
+const ttlUntil = expires => `ttl_ms=${expires && Math.max(1, expires - Date.now())}`;
+
+async function fetchStored({ bucket, key }) {
+  const response = await request("GET", pathOf("keys", bucket, key), { accept: JSON_TYPE });
+  return { type: storedType(response), expires: expiryOf(response) };
 }
 
 const editedAs = type => type === DATA || type === JSON_TYPE ? JSON_TYPE : TEXT;
