@@ -46,7 +46,8 @@ Flags, variables and quoted TOML values accept the same spellings. Files may hav
 | Address | `db1`, `db1:7410`, `[::1]:7400` | The default port is 7400 |
 | Path | `~/zdynamo` | `~` is expanded, unless the literal path exists |
 
-A `ZDYNAMO_` variable that resembles a section or setting but names none is an error. Others are ignored.
+A `ZDYNAMO_` variable that resembles a section or setting but names none is an error. Others are ignored, as are the
+variables that Kubernetes sets for Services, such as `ZDYNAMO_HTTP_PORT=tcp://...`.
 """
 
 
