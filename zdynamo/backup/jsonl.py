@@ -5,7 +5,7 @@ import json
 import re
 import time
 from collections.abc import Sequence
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 import msgpack
 import msgspec
@@ -19,7 +19,7 @@ from zdynamo.console import CONTROL_CHARACTERS
 from zdynamo.errors import Malformed, Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.text import BOMS
-from zdynamo.parsing.values import parse_duration_ms
+from zdynamo.parsing.values import parse_choice, parse_conflict, parse_duration_ms
 from zdynamo.protocol.client import Found, SiblingValue
 from zdynamo.protocol.cluster import Consistency
 from zdynamo.protocol.linearizable import version_in
@@ -56,15 +56,22 @@ class KeyLine(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class LineSettings(Struct, forbid_unknown_fields=True):
-    """The arguments of `create_bucket`."""
+    """The arguments of `create_bucket`. Choices are read as in the configuration file."""
 
-    consistency: Consistency = "eventual"
+    consistency: str = "eventual"
     r: int = 0
     w: int = 0
     pr: int = 0
     pw: int = 0
     expiry_ms: int = 0
     conflict: str = "siblings"
+
+    def __post_init__(self) -> None:
+        self.conflict = parse_conflict(self.conflict)
+        try:
+            self.consistency = parse_choice(self.consistency, get_args(Consistency))
+        except ValueError as error:
+            raise ValueError(f"consistency is {self.consistency!r:.80}: {error}") from None
 
 
 class BucketLine(Struct, forbid_unknown_fields=True):
@@ -136,12 +143,13 @@ def parse_line(line: bytes) -> Stored | BucketLine:
 
 
 def _decode_line(line: bytes) -> KeyLine | BucketLine:
+    """Decode either kind of line. A time or setting may be written as 5.0 or "5", as some JSON tools rewrite it."""
     try:
-        return msgspec.json.decode(line, type=KeyLine)
+        return msgspec.json.decode(line, type=KeyLine, strict=False)
     except msgspec.ValidationError:
         if not msgspec.json.decode(line, type=AnyLine).settings:
             raise
-    return msgspec.json.decode(line, type=BucketLine)
+    return msgspec.json.decode(line, type=BucketLine, strict=False)
 
 
 def _expires_ms(ttl: int | str) -> int:

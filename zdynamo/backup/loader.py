@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from zdynamo.backup.convergent import replacing_updates
-from zdynamo.backup.jsonl import BucketLine, Stored, parse_line
+from zdynamo.backup.jsonl import SETTINGS_LINE, BucketLine, Stored, parse_line
 from zdynamo.client.api.buckets import BucketInfo
 from zdynamo.client.api.linearizable import make_compare_and_set
 from zdynamo.client.api.validation import make_get, make_put
@@ -92,7 +92,7 @@ async def load_lines(
 
 
 def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
-    """Parse each line. Input that cannot be read any further ends with one failed line."""
+    """Parse each line. Input that cannot be read or loaded any further ends with one failed line."""
     number = 0
     try:
         for index, (number, text) in enumerate(lines):
@@ -102,6 +102,9 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
             try:
                 parsed = parse_line(text)
             except ValueError as error:
+                if SETTINGS_LINE.match(text):
+                    yield Line(number, error=f"loading stopped because a bucket's settings are invalid: {error}")
+                    return
                 yield Line(number, error=str(error))
                 continue
             if isinstance(parsed, Stored):

@@ -121,6 +121,12 @@ def test_an_invalid_line_names_its_field(line, message) -> None:
         parse_line(line.encode())
 
 
+def test_settings_are_read_as_typed() -> None:
+    line = b'{"bucket": "b", "settings": {"consistency": " EVENTUAL", "conflict": "Set", "r": "1", "expiry_ms": 5.0}}'
+
+    assert parse_line(line) == parse_line(format_bucket_line(BucketInfo("b", r=1, expiry_ms=5, conflict="set")))
+
+
 def test_a_dump_of_all_buckets_is_not_a_list_of_keys() -> None:
     with pytest.raises(ValueError, match="several buckets"):
         parse_key_line(format_bucket_line(BucketInfo('a"b')).strip(), "carts")

@@ -88,7 +88,11 @@ def test_an_expired_member_is_not_loaded(source, tmp_path):
 
 @pytest.mark.parametrize(
     ("settings", "arguments", "message"),
-    [({}, (), "bucket 'carts' was not created"), ({"conflict": "set"}, ("--bucket", "one"), "omit --bucket")],
+    [
+        ({}, (), "bucket 'carts' was not created"),
+        ({"consistency": "strong"}, (), "use one of eventual, linearizable"),
+        ({"conflict": "set"}, ("--bucket", "one"), "omit --bucket"),
+    ],
 )
 def test_no_key_is_loaded_after_settings_that_cannot_be_applied(source, tmp_path, settings, arguments, message):
     done = load(source, [{"bucket": "carts", "settings": settings}, {"key": "k", "value": 1}], tmp_path, *arguments)

@@ -95,6 +95,12 @@ def test_truncated_names_stay_distinct() -> None:
     assert len({line.split()[0] for line in shown[2:5]}) == 3
 
 
+def test_a_notice_of_several_nodes_is_shown_once() -> None:
+    seen = snapshot(*(description(name, notices=("c is down",)) for name in "ab"))
+
+    assert seen.notices(seen.members) == ["c is down (reported by a, b)"]
+
+
 def test_a_short_terminal_shows_some_notices_and_their_count() -> None:
     from rich.console import Console
 
