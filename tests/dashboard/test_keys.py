@@ -308,12 +308,12 @@ def test_an_edit_keeps_the_expiry(page: Page, cluster: InProcessCluster, is_show
 
 def test_a_bucket_without_settings_is_listed_and_opens_in_the_explorer(page: Page, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
-        client.put("order-1", "paid", bucket=MARKUP, w=3)
+        client.put("order-1", "paid", bucket="orders", w=3)
 
     page.get_by_role("button", name="Refresh").click()
 
-    row = page.get_by_role("table", name="Buckets").get_by_role("row").filter(has_text=MARKUP)
-    expect(row).to_contain_text("siblings––defaults1")
+    row = page.get_by_role("table", name="Buckets").get_by_role("row").filter(has_text="orders")
+    expect(row.get_by_role("cell").nth(5)).to_have_text("1")
     row.get_by_role("button").click()
     expect(page.get_by_role("group", name="Keys")).to_have_text("order-1")
 

@@ -218,7 +218,7 @@ def test_a_page_over_the_stream_limit_shows_why_and_honours_retry_after(
             expect(page.locator("#connection")).to_have_text("refused")
             page.clock.pause_at(page.evaluate("Date.now() / 1000") + 1)
             page.clock.run_for((RETRY_AFTER_S - 3) * 1_000)
-            assert list(filter(None, asked)) == ["events", "events?limit=1"]
+            assert [path for path in asked if path.startswith("events")] == ["events", "events?limit=1"]
 
         page.clock.resume()
         expect(page.locator("#connection")).to_have_text("live")

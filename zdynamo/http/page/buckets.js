@@ -28,6 +28,7 @@ export class Buckets {
       const listed = all.ok ? all : await request("GET", "v1/buckets");
       if (!listed.ok) throw new RequestError(errorOf(listed));
       const { buckets } = jsonOf(listed);
+      buckets.sort((one, other) => !one.keys - !other.keys);  // Empty ones last, such as the unused Redis databases.
       this.#show(buckets.slice(0, ROWS_MAX));
       const shown = `${plural(buckets.length, "bucket")}${buckets.length > ROWS_MAX ? `, ${count(ROWS_MAX)} shown` : ""}`;
       setText(byId("buckets-about"), all.ok
