@@ -184,7 +184,7 @@ def change_keys(stop: Event, source: Redis, numbers: range, changes_s: int) -> N
     """Replace, delete and expire random keys at a constant rate. A replacement often changes the type."""
     rng, started = random.Random(1), time.monotonic()
     for tick in count(1):
-        pipeline = source.pipeline(transaction=False)
+        pipeline: Any = source.pipeline(transaction=False)
         for number in rng.choices(numbers, k=round(changes_s * TICK_S)):
             key, replacement = f"key:{number}", ("EVAL", WRITE_SCRIPT, 0, tick, number)
             choices = replacement, replacement, ("DEL", key), ("EXPIRE", key, 50_000 + tick), ("PERSIST", key)

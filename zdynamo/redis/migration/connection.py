@@ -3,7 +3,7 @@
 import asyncio
 import os
 import ssl
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -17,6 +17,8 @@ SILENCE_S = 60  # The connection counts as lost if an expected reply makes no pr
 READ_BYTES = 2**18
 
 Command = tuple[str | bytes | int, ...]
+
+_pack: Callable[..., bytes] = hiredis.pack_command  # Its type stub accepts only tuples of one element.
 
 
 class SourceError(ZdynamoError):
@@ -45,7 +47,7 @@ class Connection:
         return replies
 
     def send(self, commands: Sequence[Command]) -> None:
-        self._writer.write(b"".join(map(hiredis.pack_command, commands)))
+        self._writer.write(b"".join(map(_pack, commands)))
 
     async def receive(self, count: int) -> list[Any]:
         """Return the next replies. An error reply is returned as a `hiredis.ReplyError`."""
