@@ -119,6 +119,10 @@ class Child:
             time.sleep(POLL_SECONDS)
         return is_met()
 
+    def has_exited(self, sidecar: str) -> bool:
+        """Return True if the node, or its sidecar `http` or `redis`, has exited since the node's latest start."""
+        return self.ended is not None or f"{sidecar}.ended" in self._read_log()
+
     def last_words(self) -> str:
         """Return the log line that best explains why the node or its sidecar exited."""
         lines = [line for line in self._read_log().splitlines() if line.strip()]
@@ -219,11 +223,6 @@ class LocalCluster:
             if deadline and waiting and time.monotonic() > deadline:
                 logs = ", ".join(str(child.log) for child in waiting)
                 raise ClusterFailed(f"the nodes did not form a cluster within {within_seconds:.0f} s: see {logs}")
-
-    def silent_over_http(self, within_seconds: float) -> list[Child]:
-        """Return the nodes that do not respond over HTTP within the timeout."""
-        deadline = time.monotonic() + within_seconds
-        return [child for child in self.children if not child.serves_http(deadline)]
 
     def ended(self) -> Iterator[tuple[Child, int]]:
         """Yield each node that has exited, with its exit code."""

@@ -12,6 +12,7 @@ from string import ascii_lowercase
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from typer import Option
 
 from zdynamo.cli.options import JsonOption, path_parser
 from zdynamo.console import as_usage, note, show_json, show_line
@@ -23,54 +24,52 @@ if TYPE_CHECKING:
     from zdynamo.devtools.local_cluster import Child, LocalCluster
 
 WATCH_SECONDS = 0.2
-HTTP_SECONDS = 10.0  # Startup timeout of the HTTP sidecars.
-REDIS_SECONDS = 60.0  # Startup timeout of the Redis sidecars, including the creation of their buckets.
+SIDECAR_SECONDS = 60.0  # Startup timeout of the HTTP sidecars, and of the Redis sidecars and their buckets.
 DEFAULT_DATA = Path("zdynamo-data")
+
+NodesOption = Annotated[
+    int | None,
+    Option("--nodes", metavar="N", min=1, max=26, help="The number of nodes. Default: the nodes in --data, or 3."),
+]
+DataOption = Annotated[
+    Path | None,
+    Option(
+        "--data", metavar="DIR", parser=path_parser, help=f"Parent of the data directories. Default: {DEFAULT_DATA}."
+    ),
+]
+MemoryOption = Annotated[
+    bool, Option("--memory", help="Keep records in memory only. A clean shutdown leaves no files.")
+]
+ConfigOption = Annotated[
+    Path | None, Option("--config", metavar="FILE", parser=path_parser, help="A TOML configuration file for all nodes.")
+]
+PortOption = Annotated[
+    int, Option("--port", metavar="N", min=1, max=65000, help="The first node's port. Each further node adds 10.")
+]
+RedisPortOption = Annotated[
+    int | None,
+    Option(
+        "--redis-port",
+        metavar="N",
+        min=0,
+        max=65535,
+        help="The first node's Redis port. Each further node adds 1. Default: off.",
+    ),
+]
+ZonesOption = Annotated[
+    int | None,
+    Option("--zones", metavar="N", min=1, max=26, help="Spread the nodes over N zones. Default: the zones in --data."),
+]
 
 
 def local(
-    nodes: Annotated[
-        int | None,
-        typer.Option(
-            "--nodes", metavar="N", min=1, max=26, help="The number of nodes. Default: the nodes in --data, or 3."
-        ),
-    ] = None,
-    data: Annotated[
-        Path | None,
-        typer.Option(
-            "--data",
-            metavar="DIR",
-            parser=path_parser,
-            help=f"Parent of the data directories. Default: {DEFAULT_DATA}.",
-        ),
-    ] = None,
-    memory: Annotated[
-        bool, typer.Option("--memory", help="Keep records in memory only. A clean shutdown leaves no files.")
-    ] = False,
-    config: Annotated[
-        Path | None,
-        typer.Option("--config", metavar="FILE", parser=path_parser, help="A TOML configuration file for all nodes."),
-    ] = None,
-    port: Annotated[
-        int,
-        typer.Option("--port", metavar="N", min=1, max=65000, help="The first node's port. Each further node adds 10."),
-    ] = 7400,
-    redis_port: Annotated[
-        int | None,
-        typer.Option(
-            "--redis-port",
-            metavar="N",
-            min=0,
-            max=65535,
-            help="The first node's Redis port. Each further node adds 1. Default: off.",
-        ),
-    ] = None,
-    zones: Annotated[
-        int | None,
-        typer.Option(
-            "--zones", metavar="N", min=1, max=26, help="Spread the nodes over N zones. Default: the zones in --data."
-        ),
-    ] = None,
+    nodes: NodesOption = None,
+    data: DataOption = None,
+    memory: MemoryOption = False,
+    config: ConfigOption = None,
+    port: PortOption = 7400,
+    redis_port: RedisPortOption = None,
+    zones: ZonesOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Run a cluster on this machine, until Ctrl-C.
@@ -93,24 +92,49 @@ def local(
     folder = Path(tempfile.mkdtemp(prefix="zdynamo-")) if memory else data or DEFAULT_DATA
     if not memory:
         check_folders(names, folder)
-    flags: tuple[str, ...] = (f"--config={config}",) if config else ()
-    flags += ("--redis-port=0",) if settings.node.redis_port and not redis_port else ()
+    flags = _shared_flags(config, settings, redis_port, nodes)
+    cluster = LocalCluster(
+        nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http, names=names,
+        redis_port=redis_port, tls=tls, zones=node_zones,
+    )  # fmt: skip
     signal.signal(signal.SIGINT, signal.default_int_handler)  # Background jobs of scripts start with SIGINT ignored.
     try:
-        with LocalCluster(
-            nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http, names=names,
-            redis_port=redis_port, tls=tls, zones=node_zones,
-        ) as cluster:  # fmt: skip
-            cluster.start()
-            starting = "1 node is starting; its log" if nodes == 1 else f"{nodes} nodes are starting; their logs"
-            note(f"{starting}: {folder}/*.log")
-            cluster.wait_ready()
-            _report_ready(cluster, as_json, http, _wait_for_redis(cluster) if redis_port else {})
+        with cluster:
+            _start(cluster, folder, settings, as_json=as_json)
             _watch(cluster, flags, memory=memory)
     except KeyboardInterrupt:
         note("stopped")
         if memory:
             shutil.rmtree(folder, ignore_errors=True)
+
+
+def _shared_flags(config: Path | None, settings: "Config", redis_port: int, nodes: int) -> tuple[str, ...]:
+    """Return the flags that every node gets in addition to its identity."""
+    from zdynamo.config.options import REDIS_GATEWAYS_MAX
+    from zdynamo.devtools.local_cluster import HOST
+
+    flags = [f"--config={config}"] if config else []
+    if settings.node.redis_port and not redis_port:
+        flags.append("--redis-port=0")
+    if redis_port and not settings.redis.gateways:
+        gateways = (f"{HOST}:{redis_port + at}" for at in range(min(nodes, REDIS_GATEWAYS_MAX)))
+        flags.append(f"--redis-gateway={','.join(gateways)}")
+    return tuple(flags)
+
+
+def _start(cluster: "LocalCluster", folder: Path, settings: "Config", *, as_json: bool) -> None:
+    """Start the nodes, and report the addresses once every sidecar has responded or failed."""
+    cluster.start()
+    count = len(cluster.children)
+    starting = "1 node is starting; its log" if count == 1 else f"{count} nodes are starting; their logs"
+    note(f"{starting}: {folder}/*.log")
+    cluster.wait_ready()
+    redis = _wait_for_redis(cluster) if cluster.children[0].redis_port else {}
+    http = _wait_for_http(cluster) if settings.node.http == "process" else {}
+    if as_json:
+        _show_ready_json(cluster, http, redis)
+    else:
+        _show_ready(cluster, http, redis, settings.redis.sentinel_name)
 
 
 def _choose_nodes(
@@ -143,49 +167,62 @@ def _load_settings(config: Path | None) -> "Config":
     return settings
 
 
+def _wait_for_http(cluster: "LocalCluster") -> dict[str, str]:
+    """Wait for the HTTP sidecars, report problems, and return each responding node's URL."""
+    deadline, urls = time.monotonic() + SIDECAR_SECONDS, {}
+    for child in cluster.children:
+        if child.serves_http(deadline):
+            urls[child.name] = child.http
+        else:
+            _note_unresponsive(child, "HTTP", child.http)
+    return urls
+
+
 def _wait_for_redis(cluster: "LocalCluster") -> dict[str, str]:
     """Wait for the Redis sidecars and their buckets, report problems, and return each responding node's URL."""
-    deadline, urls = time.monotonic() + REDIS_SECONDS, {}
+    deadline, urls = time.monotonic() + SIDECAR_SECONDS, {}
     if lacking := next((child for child in cluster.children if not child.has_redis_buckets(deadline)), None):
         note(f"the Redis gateway lacks some of its buckets: see redis.buckets_missing in {lacking.log}")
     for child in cluster.children:
         if child.serves_redis(deadline):
             urls[child.name] = child.redis
         else:
-            reason = f"{child.last_words()} (log: {child.log})"
-            note(f"node {child.name} does not respond over Redis ({child.redis}): {reason}")
+            _note_unresponsive(child, "Redis", child.redis)
     return urls
 
 
-def _report_ready(cluster: "LocalCluster", as_json: bool, http: bool, redis: dict[str, str]) -> None:
-    if not as_json:
-        print(f"cluster ready: {' '.join(cluster.addresses)}", flush=True)
-    unresponsive = cluster.silent_over_http(HTTP_SECONDS) if http else []
-    for child in unresponsive:
-        note(f"node {child.name} does not respond over HTTP ({child.http}): {child.last_words()} (log: {child.log})")
-    served = {child.name: child.http for child in cluster.children if http and child not in unresponsive}
-    if as_json:
-        nodes = [
-            {
-                "name": child.name,
-                "address": child.address,
-                "zone": child.zone or None,
-                "http": served.get(child.name),
-                "redis": redis.get(child.name),
-                "pid": child.process.pid,
-                "log": str(child.log),
-            }
-            for child in cluster.children
-            if child.process
-        ]
-        show_json({"ready": cluster.addresses, "nodes": nodes})
-        return
+def _note_unresponsive(child: "Child", protocol: str, url: str) -> None:
+    has_exited = child.has_exited(protocol.lower())
+    reason = child.last_words() if has_exited else f"it is still starting after {SIDECAR_SECONDS:.0f} s"
+    note(f"node {child.name} does not respond over {protocol} ({url}): {reason} (log: {child.log})")
+
+
+def _show_ready_json(cluster: "LocalCluster", http: dict[str, str], redis: dict[str, str]) -> None:
+    nodes = [
+        {
+            "name": child.name,
+            "address": child.address,
+            "zone": child.zone or None,
+            "http": http.get(child.name),
+            "redis": redis.get(child.name),
+            "pid": child.process.pid,
+            "log": str(child.log),
+        }
+        for child in cluster.children
+        if child.process
+    ]
+    show_json({"ready": cluster.addresses, "nodes": nodes})
+
+
+def _show_ready(cluster: "LocalCluster", http: dict[str, str], redis: dict[str, str], sentinel_name: str) -> None:
+    print(f"cluster ready: {' '.join(cluster.addresses)}", flush=True)
     for zone in sorted({child.zone for child in cluster.children} - {""}):
         show_line(f"{zone}: {' '.join(child.name for child in cluster.children if child.zone == zone)}")
-    if served:
-        print(f"HTTP API and dashboard: {' '.join(served.values())}", flush=True)
+    if http:
+        print(f"HTTP API and dashboard: {' '.join(http.values())}", flush=True)
     if redis:
         print(f"Redis: {' '.join(redis.values())}", flush=True)
+        print(f"Redis Sentinel: the same ports, with the master name {sentinel_name}", flush=True)
     if sys.stdout.isatty():
         name = program()
         print(f"in another terminal: {name} put greeting hello; {name} get greeting; Ctrl-C here stops the cluster")
