@@ -32,6 +32,7 @@ Run a benchmark. Use an otherwise idle machine.
 The Redis gateway compared with Redis:
 
   failover          lost writes and write gap when a server fails
+  sentinel-clients  time until redis-py, ioredis and node-redis resume when their server fails
   redis-benchmark   GET and SET throughput
   idle-connections  memory use of idle connections
   redis-import      rate, memory use and accuracy of zdynamo import
@@ -47,7 +48,7 @@ MODULES = [
     "wide_area.sites", "consensus.linearizable", "consensus.locks", "watches.watch", "rebalance.grow",
     "rebalance.refill", "rebalance.drain", "rebalance.throttle", "rebalance.backup",
     "redis_gateway.failover", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
-    "redis_gateway.redis_import",
+    "redis_gateway.redis_import", "redis_gateway.sentinel_clients",
 ]  # fmt: skip
 
 if __name__ == "__main__":

@@ -67,6 +67,7 @@ def test_a_secured_node_serves_redis_over_tls_and_restarts_a_killed_process(tmp_
             wait_until(lambda: not first.is_running())
         with RedisClient(port + 4, tls) as redis:  # The connection waits in the backlog until the restart.
             assert redis.pipeline(f"AUTH {WRITER}", "INCR visits") == [OK, 2]
+            wait_until(lambda: scrape(port + 3, tls)["zdynamo_redis_connections"] == "2.0")  # With its own probe.
             metrics = scrape(port + 3, tls)
         (second,) = redis_processes(node["pid"])
         before = serial_at(port + 4, tls)
@@ -75,7 +76,7 @@ def test_a_secured_node_serves_redis_over_tls_and_restarts_a_killed_process(tmp_
         wait_until(lambda: serial_at(port + 4, tls) != before)
 
     assert (node["redis"], node["http"]) == (f"rediss://127.0.0.1:{port + 4}", f"https://127.0.0.1:{port + 3}")
-    assert (metrics[INCREMENTS], metrics["zdynamo_redis_connections"]) == ("2.0", "1.0")
+    assert metrics[INCREMENTS] == "2.0"
     assert "zdynamo_uptime_seconds" in metrics
     assert not second.is_running()
 

@@ -2,11 +2,13 @@
 
 import pytest
 from benchmarks import page
-from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark
+from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark, sentinel_clients
 from benchmarks.redis_gateway.deployments import gateways
 from benchmarks.redis_gateway.failover import Figures
 from benchmarks.redis_gateway.increments import History, Increment, count_lost, find_violations
 from benchmarks.redis_gateway.redis_benchmark import COMMANDS, GATEWAY, NATIVE, REDIS_SETTINGS, Sample
+from benchmarks.redis_gateway.writers import LIBRARIES
+from support.hosts import needs_hosts
 
 from zdynamo.console import WrongUsage
 
@@ -85,3 +87,23 @@ def test_increments_through_gateways_stay_exact_while_the_first_owner_is_cut_off
         figures, violations = failover.measure(deployment, "cut", failover.Options(seconds=0.1))
 
     assert (violations, figures.lost) == ([], 0)
+
+
+def test_the_sentinel_section_shows_the_median_and_worst_gap_and_all_losses(tmp_path):
+    rounds = [
+        sentinel_clients.Figures(dict.fromkeys(LIBRARIES, gap_ms), acknowledged=1000, lost=lost)
+        for gap_ms, lost in [(100, 0), (900, 2), (200, 1)]
+    ]
+    versions = dict.fromkeys(["Redis", *LIBRARIES], "1")
+    comparison = sentinel_clients.Comparison([sentinel_clients.Row("kill", "Redis", rounds)], versions, 3000)
+
+    text = page.write_page({"sentinel": page.Section("", 3, 5.0, sentinel=comparison)}, tmp_path).read_text()
+
+    assert "| kill | Redis | 0.20 (0.90) | 0.20 (0.90) | 0.20 (0.90) | 3 of 3,000 |" in text
+
+
+@needs_hosts
+def test_sentinel_clients_of_an_isolated_server_lose_writes_only_with_redis():
+    ours, redis = sentinel_clients.run(sentinel_clients.Options(faults=["isolate"], seconds=1, rounds=1)).results
+
+    assert ours.rounds[0].lost == 0 < redis.rounds[0].lost

@@ -19,6 +19,8 @@ from benchmarks.redis_gateway.failover import Comparison as FailoverComparison
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
 from benchmarks.redis_gateway.redis_import import Result as ImportResult
+from benchmarks.redis_gateway.sentinel_clients import Comparison as SentinelComparison
+from benchmarks.redis_gateway.writers import INTERVAL_MS
 from benchmarks.volume import volume as large
 from benchmarks.watches.watch import Result as WatchResult
 from benchmarks.wide_area.deployment import ROUND_TRIPS_MS
@@ -98,6 +100,16 @@ error or a {timeout_ms:,} ms timeout. A cut isolates one client with the failed 
 three, one of which began via that server."""
 FAILOVER_NOTES = """A client of a cut-off gateway waits for its timeout. Redis's `min-replicas-to-write`, off by
 default, would limit its losses."""
+SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
+[Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
+server that it uses fails. Cells show the longest interval between acknowledged writes in seconds, with the worst round
+in parentheses. Lost writes are the acknowledged keys that the surviving servers lack, over all clients and rounds."""
+SENTINEL_METHOD = """Each of three servers has its own network namespace, and runs a node with its gateway, or Redis
+{version} with a sentinel (`down-after-milliseconds {down_after_ms}`, `appendfsync always`). `kill` sends SIGKILL to its
+processes, and `freeze` SIGSTOP. `isolate` drops its packets to and from the other servers, and `unreachable` also those
+of the clients. A fault lasts until every client has written again after the failover. An isolated Redis primary keeps
+acknowledging writes, so its gaps are short and its losses grow with the fault. `min-replicas-to-write`, off by default,
+would limit them."""
 REDIS = """`tools/bench.py redis-benchmark` uses {connections} connections to one gateway. The ratio divides its
 requests per second by those of `AsyncClient` on the same bucket. Redis {version} is one server without replicas."""
 IDLE_CONNECTIONS = """{connections:,} idle connections add {zdynamo} MiB of resident memory to a gateway, and {redis}
@@ -128,8 +140,8 @@ TABLES = {
 }
 # In the order of the page.
 SECTIONS = (
-    "availability", "sites", "throttle", "peers", "linearizable", "watch", "volume", "failover", "redis", "import",
-    *TABLES,
+    "availability", "sites", "throttle", "peers", "linearizable", "watch", "volume", "failover", "sentinel", "redis",
+    "import", *TABLES,
 )  # fmt: skip
 GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
 PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
@@ -146,6 +158,7 @@ class Section(Struct, omit_defaults=True):
     linearizable: consensus.Comparison | None = None
     watch: WatchResult | None = None
     failover: FailoverComparison | None = None
+    sentinel: SentinelComparison | None = None
     redis: RateComparison | None = None
     idle_connections: IdleResult | None = None
     availability: FailureTable | None = None
@@ -157,7 +170,8 @@ class Section(Struct, omit_defaults=True):
     @property
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.failover or self.idle_connections
-        result = comparison or self.availability or self.sites or self.throttle or self.volume or self.redis_import
+        clients = self.availability or self.sentinel
+        result = comparison or clients or self.sites or self.throttle or self.volume or self.redis_import
         return result.holds if result else all(all(row.values()) for row in self.figures.values())
 
     def method(self, stated_environment: str = "") -> str:
@@ -195,6 +209,8 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
             blocks += _volume(section.volume)
         elif section.failover:
             blocks += _failover(section.failover)
+        elif section.sentinel:
+            blocks += _sentinel(section.sentinel)
         elif section.redis and section.idle_connections:
             blocks += _redis(section.redis, section.idle_connections)
         elif section.redis_import:
@@ -308,6 +324,13 @@ def _failover(comparison: FailoverComparison) -> Iterator[str]:
     )
     header, *rows = ([format_cell(cell) for cell in row] for row in comparison.tabulate())
     yield from (_table(header, rows), FAILOVER_NOTES)
+    yield from (f"Error in {problem}." for problem in comparison.problems)
+
+
+def _sentinel(comparison: SentinelComparison) -> Iterator[str]:
+    header, *rows = comparison.tabulate()
+    yield from ("## Sentinel clients", SENTINEL.format(interval_ms=INTERVAL_MS), _table(header, rows, labels=2))
+    yield SENTINEL_METHOD.format(version=comparison.versions["Redis"], down_after_ms=comparison.down_after_ms)
     yield from (f"Error in {problem}." for problem in comparison.problems)
 
 

@@ -37,7 +37,7 @@ from benchmarks.consensus import linearizable
 from benchmarks.failures import availability
 from benchmarks.page import GENERATED, SECTIONS, Figures, Section, write_page
 from benchmarks.rebalance import throttle
-from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark, redis_import
+from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark, redis_import, sentinel_clients, writers
 from benchmarks.volume import volume
 from benchmarks.watches import watch
 from benchmarks.wide_area import sites
@@ -62,8 +62,15 @@ REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, 
     ("watch", "etcd", "etcd"),
     ("volume", "etcd", "etcd"),
     ("failover", "redis", "redis-server"),
+    ("sentinel", "redis", "redis-server"),
     ("redis", "redis", "redis-server"),
     ("import", "redis", "redis-server"),
+]
+REQUIREMENTS = [  # The section, and a function that returns the reason why it cannot be measured.
+    ("availability", why_unavailable),
+    ("sites", why_unavailable),
+    ("sentinel", why_unavailable),
+    ("sentinel", writers.why_missing),
 ]
 
 
@@ -117,8 +124,8 @@ def run(options: Options) -> Report:
         if name in names and options.only == SECTIONS and not (getattr(options, flag) or which(program)):
             note(f"{program} was not found, so the section {name} is not measured: install it, or pass --{flag} PATH")
             names.remove(name)
-    for name in ("availability", "sites"):
-        if name in names and options.only == SECTIONS and (reason := why_unavailable()):
+    for name, why in REQUIREMENTS:
+        if name in names and options.only == SECTIONS and (reason := why()):
             note(f"{reason}, so the section {name} is not measured")
             names.remove(name)
     report = _read_json(path, Report) if path.exists() or not names else Report()
@@ -166,6 +173,9 @@ def measure_section(name: str, options: Options) -> Section:
     if name == "failover":
         failures = failover.Options(rounds=options.rounds, redis=redis)
         return Section(environment, failures.rounds, failures.seconds, failover=failover.run(failures))
+    if name == "sentinel":
+        clients = sentinel_clients.Options(rounds=options.rounds, redis=redis)
+        return Section(environment, clients.rounds, clients.seconds, sentinel=sentinel_clients.run(clients))
     if name == "redis":
         rates = redis_benchmark.run(
             redis_benchmark.Options(seconds=options.seconds, rounds=options.rounds, redis=redis)

@@ -2,7 +2,7 @@
 
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Literal, Protocol
 
@@ -76,13 +76,13 @@ def network() -> Iterator[Hosts]:
 
 
 @contextmanager
-def zdynamo(hosts: Hosts, python: str) -> Iterator[Cluster]:
+def zdynamo(hosts: Hosts, python: str, flags: Sequence[str] = ()) -> Iterator[Cluster]:
     """Start the zdynamo of the interpreter `python`, with fsync before each acknowledgement. Raises: ClusterFailed."""
     with run_folder("availability") as folder, KillableCluster(nodes=3, folder=folder, memory=False) as cluster:
         for child in cluster.children:
             child.address = f"{hosts.ip(child.name)}:{child.port}"
             child.program = [*hosts.command(child.name), python, "-P", "-m", "zdynamo"]
-            child.flags = [f"--host={hosts.ip(child.name)}", "--insecure"]
+            child.flags = [f"--host={hosts.ip(child.name)}", "--insecure", *flags]
             child.environment["ZDYNAMO_STORAGE_DURABILITY"] = "always"
         cluster.start_and_open()
         started = Zdynamo(cluster)
