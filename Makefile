@@ -15,8 +15,9 @@ unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which mus
 
 .PHONY: run test test-slow test-all lint bench docs options metrics protocol learn clean
 
+# Up to release 0.3, this target kept its cluster in data/. It continues to use such a cluster.
 run: $(RUNTIME_INSTALLED)
-	$(BIN)/zdynamo local --nodes 3 --data data
+	$(BIN)/zdynamo local --nodes 3 $(if $(wildcard data/*/membership.json),--data data)
 
 # Each worker collects all tests, so more than four cost more than they save. Fewer leave a core idle while tests wait.
 test: $(TEST_INSTALLED)
@@ -84,7 +85,7 @@ $(DOCS_INSTALLED): $(INSTALLED)
 	@touch $@
 
 $(NODE_INSTALLED): tests/redis_gateway/guide/package.json tests/redis_gateway/guide/package-lock.json | $(RUNTIME_INSTALLED)
-	@echo "installing the packages of the Express example into $(@D)"
+	@echo "installing the packages of the JavaScript examples into $(@D)"
 	@mkdir -p $(@D) && cp $^ $(@D)
 	@cd $(@D) && npm ci --loglevel=error --ignore-scripts --no-audit --no-fund
 	@touch $@

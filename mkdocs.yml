@@ -94,6 +94,7 @@ nav:
       - guide/testing.md
   - Operations:
       - operations/deploy.md
+      - operations/kubernetes.md
       - operations/data-size.md
       - operations/scale-and-replace.md
       - operations/sites.md

@@ -4,7 +4,8 @@
 #
 # HTTP is at http://localhost:7403, 7413 and 7423, Prometheus at http://localhost:9090, Grafana at http://localhost:3000.
 # Redis is at redis://localhost:7404, 7414 and 7424.
-# Native clients must run inside the network, where the node names resolve:
+# Native clients, and Redis clients that use a:6379, b:6379 and c:6379 as sentinels, must run inside the network, where
+# the node names resolve:
 #
 #     docker compose -f configs/deploy/compose.yml exec a zdynamo put greeting hello
 
@@ -30,6 +31,7 @@ x-environment: &environment
   # Accept writes only after all three nodes have joined, so that every key has three replicas.
   ZDYNAMO_CLUSTER_MIN_MEMBERS: "3"
   ZDYNAMO_NODE_REDIS_PORT: "6379"
+  ZDYNAMO_REDIS_GATEWAYS: a:6379,b:6379,c:6379
   ZDYNAMO_LOG_FORMAT: json
 
 services:

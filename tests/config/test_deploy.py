@@ -73,10 +73,13 @@ def test_the_unit_allows_a_graceful_shutdown(unit: configparser.ConfigParser) ->
     assert "ProcSubset" not in unit["Service"]  # else the boot id cannot be read
 
 
-def test_the_optional_line_of_the_unit_enables_the_redis_port():
+def test_the_optional_lines_of_the_unit_enable_the_redis_port_and_discovery():
     variables = re.findall(r"^#Environment=(\w+)=(.+)$", (DEPLOY / "zdynamo.service").read_text(), re.MULTILINE)
+    hosts = [load(ROOT / "configs" / "three" / f"{name}.toml", {}, {}).node.host for name in "abc"]
 
-    assert settings_of(dict(variables), ["start"]).node.redis_port == REDIS_PORT
+    config = settings_of(dict(variables), ["start"])
+
+    assert config.redis.gateways == [f"{host}:{config.node.redis_port}" for host in hosts]
 
 
 def test_the_backup_unit_writes_to_a_writable_directory() -> None:
@@ -174,6 +177,7 @@ def test_compose_makes_one_cluster_of_three(compose: dict[str, Any], dockerfile:
     for name, config in configs.items():
         assert config.node.name == nodes[name]["hostname"] == name
         assert config.cluster.seeds == [f"{each}:{CLIENT_PORT}" for each in nodes]
+        assert config.redis.gateways == [f"{each}:{config.node.redis_port}" for each in nodes]
         assert config.cluster.min_members == len(nodes) == 3
         assert nodes[name]["volumes"] == [f"data-{name}:/data"]
         assert f"data-{name}" in compose["volumes"]
@@ -207,6 +211,19 @@ def test_prometheus_scrapes_the_nodes_of_compose_and_grafana_reads_from_it(compo
     assert source["url"] == "http://prometheus:9090"
     assert home == f"{boards['options']['path']}/zdynamo.json"
     assert (ROOT / "configs" / "grafana" / "zdynamo.json").is_file()
+
+
+def test_with_a_key_prometheus_differs_only_by_the_token_that_compose_mounts():
+    prometheus = yaml.safe_load((DEPLOY / "compose.key.yml").read_text())["services"]["prometheus"]
+    name = prometheus["command"][0].removeprefix("--config.file=/etc/prometheus/")
+    secured, plain = (
+        yaml.safe_load((ROOT / "configs" / "prometheus" / each).read_text()) for each in (name, "prometheus.yml")
+    )
+
+    authorization = secured["scrape_configs"][0].pop("authorization")
+
+    assert authorization == {"credentials_file": f"/run/secrets/{prometheus['secrets'][0]}"}
+    assert secured == plain
 
 
 # Kubernetes
@@ -247,16 +264,41 @@ def test_the_backup_job_writes_to_its_volume() -> None:
     assert [str(parsed.params["folder"])] == [volume["mountPath"] for volume in container["volumeMounts"]]
 
 
-def test_the_backup_volume_holds_two_copies_of_all_data_volumes(cluster):
-    claim, _ = yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text())
+def test_the_backup_volume_has_space_for_the_kept_backups_and_a_new_one(cluster):
+    claim, job = yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text())
     nodes = cluster["StatefulSet/zdynamo"]
+    *_, option, kept = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["args"]
 
     backups, data = (
         int(each["spec"]["resources"]["requests"]["storage"].removesuffix("Gi"))
         for each in (claim, *nodes["volumeClaimTemplates"])
     )
 
-    assert backups >= 2 * nodes["replicas"] * data
+    assert option == "--keep" and backups >= (int(kept) + 1) * nodes["replicas"] * data
+
+
+def test_the_restore_job_fills_the_claim_of_a_pod_from_the_backup_volume(cluster, pod):
+    backups, _ = yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text())
+    claim, job = yaml.safe_load_all((DEPLOY / "kubernetes" / "restore.yaml").read_text().replace("ORDINAL", "1"))
+    (template,), restoring = cluster["StatefulSet/zdynamo"]["volumeClaimTemplates"], job["spec"]["template"]["spec"]
+    (container,) = restoring["containers"]
+    claims = {volume["name"]: volume["persistentVolumeClaim"]["claimName"] for volume in restoring["volumes"]}
+    mounted = {mount["mountPath"]: claims[mount["name"]] for mount in container["volumeMounts"]}
+    verb, *arguments = container["args"]
+
+    parsed = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments).params
+
+    assert (parsed["name"], mounted[str(parsed["folder"])]) == ("zdynamo-1", backups["metadata"]["name"])
+    assert mounted[str(parsed["data"])] == claim["metadata"]["name"] == f"{template['metadata']['name']}-zdynamo-1"
+    assert (claim["spec"], restoring["securityContext"]) == (template["spec"], pod["securityContext"])
+
+
+def test_clients_may_not_reach_the_peer_and_gossip_ports(cluster, pod):
+    numbers = {port["name"]: port["containerPort"] for port in pod["containers"][0]["ports"]}
+    nodes, clients = cluster["NetworkPolicy/zdynamo"]["ingress"]
+
+    assert nodes == {"from": [{"podSelector": cluster["NetworkPolicy/zdynamo"]["podSelector"]}]}
+    assert [numbers[each["port"]] for each in clients["ports"]] == [CLIENT_PORT, HTTP_PORT, REDIS_PORT]
 
 
 def test_the_pods_make_one_cluster(cluster: dict[str, Any], pod: dict[str, Any]) -> None:
@@ -271,6 +313,8 @@ def test_the_pods_make_one_cluster(cluster: dict[str, Any], pod: dict[str, Any])
     addresses = [addresses_of(config).client for config in configs]
     assert addresses == [f"zdynamo-{number}.{service}.{NAMESPACE}.svc:{CLIENT_PORT}" for number in range(replicas)]
     assert all(config.cluster.seeds == addresses for config in configs)
+    gateways = [f"{config.node.host}:{config.node.redis_port}" for config in configs]
+    assert all(config.redis.gateways == gateways for config in configs)
     assert all(config.cluster.min_members == replicas for config in configs)
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
     assert mounts == {"data": "/data", "key": "/etc/zdynamo/key"}

@@ -51,8 +51,7 @@ def test_the_example_buckets_in_the_reference_are_valid(tmp_path: Path) -> None:
 def test_the_three_files_make_one_cluster_of_three() -> None:
     nodes = [load(ROOT / "configs" / "three" / f"{name}.toml", {}, {}) for name in "abc"]
 
-    addresses = {f"{config.node.host}:{config.node.port}" for config in nodes}
-    assert len(addresses) == 3
+    addresses = [f"{config.node.host}:{config.node.port}" for config in nodes]
+    assert len(set(addresses)) == 3
     assert [config.cluster.min_members for config in nodes] == [3, 3, 3]
-    assert [bool(config.cluster.seeds) for config in nodes] == [False, True, True]
-    assert all(set(config.cluster.seeds) <= addresses for config in nodes)
+    assert [config.cluster.seeds for config in nodes] == [addresses] * 3

@@ -4,6 +4,7 @@ import asyncio
 import socket
 import ssl
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -94,6 +95,19 @@ def test_unusable_files_are_a_one_line_error(tmp_path: Path, content: str | None
     assert str(caught.value).endswith(
         "specify PEM files with the certificate and its private key, without a passphrase"
     )
+
+
+@pytest.mark.slow
+def test_an_unreadable_file_has_its_own_remedy(tmp_path: Path) -> None:
+    path = tmp_path / "a.pem"
+    path.touch(mode=0)
+    program = (
+        "import os, sys, zdynamo.gateway.tls as tls; os.geteuid() or os.seteuid(1); tls.load_context(sys.argv[1:])"
+    )
+
+    done = subprocess.run([sys.executable, "-c", program, path], capture_output=True, text=True, check=False)
+
+    assert "cannot be used (Permission denied): let user " in done.stderr
 
 
 @pytest.mark.slow

@@ -32,7 +32,7 @@ def first_port() -> int:
 
 @pytest.fixture
 def terminal_1(tmp_path: Path, first_port: int) -> Iterator[Local]:
-    with local("--data", str(tmp_path / "data"), "--port", str(first_port), http=True) as started:
+    with local("--data", str(tmp_path / "zdynamo-data"), "--port", str(first_port), http=True) as started:
         yield started
 
 
@@ -69,7 +69,7 @@ def python_output_matches(block: str, folder: Path, port: int) -> bool:
 @pytest.mark.skipif(not all(map(shutil.which, PROGRAMS)), reason=f"needs {', '.join(PROGRAMS)}")
 def test_every_command_prints_the_documented_output(terminal_1: Local, first_port: int, tmp_path: Path) -> None:
     page = PORT.sub(lambda port: str(first_port + 10 * int(port[1]) + int(port[2])), PAGE.read_text())
-    start = f"$ zdynamo start --name a --port {first_port} --data data/a\n"
+    start = f"$ zdynamo start --name a --port {first_port} --data zdynamo-data/a\n"
     assert f"```\n{start}```" in page
 
     with ExitStack() as terminal_3:
@@ -81,5 +81,5 @@ def test_every_command_prints_the_documented_output(terminal_1: Local, first_por
             elif kind == "bash":
                 assert shell_output_matches(block, tmp_path, first_port), block
             elif block == start:
-                flags = ("--name", "a", "--port", str(first_port), "--data", str(tmp_path / "data" / "a"))
+                flags = ("--name", "a", "--port", str(first_port), "--data", str(tmp_path / "zdynamo-data" / "a"))
                 terminal_3.enter_context(terminal_1.started(*flags))

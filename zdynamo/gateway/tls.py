@@ -31,6 +31,8 @@ def load_context(files: Files) -> ssl.SSLContext:
     except (OSError, ValueError) as error:  # OSError includes SSLError.
         reason = getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)
         remedy = "specify PEM files with the certificate and its private key, without a passphrase"
+        if isinstance(error, PermissionError):
+            remedy = f"let user {os.geteuid()} read the files and their directories, for example through its group"
         raise ConfigError(
             f"security.http_certificate: {' and '.join(files)} cannot be used ({reason}): {remedy}"
         ) from None

@@ -1,6 +1,7 @@
-# Nightly backup to a dedicated volume: kubectl apply -n NAMESPACE -f backup.yaml.
-# Requires a secret: kubectl create secret generic zdynamo-backup --from-literal=token="$(zdynamo token backup
-# --key cluster.key --read '*')"
+# Nightly backup to a dedicated volume. See docs/operations/kubernetes.md.
+#
+#     kubectl create secret generic -n NAMESPACE zdynamo-backup --from-literal=token="$(zdynamo token backup --key cluster.key --read '*')"
+#     kubectl apply -n NAMESPACE -f backup.yaml
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -9,8 +10,9 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    # Twice the data volumes: a backup copies every node, and is complete before an older one is deleted.
-    requests: {storage: 120Gi}
+    # (--keep + 1) times all data volumes: a backup copies every node, and is complete before an older one is deleted.
+    # Backups share unchanged files, so less is enough if the volumes are not full or their data rarely changes.
+    requests: {storage: 900Gi}
 ---
 apiVersion: batch/v1
 kind: CronJob
@@ -21,6 +23,8 @@ spec:
   schedule: "30 2 * * *"
   concurrencyPolicy: Forbid
   jobTemplate:
+    metadata:
+      labels: {app: zdynamo-backup}
     spec:
       backoffLimit: 2
       template:

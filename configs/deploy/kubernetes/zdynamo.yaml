@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes: kubectl apply -n NAMESPACE -f zdynamo.yaml. See docs/operations/deploy.md for the required edits.
+# Three nodes on Kubernetes. See docs/operations/kubernetes.md for the required edits and the commands.
 
 # Stable DNS names, such as zdynamo-0.zdynamo, that the nodes advertise.
 apiVersion: v1
@@ -16,6 +16,7 @@ spec:
     - {name: peers, port: 7401}
     - {name: gossip, port: 7402}
     - {name: http, port: 7403}
+    - {name: redis, port: 6379}
 ---
 # Balances HTTP requests over the ready nodes.
 apiVersion: v1
@@ -50,8 +51,8 @@ spec:
   selector:
     matchLabels: {app: zdynamo}
 ---
-# Only pods with this label may connect. The network plugin must enforce policies.
-# Add rules for Prometheus and ingress controllers.
+# Only nodes may use the peer and gossip ports, and only pods with the client label the others. The
+# network plugin must enforce policies. Add rules for Prometheus and ingress controllers.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -65,8 +66,10 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app: zdynamo}
+    - from:
         - podSelector:
             matchLabels: {zdynamo-client: "true"}
+      ports: [{port: clients}, {port: http}, {port: redis}]
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -75,12 +78,14 @@ metadata:
   labels: {app: zdynamo}
 spec:
   serviceName: zdynamo
-  # Raise at any time. Before lowering, run zdynamo leave for the last pod.
+  # Raise at any time. Before lowering, run zdynamo leave for the last pods. Otherwise the remaining pods are ready, but
+  # some partitions lose their voting majority until you raise it again.
   replicas: 3
   # Start pods in parallel, because none is ready until all have joined.
   podManagementPolicy: Parallel
   # Update one pod at a time, waiting for each to become ready.
   updateStrategy: {type: RollingUpdate}
+  # A restarted node can be ready before it has reached its peers, so the update waits this much longer.
   minReadySeconds: 10
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
@@ -135,9 +140,14 @@ spec:
             # certificate, set ZDYNAMO_SECURITY_HTTP_CERTIFICATE, and add scheme: HTTPS to the probes.
             - name: ZDYNAMO_NODE_INSECURE
               value: "true"
-            # Remove this variable if no application uses the Redis protocol.
+            # Remove these two variables if no application uses the Redis protocol.
             - name: ZDYNAMO_NODE_REDIS_PORT
               value: "6379"
+            # Sentinel clients are sent to the first healthy one.
+            - name: ZDYNAMO_REDIS_GATEWAYS
+              value: "zdynamo-0.zdynamo.$(POD_NAMESPACE).svc:6379,\
+                zdynamo-1.zdynamo.$(POD_NAMESPACE).svc:6379,\
+                zdynamo-2.zdynamo.$(POD_NAMESPACE).svc:6379"
             # The pod's zone label, if Kubernetes sets one. Without it, replica placement ignores zones, which is
             # harmless for three nodes.
             - name: ZDYNAMO_NODE_ZONE

@@ -5,6 +5,7 @@ from support.nodes import PARTITIONS, layout_changing, layout_of, member
 
 from zdynamo.core.events import LogEvent, Send, Tick
 from zdynamo.core.membership.events import SavedMembership, StopNode
+from zdynamo.core.membership.membership import HAS_LEFT
 from zdynamo.core.membership.rebalancer import ROLLBACK_MS, STABLE_MS
 from zdynamo.core.ring.layout import with_reads_moved
 from zdynamo.keyspace import HASH_VERSION
@@ -176,7 +177,7 @@ def test_a_member_announces_that_it_has_left_before_it_exits() -> None:
         if isinstance(effect, Send) and isinstance(effect.message, Table)
         if any(each.id == "a" and each.status == "removed" for each in effect.message.members)
     }
-    assert (reported, a.effects[ends]) == ({"b", "c", "d"}, StopNode("this node has left the cluster", has_left=True))
+    assert (reported, a.effects[ends]) == ({"b", "c", "d"}, StopNode(HAS_LEFT, has_left=True))
 
 
 def test_a_node_does_not_busy_loop_while_others_drive_a_change() -> None:

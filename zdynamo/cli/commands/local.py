@@ -76,7 +76,7 @@ def local(
 
     Data persists across restarts with the same --data directory. A node that exits is reported but not restarted.
 
-    Example: zdynamo local --nodes 3 --data data; for three sites: zdynamo local --nodes 6 --zones 3
+    Example: zdynamo local --nodes 3; for three sites: zdynamo local --nodes 6 --zones 3
     """
     if memory and data is not None:
         raise typer.BadParameter("cannot be combined with --memory, which stores nothing on disk", param_hint="--data")

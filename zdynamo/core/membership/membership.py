@@ -52,6 +52,10 @@ JOINING_MS = 50  # Tick interval until the node has a cluster.
 TICK_MAX_MS = 250  # Maximum tick interval, which bounds the error in measuring a pause.
 LEAVING_MS = 500  # Delay between announcing this node's departure and stopping.
 PAUSE_MS = 1000  # Minimum pause of this node to log. The failure detector also allows for shorter pauses.
+HAS_LEFT = (
+    "this node has left the cluster: stop running it (on Kubernetes, lower replicas), or delete its data directory to "
+    "join again"
+)
 
 
 class Membership:
@@ -167,7 +171,7 @@ class Membership:
 
     def _stop_as_removed(self) -> list[MembershipEffect]:
         if self.cluster.me.status == "leaving":
-            return [StopNode("this node has left the cluster", has_left=True)]
+            return [StopNode(HAS_LEFT, has_left=True)]
         return self._stop_permanently(_removed_reason(self.cluster.me))
 
     def _stop_permanently(self, reason: str) -> list[MembershipEffect]:
