@@ -59,5 +59,5 @@ def test_every_event_and_setting_that_is_named_exists(page: str) -> None:
         known.add(f"{section}.{key}")
 
     named = set(re.findall(r"`(?!zdynamo\.)([a-z]+\.[a-z_]+)`", text))
-    files = {name for name in named if name.endswith((".json", ".yml", ".toml", ".md", ".py"))}
+    files = {name for name in named if name.endswith((".json", ".yml", ".yaml", ".toml", ".md", ".py"))}
     assert named - files - known == set()
