@@ -37,7 +37,14 @@ from benchmarks.consensus import linearizable
 from benchmarks.failures import availability
 from benchmarks.page import GENERATED, SECTIONS, Figures, Section, write_page
 from benchmarks.rebalance import throttle
-from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark, redis_import, sentinel_clients, writers
+from benchmarks.redis_gateway import (
+    failover,
+    idle_connections,
+    redis_benchmark,
+    redis_import,
+    sentinel_clients,
+    writers,
+)
 from benchmarks.volume import volume
 from benchmarks.watches import watch
 from benchmarks.wide_area import sites
