@@ -11,7 +11,7 @@ DEFAULT_BUCKET = "default"
 
 def partition_of(bucket: bytes, key: bytes, partitions: int) -> int:
     """Return a key's partition, which is the top bits of `hash_of`. `partitions` must be a power of two."""
-    return xxhash.xxh3_64_intdigest(bytes((len(bucket),)) + bucket + key) * partitions >> 64
+    return xxhash.xxh3_64_intdigest(len(bucket).to_bytes() + bucket + key) * partitions >> 64
 
 
 def hash_of(bucket: bytes, key: bytes) -> int:

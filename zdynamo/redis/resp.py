@@ -203,11 +203,11 @@ def _unescape(escape: re.Match[bytes]) -> bytes:
 
 def encode(reply: Reply, protocol: int) -> bytes:
     """Encode a reply in protocol version 2 or 3. Raises: ReplyTooLarge."""
-    if isinstance(reply, _AGGREGATES):
-        output = bytearray()
-        _append(output, reply, protocol)
-        return bytes(output)
-    return _encode_scalar(reply, protocol)
+    if type(reply) not in _AGGREGATES:
+        return _encode_scalar(reply, protocol)
+    output = bytearray()
+    _append(output, reply, protocol)
+    return bytes(output)
 
 
 def _append(output: bytearray, reply: Reply, protocol: int) -> None:

@@ -181,7 +181,7 @@ class HealthMonitor:
 
     def on_success(self, node: NodeHealth, request_type: type, sent_at_ms: int, now_ms: int) -> None:
         peaks_ms, latency_ms = node.peaks_ms, now_ms - sent_at_ms
-        decayed_ms = peaks_ms[request_type] * PEAK_DECAY_PERCENT // 100 if request_type in peaks_ms else 0
+        decayed_ms = peaks_ms.get(request_type, 0) * PEAK_DECAY_PERCENT // 100
         peaks_ms[request_type] = latency_ms if latency_ms > decayed_ms else decayed_ms
         if latency_ms > NEAR_MS:
             self._has_slow_calls = True

@@ -151,10 +151,11 @@ class Routes:
 
     def owners(self, request: ClientRequest) -> tuple[Link, ...]:
         """Return the owners of the request's key or partition, or an empty tuple if they are unknown."""
-        if self.partitions and isinstance(request, DataRequest):
-            return self.partitions[partition_of(request.bucket.encode(), request.key, len(self.partitions))]
-        if isinstance(request, ListKeys) and request.partition < len(self.partitions):
-            return self.partitions[request.partition]
+        partitions = self.partitions
+        if partitions and (type(request) is Mutate or isinstance(request, DataRequest)):  # The first test is faster.
+            return partitions[partition_of(request.bucket.encode(), request.key, len(partitions))]
+        if isinstance(request, ListKeys) and request.partition < len(partitions):
+            return partitions[request.partition]
         return ()
 
     def up(self) -> list[Link]:
@@ -209,6 +210,8 @@ class Routes:
                 self.linearizable.add(bucket.settings.name)
 
     def _needs_first_owner(self, request: ClientRequest) -> bool:
+        if type(request) is Get:
+            return request.bucket in self.linearizable
         if type(request) is Put:
             return request.condition != "" or request.bucket in self.linearizable
         return type(request) is Mutate or (isinstance(request, DataRequest) and request.bucket in self.linearizable)

@@ -55,7 +55,7 @@ class Target(Struct, frozen=True):
 
     def version_in(self, outcome: Outcome) -> int:
         """Return the version that a read found. Raises: CommandError if it failed or was not linearizable."""
-        if not isinstance(outcome, Found | Absent):
+        if type(outcome) is not Found and type(outcome) is not Absent:
             raise read_failure_of(error_in(outcome))
         version = version_in(outcome.context)
         if version is None:

@@ -362,7 +362,7 @@ class Pipeline:
         if self._sending is job:
             self._sending = None
         if job.name:
-            self._gateway.metrics.command(job.name, outcome_of(reply.text) if isinstance(reply, Error) else "ok")
+            self._gateway.metrics.command(job.name, outcome_of(reply.text) if type(reply) is Error else "ok")
         if type(reply) is Error and reply.is_refusal:
             self._gateway.refusals.report(job.name, reply.text)
         if job.name == b"watch" and self.session.has_failed_watch:
