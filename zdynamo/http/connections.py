@@ -13,6 +13,7 @@ from starlette.types import ASGIApp, Scope
 from zdynamo.http.app_state import AppState
 from zdynamo.http.exchange import CLOSE, Exchange, encode_head
 from zdynamo.http.framework.problems import Problem, busy, malformed
+from zdynamo.http.framework.resource import NOT_ASCII
 from zdynamo.http.shortcut import KeyRequest
 
 CONNECTIONS_MAX = 1_000  # One more replaces the connection that was idle longest, or gets 429 if none is idle.
@@ -215,7 +216,7 @@ class Connection(asyncio.Protocol):
         url = httptools.parse_url(self._target)
         path = url.path or b"/"
         if not path.isascii():
-            raise malformed("the path is not ASCII: percent-encode it")
+            raise malformed(NOT_ASCII)
         return {
             "type": "http",
             "asgi": {"version": "3.0", "spec_version": "2.3"},

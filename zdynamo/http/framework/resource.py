@@ -28,6 +28,7 @@ RESTRICTIONS = frozenset(b"if range content-range zdynamo-context".split())
 VERSION_CONDITIONS = (b"zdynamo-context", b"if-match")
 UNENCODED = ("", "identity", "utf-8", "utf8")  # Some clients send their charset as the Content-Encoding.
 REPORT_EVERY_S = 1.0  # Minimum interval between logged tracebacks.
+NOT_ASCII = "the path is not ASCII: percent-encode it"
 NO_STORE = (b"cache-control", b"no-store")
 
 
@@ -162,5 +163,5 @@ def check_fresh(waited_ms: int, deadline_ms: int) -> None:
 def unknown_path(scope: Scope) -> Problem:
     """Return the error for a path that matches no route."""
     if not scope["raw_path"].isascii():
-        return malformed("the path is not ASCII: percent-encode it")
+        return malformed(NOT_ASCII)
     return Problem(404, "unknown_path", "unknown path: see /docs or /openapi.json")
