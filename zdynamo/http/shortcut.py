@@ -43,7 +43,7 @@ _match_path = re.compile(rb"/v1/buckets/([\w-]+)/keys/(.+)").fullmatch
 
 
 class KeyRequest(Struct, eq=False):
-    """One request on its way through the shortcut. Like a task, it is in `in_progress` until it is answered."""
+    """One request in the shortcut. Like a task, it is in `in_progress` until it is answered."""
 
     state: AppState
     exchange: Exchange

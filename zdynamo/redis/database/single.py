@@ -23,7 +23,7 @@ OnResult = Callable[["Reply | CommandError"], None]
 
 
 class Single(Struct):
-    """One operation on its way through the shortcut."""
+    """One operation in the shortcut."""
 
     context: Context
     target: Target
