@@ -14,7 +14,7 @@ from zdynamo.http.app_state import AppState
 from zdynamo.http.exchange import CLOSE, Exchange, encode_head
 from zdynamo.http.framework.problems import Problem, busy, malformed
 from zdynamo.http.framework.resource import NOT_ASCII
-from zdynamo.http.shortcut import KeyRequest
+from zdynamo.http.shortcut import KeyRequest, Responder
 
 CONNECTIONS_MAX = 1_000  # One more replaces the connection that was idle longest, or gets 429 if none is idle.
 HEAD_BYTES_MAX = 64 * 2**10  # Limit of unfinished headers or trailers, checked after each read. More gets 431.
@@ -233,7 +233,7 @@ class Connection(asyncio.Protocol):
         if not KeyRequest(self._state, exchange, self._tasks, self._continue_with).start():
             self._continue_with(self._app)
 
-    def _continue_with(self, app: ASGIApp | None) -> None:
+    def _continue_with(self, app: Responder | None) -> None:
         """Let an application respond to the first exchange. If there is none, the exchange is finished."""
         if app is None:
             self._finish()
@@ -243,7 +243,7 @@ class Connection(asyncio.Protocol):
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _serve(self, app: ASGIApp, exchange: Exchange) -> None:
+    async def _serve(self, app: Responder, exchange: Exchange) -> None:
         try:
             await app(exchange.scope, exchange.receive, exchange.send)
         finally:

@@ -6,14 +6,14 @@ application. It builds the message and the response with the same functions as t
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import lru_cache, partial
 from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 from starlette.responses import Response
-from starlette.types import ASGIApp
+from starlette.types import Receive, Scope, Send
 
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import Outcome, context_of
@@ -39,6 +39,8 @@ HEADERS = frozenset(
     b"x-forwarded-proto x-real-ip x-request-id traceparent tracestate".split()
 )
 
+Responder = Callable[[Scope, Receive, Send], Awaitable[object]]  # An ASGI application whose result is ignored.
+
 _match_path = re.compile(rb"/v1/buckets/([\w-]+)/keys/(.+)").fullmatch
 
 
@@ -49,7 +51,7 @@ class KeyRequest(Struct, eq=False):
     exchange: Exchange
     in_progress: set[Any]
     # Receives None if the response has been sent, or else an application that sends it in pieces.
-    on_done: Callable[[ASGIApp | None], None]
+    on_done: Callable[[Responder | None], None]
     bucket: str = ""
     accept: bytes = b""
     is_verbatim: bool = False  # A put stores exactly the body.

@@ -43,6 +43,8 @@ async def test_single_and_queued_commands_give_the_same_replies_and_values(
             return [(value.siblings, value.expires_ms > 0) for value in values]
 
         for words in [episode.request() for _ in range(40)]:
+            if words[0].lower() == b"zrandmember":  # Its reply is random.
+                continue
             alone.send(request(*words))
             singles += single_count(server)
             queued.send(*(request("EXISTS", key) for key in episode.keys), request(*words))  # Makes each key busy.
