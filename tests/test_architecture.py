@@ -70,9 +70,9 @@ ALLOWED_IN_CORE = name_sets({
     "coordinator": "buckets component congestion context events peers pending records replica ring settings store "
         "throttle timers",
     "anti_entropy": "component context events peers records replica ring throttle timers",
-    "tombstone_gc": "component context events records replica ring throttle timers",
+    "tombstone_gc": "component context coordinator events records replica ring store throttle timers",
     "admin": "buckets component congestion context coordinator events membership peers pending records replica ring "
-        "store timers",
+        "store timers tombstone_gc",
     "transfer": "component context events pending records replica ring store throttle timers",
     "handoff": "component context events pending replica ring throttle timers transfer",
     "linearizable": "component congestion context coordinator events peers pending records replica ring settings store "

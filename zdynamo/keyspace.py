@@ -49,6 +49,17 @@ def partition_range(partition: int, after: bytes = b"") -> tuple[bytes, bytes]:
     return start, (partition + 1).to_bytes(PREFIX_BYTES, "big")
 
 
+def bucket_range(partition: int, bucket: bytes) -> tuple[bytes, bytes]:
+    """Return the half-open range of a bucket's storage keys in a partition. Its start is their common prefix."""
+    prefix = partition.to_bytes(PREFIX_BYTES, "big") + bytes((len(bucket),)) + bucket
+    return prefix, prefix[:-1] + bytes((prefix[-1] + 1,))  # UTF-8 never contains the byte 0xFF.
+
+
+def is_bucket_prefix(key: bytes) -> bool:
+    """Return True if `key` is the start of a `bucket_range`. No record has such a key, because keys are not empty."""
+    return len(key) > PREFIX_BYTES and len(key) == PREFIX_BYTES + 1 + key[PREFIX_BYTES]
+
+
 def split_storage_key(key: bytes) -> tuple[int, bytes, bytes]:
     """Split a storage key into (partition, bucket, key). Raise ValueError if it is malformed."""
     if len(key) <= PREFIX_BYTES or len(key) < PREFIX_BYTES + 1 + key[PREFIX_BYTES]:

@@ -56,7 +56,12 @@ RELEASES = {
         level=2,
         schema=wire_0_3,
         former_names={"VersionVector": "Clock"},
-        gated_fields={"MemberRecord": ("priority",), "LayoutMember": ("priority",), "Register": ("revision",)},
+        gated_fields={
+            "MemberRecord": ("priority",),
+            "LayoutMember": ("priority",),
+            "Register": ("revision",),
+            "Layout": ("drops",),
+        },
         gated_types=set(),
         gated_messages=set(),
     ),

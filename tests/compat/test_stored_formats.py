@@ -26,6 +26,7 @@ from zdynamo.errors import ConfigError, StoreFailed
 from zdynamo.protocol.cluster import (
     Addresses,
     Bucket,
+    BucketDrop,
     ClusterBucket,
     Constants,
     Layout,
@@ -53,7 +54,8 @@ STORED_FIELDS = {
     Constants: "partitions n hash_version min_members",
     MemberRecord: "id version name generation process_id started_ms addresses zone weight status priority",
     Addresses: "client peer gossip http",
-    Layout: "number digest step members places others buckets voter_ids amendments",
+    Layout: "number digest step members places others buckets voter_ids amendments drops",
+    BucketDrop: "name since",
     ClusterBucket: "settings consistency state creator revision",
     Bucket: "name r w pr pw expiry_ms conflict",
     LayoutMember: "id zone weight priority",

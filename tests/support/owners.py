@@ -56,7 +56,7 @@ class Owners:
         self.decide(owners)
 
     def decide(self, readers, others="", *, step="rest", state="active", adopted_by=None):
-        """Decide the next layout, which names every node's current voter ID."""
+        """Decide the next layout, which names every node's current voter ID once the bucket is active."""
         places, moving = (tuple(map(self.names.index, nodes)) for nodes in (readers, others))
         layout = build_layout(
             self.layout.number + 1 if self.layout else 1,
@@ -68,7 +68,9 @@ class Owners:
         self.layout = replace(
             layout,
             buckets=(ClusterBucket(Bucket(BUCKET), "linearizable", state),),
-            voter_ids=tuple((name, self.nodes[name].replica.votes.voter_id) for name in self.names),
+            voter_ids=tuple(
+                (name, self.nodes[name].replica.votes.voter_id) for name in self.names if state == "active"
+            ),
         )
         self.adopt(self.names if adopted_by is None else adopted_by)
 

@@ -9,6 +9,7 @@ from typing import Any, get_args
 from msgspec.structs import replace
 
 from zdynamo.core.admin.bucket_changes import BucketChanges
+from zdynamo.core.admin.bucket_drops import BucketDrops
 from zdynamo.core.admin.bucket_surveys import BucketReports
 from zdynamo.core.admin.bucket_usage import BucketUsages
 from zdynamo.core.admin.checkpoints import Checkpoints
@@ -164,7 +165,7 @@ class Node:
             eligibility,
             Checkpoints(context),
             AntiEntropy(context, transfers.on_peer_round, random.getrandbits(48)),
-            self._reaper,
+            *(self._reaper, self._reaper.purge, BucketDrops(context, self._reaper.purge)),
             self._reindexing,
             IndexMigration(context),
             handoff,

@@ -26,6 +26,7 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     deadline_ms_max: int = 60_000
     clock_skew_ms: int = 500
     buckets: Literal["any", "named"] = "any"  # Which buckets accept puts.
+    redis_buckets: tuple[str, ...] = ()  # The buckets that the node's Redis port creates at each start.
     background_bytes_per_s: int = 32 * 2**20
     reap_interval_ms: int = 10_000
     receipt_ms: int = (

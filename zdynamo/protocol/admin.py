@@ -38,6 +38,17 @@ class MeasureBuckets(Struct, array_like=True, tag=25, frozen=True):
     token: bytes = b""
 
 
+class DropBucket(Struct, array_like=True, tag=23, frozen=True):
+    """Start to drop a bucket with all its keys, or poll the progress of its drop. Requires feature level 3."""
+
+    request: RequestId
+    cluster: str
+    deadline_ms: int
+    bucket: str
+    layout: int = 0  # a drop starts only if this is the number of the node's layout; 0 only polls
+    token: bytes = b""
+
+
 class ChangeMember(Struct, array_like=True, tag=8, frozen=True):
     """Let a member own data (`join`), decommission it (`leave`), or permanently remove a dead member (`remove`)."""
 
@@ -199,6 +210,19 @@ class RecoveryProgress(Struct, array_like=True, tag=23, frozen=True):
     remaining: tuple[int, ...]  # the requested partitions that the node is still copying
 
 
+class DropProgress(Struct, array_like=True, tag=29, frozen=True):
+    """The state of a bucket under the node's layout. A drop is complete once a later layout no longer has it."""
+
+    request: RequestId
+    layout: int
+    is_dropping: bool = False
+    is_current: bool = False  # the drop had not ended when the request arrived; false if this node cannot prove it
+    records: int = 0  # the records that the members have removed since they started, counting each replica
+    partitions_done: int = 0
+    partitions: int = 0
+    obstacle: str = ""  # what the drop is waiting for, if known
+
+
 class CheckpointStepped(Struct, array_like=True, tag=14, frozen=True):
     """The backup step is complete. After `make`, `files` lists the files of the checkpoint."""
 
@@ -224,9 +248,9 @@ class FinalizeStarted(Struct, array_like=True, tag=16, frozen=True):
 CheckpointRequest = Checkpoint | ReadCheckpoint
 AdminRequest = (
     Repair | ChangeMember | CheckpointRequest | FinalizeUpgrade | Compact | ChangeBucket | RecoverPartitions
-    | MeasureBuckets | RebuildTrees
+    | MeasureBuckets | RebuildTrees | DropBucket
 )  # fmt: skip
 AdminResponse = (
     RepairProgress | MemberChanged | CheckpointStepped | CheckpointPart | FinalizeStarted | CompactionProgress
-    | BucketChanged | BucketsMeasured | RecoveryProgress | RebuildProgress
+    | BucketChanged | BucketsMeasured | RecoveryProgress | RebuildProgress | DropProgress
 )  # fmt: skip

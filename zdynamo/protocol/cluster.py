@@ -91,6 +91,7 @@ Consistency = Literal["eventual", "linearizable"]
 DataType = Literal["counter", "set", "map"]  # The values of `Bucket.conflict` that select a convergent data type.
 DATA_TYPES: tuple[DataType, ...] = get_args(DataType)
 BUCKETS_MAX = 1000  # In a layout, and in a configuration file.
+DROPS_MAX = 64  # Buckets that are being dropped. A further drop is refused.
 REDIS_BUCKETS = (*(f"redis{number}" for number in range(16)), "redis-meta")  # The Redis databases, and their scripts.
 
 
@@ -113,6 +114,13 @@ class ClusterBucket(Struct, array_like=True, frozen=True):
         return self.consistency == "linearizable" or self.settings.conflict in DATA_TYPES
 
 
+class BucketDrop(Struct, array_like=True, frozen=True, order=True):
+    """A bucket that refuses requests while the members remove its records. Any settings remain until then."""
+
+    name: str
+    since: int  # the number of the layout that started the drop
+
+
 Owners = tuple[tuple[NodeId, ...], ...]  # by partition
 
 # At "rest", no partition moves. During "taking", the new owners copy data while the old owners serve reads. During
@@ -133,7 +141,8 @@ class Layout(Struct, array_like=True, frozen=True):
     others: tuple[tuple[int, ...], ...] = ()  # like `places`, for the incoming or outgoing owners; empty at rest
     buckets: tuple[ClusterBucket, ...] = ()  # sorted by name
     voter_ids: tuple[tuple[NodeId, int], ...] = ()  # the store of each member that may vote in linearizable buckets
-    amendments: int = 0  # the number of consecutive layouts, up to this one, that changed only the two fields above
+    amendments: int = 0  # the number of consecutive layouts, up to this one, that changed only buckets or voter IDs
+    drops: tuple[BucketDrop, ...] = ()  # sorted by name; always empty below feature level 3
 
     @property
     def owners(self) -> Owners:
@@ -155,7 +164,13 @@ class Layout(Struct, array_like=True, frozen=True):
         return next((each.revision for each in self.buckets if each.name == bucket), 0)
 
     def has_linearizable(self, *states: str) -> bool:
-        """Return True if a linearizable bucket is in one of these states."""
+        """Return True if a linearizable bucket is in one of these states.
+
+        The first active bucket still counts after it is dropped. The owners then continue to vote and to pass on their
+        promises, so that a later bucket issues higher versions.
+        """
+        if self.voter_ids and "active" in states:
+            return True
         return any(bucket.consistency == "linearizable" and bucket.state in states for bucket in self.buckets)
 
     def may_change(self, there: Set[NodeId], removed: Collection[NodeId] = ()) -> bool:

@@ -4,7 +4,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from zdynamo.protocol.cluster import ClusterBucket, Constants, Layout, MemberRecord, MemberView, NodeId
+from zdynamo.protocol.cluster import BucketDrop, ClusterBucket, Constants, Layout, MemberRecord, MemberView, NodeId
 from zdynamo.protocol.layouts import LayoutStatusResponse, MemberStatusChange, PaxosMessage
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Pong, Refusal, Table
@@ -63,6 +63,7 @@ class AmendLayout(Struct, array_like=True, tag=-3, frozen=True):
     number: int
     buckets: tuple[ClusterBucket, ...]
     voter_ids: tuple[tuple[NodeId, int], ...]
+    drops: tuple[BucketDrop, ...]
 
 
 MembershipMessage = (

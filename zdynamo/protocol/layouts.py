@@ -104,7 +104,27 @@ class BucketStatusResponse(Struct, array_like=True, tag=56, frozen=True):
     records: Literal["unknown", "none", "some"]
 
 
+class DropStatusRequest(Struct, array_like=True, tag=62, frozen=True):
+    """Request a member's report on a bucket that is being dropped under this layout number, or is about to be."""
+
+    number: int
+    bucket: str
+    asked_at_ms: int  # By the sender's monotonic clock. The response repeats it.
+
+
+class DropStatusResponse(Struct, array_like=True, tag=63, frozen=True):
+    """A member's part of a drop under its current layout."""
+
+    number: int
+    bucket: str
+    asked_at_ms: int
+    declared_by: str  # The setting of the sender's configuration that would create the bucket again, if any.
+    records: int  # The records that the sender's process has removed.
+    unsealed: int  # The partitions that the sender has yet to seal; see `core/tombstone_gc/purge.py`.
+    obstacle: str
+
+
 TO_ROUTER = (LayoutPrepare, LayoutPromise, LayoutAccept, LayoutAccepted, LayoutStatusResponse, MemberStatusChange)
 PaxosMessage = LayoutPrepare | LayoutPromise | LayoutAccept | LayoutAccepted
-BucketMessage = BucketStatusRequest | BucketStatusResponse
+BucketMessage = BucketStatusRequest | BucketStatusResponse | DropStatusRequest | DropStatusResponse
 LayoutMessage = PaxosMessage | BucketMessage | LayoutStatusRequest | LayoutStatusResponse | MemberStatusChange

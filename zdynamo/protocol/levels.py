@@ -28,6 +28,7 @@ USAGE_LEVEL = 3  # Nodes report the buckets that they store; see `core/admin/buc
 SCAN_LEVEL = 3  # A Redis cursor may point into a partition. A gateway of release 0.3 would end the scan there.
 SORTED_SETS_LEVEL = 3  # Values may be Redis sorted sets, which a gateway of release 0.3 would read as strings.
 LIFETIMES_LEVEL = 3  # Counters record when they were created; see `core/records/lifetimes.py`.
+DROP_LEVEL = 3  # Layouts list the buckets that are being dropped; see `core/admin/bucket_drops.py`.
 BUNDLES_LEVEL = 3  # The ballots of several keys share a message; see `core/linearizable/bundles.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
@@ -36,6 +37,7 @@ MESSAGE_LEVELS: dict[str, int] = {
     **dict.fromkeys(("BucketStatusRequest", "BucketStatusResponse"), BUCKETS_LEVEL),
     **dict.fromkeys(("Prepare", "Accept", "RegisterVote", "FetchRegisters", "RegisterPage"), BUCKETS_LEVEL),
     "NotVoting": BUCKETS_LEVEL,
+    **dict.fromkeys(("DropStatusRequest", "DropStatusResponse"), DROP_LEVEL),
     **dict.fromkeys(("Ballots", "BallotVotes"), BUNDLES_LEVEL),
 }
 

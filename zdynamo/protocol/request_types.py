@@ -8,6 +8,7 @@ from zdynamo.protocol import client
 from zdynamo.protocol.levels import (
     BUCKETS_LEVEL,
     DIRECT_READS_LEVEL,
+    DROP_LEVEL,
     OLDEST_LEVEL,
     REBUILD_LEVEL,
     USAGE_LEVEL,
@@ -51,6 +52,7 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
     client.ChangeMember: RequestType("change_member", "write all", (client.MemberChanged,)),
     client.FinalizeUpgrade: RequestType("finalize_upgrade", "write all", (client.FinalizeStarted,)),
     client.ChangeBucket: RequestType("change_bucket", "write all", (client.BucketChanged,), level=BUCKETS_LEVEL),
+    client.DropBucket: RequestType("drop_bucket", "write all", (client.DropProgress,), level=DROP_LEVEL),
     client.RecoverPartitions: RequestType("recover", "write all", (client.RecoveryProgress,), level=BUCKETS_LEVEL),
     client.Compact: RequestType("compact", "write all", (client.CompactionProgress,), level=2),
 }

@@ -7,7 +7,7 @@ from zdynamo.core.buckets.catalog import Section
 from zdynamo.core.membership.discovery import constants_for
 from zdynamo.core.membership.events import Profile
 from zdynamo.core.settings import MembershipTiming, NodeLimits
-from zdynamo.protocol.cluster import Addresses
+from zdynamo.protocol.cluster import REDIS_BUCKETS, Addresses
 from zdynamo.security.keys import Keyring, read_keys
 from zdynamo.system.addresses import joined
 
@@ -60,6 +60,7 @@ def limits_of(config: Config) -> NodeLimits:
         replica_timeout_ms=quorum.replica_timeout_ms,
         reap_interval_ms=config.storage.reap_interval_ms,
         repair_interval_ms=config.repair.interval_ms,
+        redis_buckets=REDIS_BUCKETS if "redis" in sidecar_ports(config) else (),
         **limits,
     )
 

@@ -116,7 +116,7 @@ def leave(
         members = find_members(names, zones, topology)
         ids = {member.record.id for member in members}
         _request_change("leave", members, topology, client, timeout_ms, force=fewer_copies)
-        if topology.layout.buckets:
+        if topology.layout.buckets or topology.layout.voter_ids:
             targets = [each for each in target_owners(topology) if each.id not in ids]
             snapshot = take_snapshot(client, timeout_ms, STATUS_TIMEOUT_MS)._replace(topology=topology)
             for warning in plan_rebalance(snapshot, targets).warnings:

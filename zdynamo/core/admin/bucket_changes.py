@@ -44,7 +44,7 @@ QUERY_MS = 100  # The interval between queries to a member that has not reported
 CREATION_MS = 30_000  # A creation that lacks reports for this long is cancelled.
 TAKEOVER_MS = 1_000  # Members start an unattended creation one after another, at this interval.
 RETRY_MS = 5_000  # The interval between attempts to create a bucket that the configuration file declares.
-TOO_MANY_BUCKETS = f"the cluster already has {BUCKETS_MAX} buckets: use an existing bucket"
+TOO_MANY_BUCKETS = f"the cluster already has {BUCKETS_MAX} buckets: use an existing bucket, or drop one"
 
 
 class Change(Struct):
@@ -200,6 +200,9 @@ class BucketChanges(Service):
         request, current = change.request, self._buckets.entries.get(change.request.bucket)
         if change.result and change.is_final:
             return self._confirm(change, change.result, placement)
+        if request.bucket in self._buckets.dropping:
+            change.obstacle, change.result = self._buckets.unavailable(request.bucket), None
+            return None
         if current is None and change.cancellation:
             return Refused(request.request, change.cancellation)
         entry = requested_entry(request, self._buckets, placement.view.constants.n)
@@ -211,7 +214,7 @@ class BucketChanges(Service):
             return refusal
         change.result = entry if entry == current else None
         exists = entry == current and request.action == "create"
-        if not (exists or change.is_proposed) and (reason := _cluster_obstacle(placement)):
+        if not (exists or change.is_proposed) and (reason := cluster_obstacle(placement)):
             return Refused(request.request, reason, retry=True)
         if entry == current:
             return self._confirm(change, entry, placement)
@@ -292,7 +295,8 @@ class BucketChanges(Service):
         entries = self._buckets.entries | {name: edit.entry for name, edit in edits.items()}
         buckets = tuple(entry for name in sorted(entries) if (entry := entries[name]))
         named = (edit.voter_ids for edit in edits.values() if edit.voter_ids)
-        amendment = AmendLayout(placement.layout, buckets, next(named, placement.view.layout.voter_ids))
+        layout = placement.view.layout
+        amendment = AmendLayout(layout.number, buckets, next(named, layout.voter_ids), layout.drops)
         return ToRouter(placement.view.cluster, placement.me, amendment)
 
 
@@ -307,7 +311,7 @@ def _revision_refusal(request: ChangeBucket, placement: Placement) -> Refused | 
     return None
 
 
-def _cluster_obstacle(placement: Placement) -> str:
+def cluster_obstacle(placement: Placement) -> str:
     """Return the reason why this node cannot amend the layout now, or an empty string."""
     layout = placement.view.layout
     if placement.level < BUCKETS_LEVEL:
@@ -345,7 +349,7 @@ def _kind_of(entry: ClusterBucket) -> str:
 def _not_empty(entry: ClusterBucket, occupied: list[NodeId], placement: Placement) -> str:
     return (
         f"bucket {entry.name!r} already has records on {placement.names(occupied)}, and a "
-        f"{_kind_of(entry)} bucket {NOT_EMPTY}: choose another name"
+        f"{_kind_of(entry)} bucket {NOT_EMPTY}: remove them with zdynamo bucket drop, or choose another name"
     )
 
 

@@ -34,6 +34,8 @@ class Buckets:
         self._default = self._with_defaults(Bucket(""))
         self._unconfigured: dict[str, int] = {}  # Time of the last put to each unconfigured bucket, oldest first.
         self._followed: tuple[ClusterBucket, ...] = ()
+        self.dropping: frozenset[str] = frozenset()  # The buckets that are being dropped.
+        self._open_registers: frozenset[bytes] = frozenset()  # The linearizable buckets that serve requests.
         self._apply(())
 
     def follow(self, layout: Layout) -> None:
@@ -41,6 +43,8 @@ class Buckets:
         if layout.buckets is not self._followed and layout.buckets != self._followed:
             self._apply(layout.buckets)
         self._followed = layout.buckets
+        self.dropping = frozenset(drop.name for drop in layout.drops)
+        self._open_registers = self.register_buckets - {name.encode() for name in (*self.awaited, *self.dropping)}
 
     def _apply(self, entries: tuple[ClusterBucket, ...]) -> None:
         self.entries = {entry.name: entry for entry in entries}  # The buckets of the layout.
@@ -76,7 +80,22 @@ class Buckets:
 
     def unavailable(self, name: str) -> str:
         """Return the reason why a bucket refuses all requests for now, or an empty string."""
-        return f"bucket {name!r} is being created: retry, or see zdynamo status" if name in self.awaited else ""
+        state = "dropped" if name in self.dropping else "created" if name in self.awaited else ""
+        return state and f"bucket {name!r} is being {state}: retry, or see zdynamo status"
+
+    def declared_by(self, name: str) -> str:
+        """Return the setting of this node's configuration that defines a bucket, or an empty string."""
+        if name in self._limits.redis_buckets:
+            return "the Redis port"
+        return f"the section [buckets.{name}]" if name in self._sections else ""
+
+    def accepts_proposals(self, key: bytes) -> bool:
+        """Return True if a storage key's bucket is linearizable, and is being neither created nor dropped."""
+        return key[PREFIX_BYTES + 1 : PREFIX_BYTES + 1 + key[PREFIX_BYTES]] in self._open_registers
+
+    def is_dropping_key(self, key: bytes) -> bool:
+        """Return True if a storage key's bucket is being dropped. Hot paths test `dropping` first."""
+        return key[PREFIX_BYTES + 1 : PREFIX_BYTES + 1 + key[PREFIX_BYTES]].decode(errors="replace") in self.dropping
 
     def is_linearizable_key(self, key: bytes, *, active: bool = False) -> bool:
         """Return True if a storage key belongs to a linearizable bucket.

@@ -33,7 +33,7 @@ UPDATED_WITH = {
 def bucket_refusal(message: DataRequest, kind: BucketKind, buckets: Buckets) -> Refused | WrongType | None:
     """Return the refusal of a request that its bucket, which is of this kind, cannot serve."""
     name, request = message.bucket, message.request
-    if buckets.awaited and (reason := buckets.unavailable(name)):
+    if (buckets.awaited or buckets.dropping) and (reason := buckets.unavailable(name)):
         return Refused(request, reason, retry=True)
     if type(message) not in ACCEPTED[kind] or (type(message) is Modify and message.kind != kind):
         reason = _kind_error(message, kind, buckets)

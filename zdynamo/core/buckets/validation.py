@@ -5,7 +5,7 @@ from itertools import pairwise
 
 from zdynamo.keyspace import BUCKET_BYTES_MAX, DEFAULT_BUCKET
 from zdynamo.protocol.client import TTL_MS_MAX
-from zdynamo.protocol.cluster import BUCKETS_MAX, DATA_TYPES, Bucket, ClusterBucket
+from zdynamo.protocol.cluster import BUCKETS_MAX, DATA_TYPES, DROPS_MAX, Bucket, BucketDrop, ClusterBucket
 
 CONFLICT_CHARS_MAX = 255  # Every layout repeats the setting.
 
@@ -35,6 +35,15 @@ def is_valid_table(buckets: tuple[ClusterBucket, ...], n: int) -> bool:
         and all(one.name < other.name for one, other in pairwise(buckets))
         and all(bucket.state == "active" or bucket.must_start_empty for bucket in buckets)
         and not any(settings_error(bucket, n) for bucket in buckets)
+    )
+
+
+def are_valid_drops(drops: tuple[BucketDrop, ...]) -> bool:
+    """Return True if the drops of a layout are sorted, unique, within the limit and have valid names."""
+    return (
+        len(drops) <= DROPS_MAX
+        and all(one.name < other.name for one, other in pairwise(drops))
+        and all(0 < len(drop.name.encode()) <= BUCKET_BYTES_MAX for drop in drops)
     )
 
 

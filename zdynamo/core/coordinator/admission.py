@@ -18,6 +18,7 @@ from zdynamo.protocol.client import (
     TTL_MS_MAX,
     ChangeBucket,
     Delete,
+    DropBucket,
     Explain,
     Get,
     ListKeys,
@@ -157,6 +158,7 @@ FIELD_CHECKS: dict[type[Struct], Callable[[Any, Placement, NodeLimits], str] | N
     ListKeys: _page_error,
     Explain: None,
     ChangeBucket: None,
+    DropBucket: None,
 }
 # The quorums of a `ChangeBucket` are settings, which `buckets/validation.py` checks.
 QUORUM_FIELDS = {

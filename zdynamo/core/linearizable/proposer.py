@@ -53,6 +53,7 @@ NOT_VOTING = "this node cannot vote on the key: retry, and run zdynamo status to
 UNTRUSTED_CLOCK = (
     "expiry needs a confirmed clock, but this node has reached too few members: retry, or use another node"
 )
+DROPPED = "the bucket was dropped during the request: retry"
 NO_SPACE = f"the disk is full {DISK_FULL}: free disk space"
 
 
@@ -154,6 +155,8 @@ class Proposer(Service):
         proposal.started_ms = now.monotonic_ms
         if not self.can_propose(partition, placement):
             return self._fail(proposal, placement, now, NOT_VOTING)
+        if not self._buckets.accepts_proposals(proposal.key):  # Voters may have purged the key.
+            return self._fail(proposal, placement, now, DROPPED)
         if not term.voters.has_quorum:
             return self._fail(proposal, placement, now)
         encoded = self._replica.fetch(proposal.key)

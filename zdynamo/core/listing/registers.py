@@ -38,8 +38,6 @@ class RegisterListings(Listings):
         self._route = route
 
     def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
-        if reason := self._buckets.unavailable(request.bucket):
-            return answer(client, Refused(request.request, reason, retry=True))
         if request.r:
             return answer(client, Refused(request.request, NO_QUORUMS))
         return super().begin(client, request, due_ms, placement, now)

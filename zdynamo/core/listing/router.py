@@ -4,14 +4,14 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.dispatch import Route
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.events import Effect, Now, Reply, Send
 from zdynamo.core.listing.quorum import QuorumListings
 from zdynamo.core.listing.registers import RegisterListings
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import PREFIX_BYTES
-from zdynamo.protocol.client import ListKeys
+from zdynamo.protocol.client import ListKeys, Refused
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import ListReplica, ReplicaListed
+from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused
 
 
 class ListingRouter(Service):
@@ -26,10 +26,16 @@ class ListingRouter(Service):
         return {ListKeys: self.begin, ListReplica: self.list_replica, ReplicaListed: self._pending.on_response}
 
     def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
-        listings = self._registers if self._buckets.kind_of(request.bucket) == "linearizable" else self._quorum
+        is_linearizable = self._buckets.kind_of(request.bucket) == "linearizable"
+        reason = self._buckets.unavailable(request.bucket)
+        if reason and (is_linearizable or request.bucket in self._buckets.dropping):
+            return [Reply(client, Refused(request.request, reason, retry=True))]
+        listings = self._registers if is_linearizable else self._quorum
         return listings.begin(client, request, due_ms, placement, now)
 
     def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
+        if len(message.start) > PREFIX_BYTES and self._buckets.is_dropping_key(message.start):
+            return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
         is_linearizable = len(message.start) > PREFIX_BYTES and self._buckets.is_linearizable_key(message.start)
         return (self._registers if is_linearizable else self._quorum).list_replica(sender, message, placement, now)
 

@@ -1,4 +1,4 @@
-"""Proposes amendments, which are layouts that keep the owners and change only the buckets or the voter IDs.
+"""Proposes amendments, which are layouts that keep the owners and change only the buckets, drops or voter IDs.
 
 Each node proposes its own amendments, even if it is not a voter. A proposal that loses to another layout is not carried
 over: the process thread derives its next request from the layout that won.
@@ -24,7 +24,7 @@ class Amendments:
         layout = self._cluster.joined_layout
         if request.number != layout.number or not self._paxos.is_due(now_ms):
             return []
-        return self._paxos.propose(amended(layout, request.buckets, request.voter_ids), now_ms)
+        return self._paxos.propose(amended(layout, request.buckets, request.voter_ids, request.drops), now_ms)
 
     def on_readmit(self, voter_id: int, now_ms: int) -> list[MembershipEffect]:
         """Propose layouts until one names this voter ID for the node."""

@@ -230,7 +230,8 @@ class Membership:
             effects += [*filter(None, events), self._new_view(now_ms)]
         if self.cluster.table.may_be_stale(message.id):
             return [*effects, *self._gossiper.exchange(message.id, now_ms)]
-        awaits_table = self.cluster.joined_layout.buckets and not self._paxos.is_verified  # It cannot vote until then.
+        layout = self.cluster.joined_layout
+        awaits_table = (layout.buckets or layout.voter_ids) and not self._paxos.is_verified  # It cannot vote yet.
         return [*effects, *self._gossiper.catch_up(message.id, now_ms)] if differs or awaits_table else effects
 
     def _on_message(self, sender: NodeId, message: object, now_ms: int) -> list[MembershipEffect]:
@@ -298,7 +299,8 @@ class Membership:
         if sender in self.detector:
             was_verified = self._paxos.is_verified
             self._paxos.on_peer_table()
-            if not was_verified and self.cluster.joined_layout.buckets:  # The node may now vote on registers.
+            layout = self.cluster.joined_layout
+            if not was_verified and (layout.buckets or layout.voter_ids):  # The node may now vote on registers.
                 effects.append(self._new_view(now_ms))
             if message.answer:
                 effects.append(Send(sender, self.cluster.table_for(sender, answer=False)))

@@ -79,7 +79,9 @@ class ReplicaHandlers(Component):
         """Respond with a record, or defer the request if the record exceeds the peer's response budget."""
         if not looks_like_storage_key(message.key, placement.partitions):
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
-        if self._replica.buckets.register_buckets and self._replica.buckets.is_linearizable_key(message.key):
+        buckets = self._replica.buckets
+        is_dropping = buckets.dropping and buckets.is_dropping_key(message.key)  # The key may have been purged.
+        if is_dropping or (buckets.register_buckets and buckets.is_linearizable_key(message.key)):
             return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
         response = self._replica.read_for_peer(message.request, message.key, message.known)
         if len(response.record) <= SMALL_BYTES or self._deferred.budget.reserve(sender, len(response.record)):
@@ -89,6 +91,10 @@ class ReplicaHandlers(Component):
 
     def replay(self, sender: NodeId, message: ReplayHint, placement: Placement, now: Now) -> list[Effect]:
         """Store a replayed hint. Fsync even if the record was already here, because the sender then drops its hint."""
+        buckets = self._replica.buckets
+        if looks_like_storage_key(message.key, placement.partitions) and buckets.is_dropping_key(message.key):
+            # `merge` would discard the record, but the sender's layout may already have a new bucket of this name.
+            return [Send(sender, ReplicaRefused(message.request, "recovering"))]
         self._replica.store.want_sync()
         return self.store(sender, message, placement, now)
 

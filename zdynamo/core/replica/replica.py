@@ -202,6 +202,8 @@ class Replica:
         partition = self.partitions[key[0] << 8 | key[1]]
         if partition.is_stale_round(round):
             return ReplicaRefused(request, "stale round", partition.round)
+        if self.buckets.dropping and self.buckets.is_dropping_key(key):  # A refusal would stall transfers.
+            return ReplicaStored(request)
         if partition.state == "quarantining" and not self.quarantine.hide(partition, key):
             return ReplicaRefused(request, "disk")
         stored = self.store.get(key) if known is None else known.get(key)
@@ -286,7 +288,7 @@ class Replica:
     def restore(self, key: bytes, stored: bytes) -> None:
         """Merge a quarantined copy, given in its stored form, back into the local copy. Registers never return."""
         record = decode_record(stored[BIRTH_BYTES:])
-        if stamp_of(record) or self.buckets.is_linearizable_key(key, active=True):
+        if stamp_of(record) or self.buckets.is_linearizable_key(key, active=True) or self.buckets.is_dropping_key(key):
             return
         local = self.load(key)
         self.stage(key, local.birth, merge(local.record, record), local)

@@ -125,11 +125,11 @@ class Votes:
 
     def adopt(self, placement: Placement, before: Placement | None) -> None:
         """Apply a view's layout."""
-        states = {bucket.state for bucket in placement.view.layout.buckets if bucket.consistency == "linearizable"}
-        self._placement = placement if states else None
-        self._is_active = "active" in states
+        layout = placement.view.layout
+        self._placement = placement if layout.has_linearizable("creating", "active") else None
+        self._is_active = layout.has_linearizable("active")
         self._is_admitted = self._is_active and self.is_admitted(placement)
-        if not states or self._voter.layout == placement.layout:
+        if not self._placement or self._voter.layout == placement.layout:
             return
         for number in range(placement.partitions):
             self._mark(number, self._majority_under(number, placement, before))

@@ -6,7 +6,7 @@ taking    New owners copy the data and receive all writes. The old owners serve 
 leaving   New owners have all data and serve reads. Old owners still receive writes, for nodes on the previous layout.
 rest      All nodes know the new owners. The old owners hand off their remaining records.
 
-Every transition keeps the buckets and voter IDs. An *amendment* changes only those, in any step. Each
+Every transition keeps the buckets, drops and voter IDs. An *amendment* changes only those, in any step. Each
 partition's owners are ordered by descending priority. A new order moves no data, and takes a single layout.
 """
 
@@ -19,9 +19,18 @@ import msgspec
 import xxhash
 from msgspec.structs import replace
 
-from zdynamo.core.buckets.validation import is_valid_table
+from zdynamo.core.buckets.validation import are_valid_drops, is_valid_table
 from zdynamo.core.ring.assignment import next_owners, zone_replicas_max
-from zdynamo.protocol.cluster import FIRST, ClusterBucket, Constants, Layout, LayoutMember, LayoutStep, NodeId
+from zdynamo.protocol.cluster import (
+    FIRST,
+    BucketDrop,
+    ClusterBucket,
+    Constants,
+    Layout,
+    LayoutMember,
+    LayoutStep,
+    NodeId,
+)
 from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL, NEWEST_LEVEL
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -112,10 +121,16 @@ def without(is_gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
     return _successor(layout, "rest", members, table)
 
 
-def amended(layout: Layout, buckets: tuple[ClusterBucket, ...], voter_ids: tuple[tuple[NodeId, int], ...]) -> Layout:
-    """Return the next layout, with the same owners and step."""
-    number, amendments = layout.number + 1, layout.amendments + 1
-    return _with_digest(replace(layout, number=number, buckets=buckets, voter_ids=voter_ids, amendments=amendments))
+def amended(
+    layout: Layout,
+    buckets: tuple[ClusterBucket, ...],
+    voter_ids: tuple[tuple[NodeId, int], ...],
+    drops: tuple[BucketDrop, ...] | None = None,
+) -> Layout:
+    """Return the next layout, with the same owners and step. By default it also has the same drops."""
+    following = replace(layout, number=layout.number + 1, amendments=layout.amendments + 1)
+    drops = layout.drops if drops is None else drops
+    return _with_digest(replace(following, buckets=buckets, voter_ids=voter_ids, drops=drops))
 
 
 def owners_min(layout: Layout) -> int:
@@ -146,6 +161,7 @@ def is_valid_layout(layout: Layout, constants: Constants) -> bool:
         and all(_are_distinct(places, len(ids), constants.n) for places in others)
         and (layout.step == "rest") == (not any(others))
         and is_valid_table(layout.buckets, constants.n)
+        and are_valid_drops(layout.drops)
         and [node for node, _ in layout.voter_ids] == sorted(dict(layout.voter_ids).keys() & ids)
         and 0 <= layout.amendments < layout.number
         and layout == _with_digest(layout)
@@ -168,13 +184,12 @@ def _successor(
     *,
     number: int = 0,
 ) -> Layout:
-    """Build the next layout, with the same buckets and the voter IDs of the remaining members."""
+    """Build the next layout, with the same buckets and drops, and the voter IDs of the remaining members."""
     ids = {member.id for member in members}
     voter_ids = tuple(entry for entry in layout.voter_ids if entry[0] in ids)
     places, others = _by_priority(places, members), _by_priority(others, members)
-    return _with_digest(
-        Layout(number or layout.number + 1, 0, step, members, places, others, layout.buckets, voter_ids)
-    )
+    number = number or layout.number + 1
+    return _with_digest(Layout(number, 0, step, members, places, others, layout.buckets, voter_ids, 0, layout.drops))
 
 
 def _by_priority(table: Table, members: tuple[LayoutMember, ...]) -> Table:
@@ -186,7 +201,7 @@ def _with_digest(layout: Layout) -> Layout:
     """Compute the digest. It omits unused fields of later feature levels, so that earlier releases agree with it."""
     members = [each if each.priority else (each.id, each.zone, each.weight) for each in layout.members]
     fields = layout.number, layout.step, members, layout.places, layout.others
-    added = layout.buckets, layout.voter_ids, layout.amendments
+    added = layout.buckets, layout.voter_ids, layout.amendments, *layout.drops
     return replace(layout, digest=xxhash.xxh3_64_intdigest(_encode((*fields, *added) if any(added) else fields)))
 
 

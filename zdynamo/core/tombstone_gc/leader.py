@@ -10,12 +10,13 @@ An owner leads a *pass* over the dead records of one partition:
 
 A record that was read or created before a confirmation carries a round that is rejected after phase 2, so no superseded
 version can be stored again. A record that is not confirmed is repaired on all owners and left to a later pass.
+A pass also seals the buckets that are being dropped (`purge.py`).
 
 A node leads passes over several partitions concurrently. Passes that start together advance together, so their messages
 share frames and their rounds share an fsync.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Literal
 
 from msgspec import Struct
@@ -28,9 +29,10 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.core.tombstone_gc.pace import Pace, Work
 from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING, Item, Participant
+from zdynamo.core.tombstone_gc.purge import Purge
 from zdynamo.core.tombstone_gc.schedule import STEP_INTERVAL_MS, TombstoneSchedule, dead_records
 from zdynamo.core.tombstone_gc.stripping import Stripper
-from zdynamo.keyspace import partition_of_storage_key
+from zdynamo.keyspace import is_bucket_prefix, partition_of_storage_key
 from zdynamo.protocol.background import BeginRound, PassMessage, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
 
@@ -81,7 +83,8 @@ class Reaper(Service):
         self._passes: dict[int, Pass] = {}  # By partition.
         self._number = random.getrandbits(48)
         self._scan_at_ms = 0  # The earliest time of the next scan.
-        self._participant = Participant(context)
+        self.purge = Purge(context, self._sweep_now)
+        self._participant = Participant(context, self.purge)
         self._stripper = Stripper(context)
         self._pace = Pace(context)
         self._handlers: Handlers = {
@@ -98,6 +101,12 @@ class Reaper(Service):
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         self._stripper.on_view_changed(placement)
+        self._set_timer()
+
+    def _sweep_now(self, partitions: Iterable[int], now: Now) -> None:
+        for partition in partitions:
+            sweep = self._schedule.of(partition)
+            self._schedule.set(partition, min(now.monotonic_ms, sweep.due_ms if sweep else NEVER))
         self._set_timer()
 
     def _set_timer(self) -> None:
@@ -219,6 +228,7 @@ class Reaper(Service):
             return []
         sweep.reason = ""
         items = dead_records(self._replica, partition, sweep, work, self._limits.receipt_ms)
+        items += tuple((prefix, 0) for prefix in self.purge.prefixes_to_seal(partition, placement))
         if not items:
             self._schedule.reschedule(partition, placement, now.monotonic_ms, self._replica.safe_wall_ms)
             return []
@@ -251,8 +261,8 @@ class Reaper(Service):
             sweep.failed = False
         effects: list[Effect] = []
         timeout_ms = max(self._response_times.timeout_ms(current.owners, each, 0) for each in RESPONSES.values())
-        for index in sorted(current.excluded):
-            effects += self._heal(current.items[index][0], timeout_ms, placement, now)
+        for key, _ in (current.items[index] for index in sorted(current.excluded)):
+            effects += [] if is_bucket_prefix(key) else self._heal(key, timeout_ms, placement, now)
         unconfirmed = len(current.excluded)
         current.items = tuple(item for index, item in enumerate(current.items) if index not in current.excluded)
         current.excluded = set()
@@ -284,6 +294,11 @@ class Reaper(Service):
         return [Send(node, begin) for node in sorted(current.waiting)]
 
     def _remove(self, current: Pass, placement: Placement, now: Now) -> list[Effect]:
+        for prefix in (key for key, _ in current.items if is_bucket_prefix(key)):
+            self.purge.on_sealed(prefix)
+        current.items = tuple(item for item in current.items if not is_bucket_prefix(item[0]))
+        if not current.items:
+            return self._end(current, "", placement, now)
         current.waiting = {owner for owner in current.owners if owner != placement.me}
         if not current.waiting:
             return self._finish_removal(current, placement, now)

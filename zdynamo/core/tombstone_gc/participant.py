@@ -6,6 +6,7 @@ the key, and advances its round like an owner so that it rejects older records a
 Confirmations are kept only in memory. If a participant restarts before it persists the target round, the pass fails.
 """
 
+from functools import partial
 from typing import NamedTuple
 
 import xxhash
@@ -15,7 +16,8 @@ from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.placement import Placement
-from zdynamo.keyspace import is_in_partition
+from zdynamo.core.tombstone_gc.purge import Purge
+from zdynamo.keyspace import is_bucket_prefix, is_in_partition
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
 
@@ -27,7 +29,7 @@ OTHER_LAYOUT = "has a different layout"
 BACKED_UP = "is being backed up"
 RESTARTED = "restarted or stored a hint during the pass"
 
-Item = tuple[bytes, int]  # storage key, digest of the record
+Item = tuple[bytes, int]  # A storage key and the digest of its record, or a dropped bucket's key prefix and 0.
 
 
 class Confirmation(NamedTuple):
@@ -40,8 +42,9 @@ class Confirmation(NamedTuple):
 class Participant(Service):
     """Handles tombstone GC requests from the owners that lead it, tracking the latest per leader and partition."""
 
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, purge: Purge) -> None:
         super().__init__(context)
+        self._purge = purge
         self._passes: dict[NodeId, dict[int, Confirmation]] = {}  # By leader and partition, oldest first.
 
     def confirm(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:
@@ -61,9 +64,9 @@ class Participant(Service):
                 del passes[next(iter(passes))]
             self._store.prefetch(key for key, _ in items)
             is_owner = placement.me in placement.writers[number]
-            can_confirm = self.has_dead_record if is_owner else self._has_no_record
+            can_confirm = partial(self._can_confirm, number, is_owner)
             uncommitted = self.uncommitted(number, items, placement) if is_owner else ()
-            differs = tuple(at for at, item in enumerate(items) if at in uncommitted or not can_confirm(number, item))
+            differs = tuple(at for at, item in enumerate(items) if at in uncommitted or not can_confirm(item))
         return [Send(sender, ReapHeld(message.request, number, partition.round, blocked, differs))]
 
     def uncommitted(self, number: int, items: tuple[Item, ...], placement: Placement) -> set[int]:
@@ -133,6 +136,11 @@ class Participant(Service):
             return RECOVERING
         expected = Confirmation(message.request, self._replica.hints.additions[number])
         return "" if passes.get(number) == expected else RESTARTED
+
+    def _can_confirm(self, number: int, is_owner: bool, item: Item) -> bool:
+        if is_bucket_prefix(item[0]):
+            return is_in_partition(number, item[0]) and self._purge.has_purged(item[0])
+        return self.has_dead_record(number, item) if is_owner else self._has_no_record(number, item)
 
     def _has_no_record(self, number: int, item: Item) -> bool:
         """Return True if this fallback has no record under the key. A hint could resurrect a deleted value."""

@@ -119,6 +119,8 @@ METRICS: dict[str, Metric] = {
         "partitions_recovering_readable", "Partitions that recover from a power cut, and meanwhile serve reads."
     ),
     "buckets.creating": Metric(*UNAVAILABLE, {"why": "creating"}),
+    "buckets.dropping": Metric(*UNAVAILABLE, {"why": "dropping"}),
+    "buckets.records_dropped": Metric("dropped_records_total", "Records removed because their bucket was dropped."),
     "buckets.blocked": Metric(*UNAVAILABLE, {"why": "blocked"}),
     "partitions.taking_over": Metric(
         "partitions_taking_over", "Newly assigned partitions still being copied while other nodes serve reads."

@@ -75,5 +75,5 @@ async def create_buckets(client: LoopClient, *, deadline_ms: int = CREATION_MS) 
     if conflicts:
         raise BucketConflict(
             f"the Redis gateway cannot use {', '.join(sorted(conflicts))}, because eventually consistent buckets have "
-            "these names: select other databases, or use another cluster"
+            "these names: drop those buckets, select other databases, or use another cluster"
         )

@@ -1,0 +1,228 @@
+"""Drops buckets, with two amendments of the layout (`membership/amendments.py`).
+
+1. The first amendment lists the bucket in `Layout.drops`. It then refuses requests, and cannot be created or changed.
+2. Every member removes the bucket's records, and reaping makes that permanent (`tombstone_gc/purge.py`).
+3. The *collector*, which is the first member of the layout, polls the members. When all have finished, it proposes the
+   second amendment, which removes the drop and the bucket's settings.
+
+Only step 1 needs a client. A request starts a drop only under the layout that it names, so a delayed attempt cannot
+drop a later bucket of the same name.
+"""
+
+from collections.abc import Iterator
+
+from msgspec import Struct
+
+from zdynamo.core.admin.bucket_changes import cluster_obstacle
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.admission import LATE, RETRY_AFTER_MS, WRITE_WAIT_MS_MAX
+from zdynamo.core.events import Effect, LogEvent, Now, Reply, Send, ToRouter
+from zdynamo.core.peers.fencing import outdated
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING
+from zdynamo.core.tombstone_gc.purge import Purge
+from zdynamo.protocol.client import DropBucket, DropProgress, OutcomeUnknown, Overloaded, Refused
+from zdynamo.protocol.cluster import DROPS_MAX, BucketDrop, NodeId
+from zdynamo.protocol.internal import AmendLayout
+from zdynamo.protocol.layouts import DropStatusRequest, DropStatusResponse
+
+REQUESTS_MAX = 64  # Requests in progress. Further ones are shed.
+POLL_MS = 100  # The interval between queries to the members.
+REPORTS_MS = 500  # The longest that a request for progress waits for their reports.
+TOO_MANY_DROPS = f"{DROPS_MAX} buckets are already being dropped: wait for them, and see zdynamo status"
+
+
+class Waiting(Struct):
+    """A request in progress."""
+
+    client: bytes
+    request: DropBucket
+    began_ms: int
+    due_ms: int
+    is_proposed: bool = False
+
+
+Response = DropProgress | Refused | OutcomeUnknown
+
+
+class BucketDrops(Service):
+    """Serves `zdynamo bucket drop`, reports this node's progress, and completes drops."""
+
+    def __init__(self, context: NodeContext, purge: Purge) -> None:
+        super().__init__(context)
+        self._purge = purge
+        self._timer = context.timers.add(self._poll)
+        self._waiting: dict[bytes, Waiting] = {}  # By request ID.
+        self._reports: dict[str, dict[NodeId, DropStatusResponse]] = {}  # By bucket, under the current layout.
+
+    def handlers(self) -> Handlers:
+        return {DropBucket: self.on_drop, DropStatusRequest: self.on_query, DropStatusResponse: self.on_report}
+
+    def on_drop(self, client: bytes, request: DropBucket, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        if request.deadline_ms - (due_ms - now.monotonic_ms) >= WRITE_WAIT_MS_MAX:  # Its client may have given up.
+            return [Reply(client, Refused(request.request, LATE, retry=True))]
+        if waiting := self._waiting.get(request.request):
+            waiting.client, waiting.due_ms = client, due_ms
+        elif len(self._waiting) >= REQUESTS_MAX:
+            return [Reply(client, Overloaded(request.request, RETRY_AFTER_MS))]
+        else:
+            self._waiting[request.request] = Waiting(client, request, now.monotonic_ms, due_ms)
+        self._timer.by(now.monotonic_ms)
+        return []
+
+    def on_query(self, sender: NodeId, query: DropStatusRequest, placement: Placement, now: Now) -> list[Effect]:
+        report = Send(sender, self._report(query.bucket, query.asked_at_ms, placement))
+        return [report, outdated(sender, placement)] if query.number > placement.layout else [report]
+
+    def on_report(self, sender: NodeId, report: DropStatusResponse, placement: Placement, now: Now) -> list[Effect]:
+        if report.number > placement.layout:
+            return [outdated(sender, placement)]
+        if report.number < placement.layout or report.bucket not in self._reports:
+            return []
+        self._reports[report.bucket][sender] = report
+        return self._advance(placement, now.monotonic_ms)
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+        drops, earlier = placement.view.layout.drops, before.view.layout.drops if before else ()
+        if before is None or before.layout != placement.layout:
+            self._reports = {}
+        if drops or self._waiting:
+            self._timer.by(now.monotonic_ms)
+        return [
+            *(LogEvent("bucket.dropped", {"bucket": each.name}) for each in earlier if each not in drops),
+            *(LogEvent("bucket.dropping", {"bucket": each.name}) for each in drops if each not in earlier),
+        ]
+
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        return {"buckets.dropping": len(self._buckets.dropping)}
+
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+        obstacle = _shared_obstacle(placement) or self._own_obstacle(placement)
+        for drop in placement.view.layout.drops:
+            yield f"bucket {drop.name!r} is being dropped and refuses requests" + (obstacle and f": {obstacle}")
+
+    def _poll(self, placement: Placement, now: Now) -> list[Effect]:
+        """Query the members about the buckets that a client has named, or whose drops this node collects."""
+        names = {each.request.bucket for each in self._waiting.values()}.union(_collected(placement))
+        self._reports = {name: self._reports.get(name, {}) for name in sorted(names)}
+        for name, reports in self._reports.items():
+            reports[placement.me] = self._report(name, now.monotonic_ms, placement)
+        effects = self._advance(placement, now.monotonic_ms)
+        if self._reports:
+            self._timer.set(now.monotonic_ms + POLL_MS)
+        peers = [node for node in placement.members if node != placement.me and not placement.is_down(node)]
+        queries = [DropStatusRequest(placement.layout, name, now.monotonic_ms) for name in self._reports]
+        return effects + [Send(node, query) for query in queries for node in peers]
+
+    def _advance(self, placement: Placement, now_ms: int) -> list[Effect]:
+        """Respond to the requests that can be answered, and request one amendment for all starts and completions."""
+        effects: list[Effect] = []
+        starting: set[str] = set()
+        for waiting in list(self._waiting.values()):
+            name = waiting.request.bucket
+            if response := self._response(waiting, placement, now_ms):
+                del self._waiting[waiting.request.request]
+                effects.append(Reply(waiting.client, response))
+            elif name not in self._buckets.dropping and not self._unreported(waiting, placement):
+                starting.add(name)
+                waiting.is_proposed = True
+        collected = _collected(placement)
+        finished = {name for name in collected if self._is_finished(name, placement)}
+        names = {each.request.bucket for each in self._waiting.values()}.union(collected)
+        self._reports = {name: reports for name, reports in self._reports.items() if name in names}
+        return [*effects, _amendment(starting, finished, placement)] if starting or finished else effects
+
+    def _response(self, waiting: Waiting, placement: Placement, now_ms: int) -> Response | None:
+        """Return the response to a request, or None if it waits for reports or for the start of its drop."""
+        request, name = waiting.request, waiting.request.bucket
+        unreported = self._unreported(waiting, placement)
+        if name in self._buckets.dropping:
+            is_due = now_ms >= min(waiting.due_ms, waiting.began_ms + REPORTS_MS)
+            return self._progress(waiting, placement) if is_due or not unreported else None
+        if request.layout != placement.layout:
+            return DropProgress(request.request, placement.layout)
+        if waiting.is_proposed:
+            quorum = len(placement.view.layout.voters) // 2 + 1
+            return OutcomeUnknown(request.request, quorum, 0) if now_ms >= waiting.due_ms else None
+        if refusal := self._refusal(request, placement):
+            return refusal
+        if now_ms >= waiting.due_ms:
+            return Refused(request.request, f"no report from {placement.names(unreported)}: try again", retry=True)
+        return None
+
+    def _refusal(self, request: DropBucket, placement: Placement) -> Refused | None:
+        name = request.bucket
+        for member, report in sorted(self._reports.get(name, {}).items()):
+            if report.declared_by:
+                return Refused(
+                    request.request,
+                    f"{placement.name_of(member)} would create bucket {name!r} again: remove {report.declared_by} "
+                    "from the configuration of every node, and restart them",
+                )
+        if len(self._buckets.dropping) >= DROPS_MAX:
+            return Refused(request.request, TOO_MANY_DROPS)
+        is_creating = name in self._buckets.entries and name in self._buckets.awaited
+        reason = self._buckets.unavailable(name) if is_creating else cluster_obstacle(placement)
+        return Refused(request.request, reason, retry=True) if reason else None
+
+    def _progress(self, waiting: Waiting, placement: Placement) -> DropProgress:
+        request, reports = waiting.request, self._reports.get(waiting.request.bucket, {})
+        unsealed = sum(each.unsealed for each in reports.values())
+        unsealed += sum(owners[0] not in reports for owners in placement.writers)
+        missing = placement.names(node for node in placement.layout_members if node not in reports)
+        reported = next((each.obstacle for _, each in sorted(reports.items()) if each.obstacle), "")
+        obstacle = _shared_obstacle(placement) or reported or (missing and f"no report from {missing}")
+        records, done = sum(each.records for each in reports.values()), placement.partitions - unsealed
+        is_current = waiting.is_proposed or self._reporters(waiting).issuperset(placement.layout_members)
+        return DropProgress(
+            request.request, placement.layout, True, is_current, records, done, placement.partitions, obstacle
+        )
+
+    def _reporters(self, waiting: Waiting) -> set[NodeId]:
+        """Return the members that have had this node's layout since a request arrived."""
+        reports = self._reports.get(waiting.request.bucket, {})
+        return {node for node, report in reports.items() if report.asked_at_ms >= waiting.began_ms}
+
+    def _unreported(self, waiting: Waiting, placement: Placement) -> list[NodeId]:
+        """Return the live members whose reports a request still needs."""
+        return sorted(placement.members.keys() - placement.down - self._reporters(waiting))
+
+    def _is_finished(self, bucket: str, placement: Placement) -> bool:
+        """Return True if the first owner of every partition has sealed it."""
+        reports = self._reports.get(bucket, {})
+        return all(node in reports and not reports[node].unsealed for node in placement.layout_members)
+
+    def _report(self, bucket: str, asked_at_ms: int, placement: Placement) -> DropStatusResponse:
+        records, unsealed = self._purge.progress(bucket).records, len(self._purge.unsealed(bucket, placement))
+        declared_by, obstacle = self._buckets.declared_by(bucket), self._own_obstacle(placement)
+        return DropStatusResponse(placement.layout, bucket, asked_at_ms, declared_by, records, unsealed, obstacle)
+
+    def _own_obstacle(self, placement: Placement) -> str:
+        name = placement.name_of(placement.me)
+        if self._store.disk_space == "none":
+            return f"the disk of {name} is full: free some space"
+        if self._replica.is_cleanup_paused:
+            return f"{name} {BACKED_UP}"
+        return f"{name} {RECOVERING}" if self._partitions.recovering else ""
+
+
+def _collected(placement: Placement) -> list[str]:
+    """Return the buckets whose drops this node completes."""
+    is_collector = placement.layout_members[0] == placement.me and not placement.names_of_down(placement.layout_members)
+    return [drop.name for drop in placement.view.layout.drops if is_collector]
+
+
+def _shared_obstacle(placement: Placement) -> str:
+    if down := placement.names_of_down(placement.layout_members):
+        return f"every member must remove its records: start or remove {down}"
+    return "" if placement.step == "rest" else "partitions are being rebalanced"
+
+
+def _amendment(starting: set[str], finished: set[str], placement: Placement) -> Effect:
+    layout = placement.view.layout
+    drops = [drop for drop in layout.drops if drop.name not in finished]
+    drops += [BucketDrop(name, layout.number + 1) for name in sorted(starting)][: DROPS_MAX - len(drops)]
+    buckets = tuple(bucket for bucket in layout.buckets if bucket.name not in finished)
+    amendment = AmendLayout(layout.number, buckets, layout.voter_ids, tuple(sorted(drops)))
+    return ToRouter(placement.view.cluster, placement.me, amendment)
