@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 from zdynamo.client.api.buckets import BucketInfo
+from zdynamo.client.api.drop import DropStatus
 from zdynamo.client.api.update import DELETE
 from zdynamo.client.api.watching import WatchEvent
 from zdynamo.client.blocking import Client
@@ -20,6 +21,7 @@ __all__ = [
     "AsyncWatch",
     "BucketInfo",
     "Client",
+    "DropStatus",
     "Lock",
     "Value",
     "Watch",

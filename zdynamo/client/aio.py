@@ -8,7 +8,7 @@ from typing import Any, Concatenate, Self
 
 from msgspec import UNSET, UnsetType
 
-from zdynamo.client.api import bucket_usage, convergent, linearizable, operations
+from zdynamo.client.api import bucket_usage, convergent, drop, linearizable, operations
 from zdynamo.client.api import buckets as bucket_operations
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
@@ -100,6 +100,7 @@ class AsyncClient(BaseClient):
     submit_map_update = submitting(convergent.map_update)
     create_bucket = stepping(bucket_operations.create_bucket)
     set_bucket = stepping(bucket_operations.set_bucket)
+    drop_bucket = stepping(drop.drop_bucket)
     buckets = awaited(bucket_operations.buckets)
     all_buckets = stepping(bucket_usage.all_buckets)
     explain = awaited(operations.explain)

@@ -117,3 +117,15 @@ def test_an_undecided_change_names_the_bucket_and_no_replicas(line, deadline_ms=
     assert (done.returncode, done.stderr.count("may still take effect")) == (5, 1), done.stderr
     assert "the change of bucket 'carts'" in done.stderr
     assert "replica" not in done.stderr
+
+
+@pytest.mark.slow
+def test_drop_needs_confirmation_and_frees_the_name(cluster):
+    cluster.run("put", "k", "v", "--bucket", "typo")
+
+    unconfirmed, dropped = change(cluster, "drop", "typo"), change(cluster, "drop", "typo", "--yes", "--json")
+
+    assert (unconfirmed.returncode, unconfirmed.stdout) == (2, "")
+    assert "pass --yes to confirm" in unconfirmed.stderr
+    assert json.loads(dropped.stdout) == {"name": "typo", "dropped": True}
+    assert change(cluster, "create", "typo", "--conflict", "set").stdout == "Created bucket typo.\n"

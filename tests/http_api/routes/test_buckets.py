@@ -99,3 +99,23 @@ def test_invalid_settings_get_400_and_change_nothing(http, method, name, body, c
 
     assert http.ask(method, f"/v1/buckets/{name}", body).status_and_code == (400, code)
     assert http.get("/v1/buckets").json == before
+
+
+@pytest.mark.slow
+def test_delete_drops_a_bucket_with_keys_only_if_forced(http):
+    http.ask("PUT", "/v1/buckets/mistyped", {"conflict": "lww"})
+    http.ask("PUT", "/v1/buckets/mistyped/keys/k", {"old": True})
+
+    refused, dropped = (http.ask("DELETE", f"/v1/buckets/mistyped{query}") for query in ("", "?force=1"))
+
+    assert (refused.status, dropped.status) == (409, 204)
+    assert "add ?force=1" in str(refused.json)
+    assert http.get("/v1/buckets/mistyped").status == http.get("/v1/buckets/mistyped/keys/k").status == 404
+
+
+@pytest.mark.slow
+def test_delete_refuses_a_bucket_that_a_file_declares(http):
+    refused = http.ask("DELETE", "/v1/buckets/sets?force=1")
+
+    assert refused.status == 409
+    assert "[buckets.sets]" in str(refused.json)

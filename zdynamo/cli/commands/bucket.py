@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any, get_args
 import typer
 
 from zdynamo.admin.buckets import bucket_document, name_warning
+from zdynamo.cli.commands.bucket_drop import drop
 from zdynamo.cli.commands.recover import recover
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -44,7 +45,8 @@ Conflict = Annotated[
 
 bucket = typer.Typer(
     name="bucket",
-    help="Create, change, list or recover buckets.\n\nExample: zdynamo bucket create locks --consistency linearizable",
+    help="Create, change, list, drop or recover buckets.\n\n"
+    "Example: zdynamo bucket create locks --consistency linearizable",
     add_completion=False,
     rich_markup_mode=None,
 )
@@ -159,6 +161,7 @@ def list_buckets(
                 note(f"bucket {info.name!r} refuses requests: {info.obstacle}")
 
 
+bucket.command()(drop)
 bucket.command()(recover)
 
 

@@ -6,13 +6,22 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from zdynamo import errors
+from zdynamo.client.api.drop import has_keys
 from zdynamo.client.api.update import Steps
 from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_copies, check_key, check_ttl
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import Outcome, answer_of, raw_outcome
-from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, OutcomeUnknown, Topology
+from zdynamo.protocol.client import (
+    NOT_EMPTY,
+    BucketChanged,
+    ChangeBucket,
+    DescribeCluster,
+    OutcomeUnknown,
+    Refused,
+    Topology,
+)
 from zdynamo.protocol.cluster import DATA_TYPES, SETTINGS, ClusterBucket, Consistency
 
 
@@ -21,7 +30,7 @@ class BucketInfo(Struct, frozen=True):
 
     name: str
     consistency: Consistency = "eventual"
-    state: Literal["creating", "active"] = "active"
+    state: Literal["creating", "active", "dropping"] = "active"
     # "file" if the settings are from one node's configuration file, and "defaults" if the bucket has none.
     source: Literal["cluster", "file", "defaults"] = "cluster"
     r: int = 0
@@ -146,6 +155,8 @@ def buckets_of(topology: Topology) -> list[BucketInfo]:
     """Return the buckets of a topology, sorted by name. The cluster's settings replace those from a file."""
     by_name = {settings.name: BucketInfo(source="file", **asdict(settings)) for settings in topology.buckets}
     by_name |= {bucket.settings.name: _describe(bucket) for bucket in topology.layout.buckets}
+    for drop in topology.layout.drops:
+        by_name[drop.name] = replace(by_name.get(drop.name) or BucketInfo(drop.name), state="dropping")
     return [by_name[name] for name in sorted(by_name)]
 
 
@@ -200,10 +211,25 @@ def _change(request: ChangeBucket, deadline_ms: int) -> Steps:
     if isinstance(outcome, OutcomeUnknown):
         reason = f"the change of bucket {request.bucket!r} was not confirmed in time: check zdynamo bucket list"
         raise errors.OutcomeUnknown(outcome.needed, outcome.got, reason=reason)
+    if isinstance(outcome, Refused) and NOT_EMPTY in outcome.reason:
+        yield from _refuse_if_only_tombstones(request.bucket, deadline_ms)
     changed = answer_of(outcome, BucketChanged)
     address = call.link.address if call.link else ""
     yield Call(DescribeCluster(UNSENT, ""), only_at=address, read=raw_outcome, deadline_ms=call.timeout_ms)
     return _describe(changed.bucket, created=changed.created)
+
+
+def _refuse_if_only_tombstones(bucket: str, deadline_ms: int) -> Steps:
+    """Raise Refused with a more helpful reason than the node's, if a listing shows that the bucket has no keys."""
+    try:
+        if (yield from has_keys(bucket, deadline_ms)):
+            return
+    except errors.RequestError:
+        return
+    raise errors.Refused(
+        f"bucket {bucket!r} {NOT_EMPTY}, and has only the tombstones of deleted or expired keys: retry once they are "
+        "reaped, or remove them now with zdynamo bucket drop"
+    )
 
 
 def _describe(bucket: ClusterBucket, *, created: bool = False) -> BucketInfo:

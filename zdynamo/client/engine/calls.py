@@ -19,6 +19,7 @@ from zdynamo.protocol.client import (
     ClientRequest,
     ConditionFailed,
     Done,
+    DropBucket,
     Modify,
     OutcomeUnknown,
     Overloaded,
@@ -92,7 +93,7 @@ class Call(Submission[T], Generic[T], eq=False):
 
     @property
     def is_write(self) -> bool:
-        return isinstance(self.request, WriteRequest | ChangeBucket)
+        return isinstance(self.request, WriteRequest | ChangeBucket | DropBucket)
 
     @property
     def can_resend(self) -> bool:

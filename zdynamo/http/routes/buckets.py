@@ -1,5 +1,6 @@
-"""The routes that create, change and list buckets."""
+"""The routes that create, change, list and drop buckets."""
 
+import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import Annotated, Any, Literal, TypeVar, get_args
@@ -10,7 +11,8 @@ from starlette.responses import Response
 
 from zdynamo.admin.buckets import are_valid_settings, bucket_document, name_warning
 from zdynamo.client.api.buckets import BucketInfo
-from zdynamo.errors import NotAllowed, Refused
+from zdynamo.client.api.drop import USE_FORCE, DropStatus
+from zdynamo.errors import NotAllowed, OutcomeUnknown, Refused
 from zdynamo.http.framework.operation import Answer, Body, operation
 from zdynamo.http.framework.parameters import COPIES_MAX, TIMEOUT, Query, R
 from zdynamo.http.framework.problems import Problem, malformed
@@ -29,6 +31,7 @@ ALL = Query("all", "If 1, list every bucket that the token may read, with `keys`
 EXIST_OK = Query(
     "exist_ok", "If 1, accept an existing bucket of the same consistency and data type, and keep its settings.", most=1
 )
+FORCE = Query("force", "If 1, drop the bucket even if it has keys.", most=1)
 
 T = TypeVar("T")
 Quorum = Annotated[int, Meta(ge=0, le=COPIES_MAX)]
@@ -58,7 +61,7 @@ class BucketDescription(BucketSettings, kw_only=True):
     name: str
     expiry_ms: int = 0
     consistency: Consistency
-    state: Literal["creating", "active"]
+    state: Literal["creating", "active", "dropping"]
     source: Literal["cluster", "file", "defaults"]
     obstacle: Annotated[str, Meta(description="Why a bucket in state `creating` is not active yet, or empty.")]
     keys: Annotated[int, Meta(description="With `all`, the approximate number of keys.")] | UnsetType = UNSET
@@ -137,6 +140,40 @@ async def change_bucket(request: Request) -> Response:
     return JsonResponse(bucket_document(info))
 
 
+@operation(
+    "DELETE",
+    PATH,
+    {
+        202: Answer("The drop has started, and the cluster will complete it. Poll with GET.", {JSON: DropStatus}),
+        204: Answer("Dropped on all nodes, or the bucket did not exist."),
+        409: Answer("The bucket has keys, or a node's configuration would create it again (`bucket_conflict`)."),
+    },
+    query=(FORCE, TIMEOUT),
+)
+async def drop_bucket(request: Request) -> Response:
+    """Drop a bucket with its keys and settings. Needs write access to all buckets."""
+    name, force, seen = request.bucket, bool(request.query.get(FORCE.name)), list[DropStatus]()
+    timeout_ms = request.remaining_ms()
+    try:
+        async with asyncio.timeout(None) as timeout:
+            due_s = asyncio.get_running_loop().time() + timeout_ms / 1000
+
+            def on_progress(status: DropStatus) -> None:
+                seen[:] = [status]
+                timeout.reschedule(due_s)  # Until the drop has started, only the client's deadlines apply.
+
+            await request.client.drop_bucket(name, force, progress=on_progress, deadline_ms=timeout_ms)
+    except (TimeoutError, OutcomeUnknown):
+        if not seen:
+            raise
+        return JsonResponse(asdict(seen[0]), 202)
+    except Refused as error:
+        if error.retry or isinstance(error, NotAllowed):
+            raise
+        raise Problem(409, "bucket_conflict", str(error).replace(USE_FORCE, "add ?force=1")) from None
+    return Response(status_code=204)
+
+
 def _specified(given: BucketSettings) -> dict[str, Any]:
     """Return the settings in the body, reading text as the configuration file does. Raises: Problem."""
     settings = {name: value for name, value in asdict(given).items() if value is not UNSET and name != "consistency"}
@@ -178,4 +215,4 @@ async def _classify(
     return error
 
 
-OPERATIONS = (list_buckets, show_bucket, create_bucket, change_bucket)
+OPERATIONS = (list_buckets, show_bucket, create_bucket, change_bucket, drop_bucket)
