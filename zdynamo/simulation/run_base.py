@@ -49,7 +49,7 @@ FUTURE_MS = 3_000
 # Some runs set these so low that nodes are right to refuse calls. Availability is checked with their defaults.
 REFUSING_LIMITS = ("requests_max", "hint_count_max", "receipt_ms", "receipts_max")
 
-RunKind = Literal["eventual", "linearizable", "convergent"]
+RunKind = Literal["eventual", "linearizable", "convergent", "drops"]
 
 
 class RunPlan(Struct, frozen=True, kw_only=True):

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.convergent.run import ConvergentRun
+from zdynamo.simulation.drops.run import DropRun
 from zdynamo.simulation.eventual.run import RandomRun
 from zdynamo.simulation.linearizable.run import LinearizableRun
 from zdynamo.simulation.run_base import Run, RunKind, RunPlan, RunResult
@@ -14,6 +15,7 @@ RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run]] = {
     "eventual": RandomRun,
     "linearizable": LinearizableRun,
     "convergent": ConvergentRun,
+    "drops": DropRun,
 }
 
 

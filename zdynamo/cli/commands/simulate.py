@@ -35,9 +35,12 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all, "
     "long-site-outage, long-site-isolate"
 )
-RUN_KINDS = ("eventual", "linearizable", "convergent")
+RUN_KINDS = ("eventual", "linearizable", "convergent", "drops")
 CONSISTENCIES = ("mixed", *RUN_KINDS)
-MIXED_KINDS = ("linearizable", "eventual", "eventual", "convergent", "eventual")  # Indexed by the seed modulo 5.
+MIXED_KINDS = (  # Indexed by the seed modulo 10.
+    *("linearizable", "eventual", "eventual", "convergent", "eventual"),
+    *("linearizable", "eventual", "eventual", "convergent", "drops"),
+)
 
 
 def simulate(
@@ -58,7 +61,8 @@ def simulate(
             "--seconds",
             metavar="T",
             parser=duration_parser("s", 1, 86_400),
-            help="Virtual seconds of load and short faults per run. Linearizable runs use 1/4, convergent runs 1/8.",
+            help="Virtual seconds of load and short faults per run. Linearizable runs use 1/4, convergent runs 1/8,"
+            " and runs with drops 2/5.",
         ),
     ] = 20.0,
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,
@@ -68,8 +72,8 @@ def simulate(
         Option(
             "--consistency",
             metavar="MODEL",
-            help="eventual, linearizable, convergent (watches, counters, sets and maps), or mixed: of every five seeds,"
-            " one is linearizable and one is convergent.",
+            help="eventual, linearizable, convergent (watches, counters, sets and maps), drops (buckets are dropped and"
+            " re-created), or mixed: of every ten seeds, five, two, two and one of these, respectively.",
         ),
     ] = "mixed",
     histories: Annotated[
@@ -196,7 +200,7 @@ def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
             raise typer.BadParameter(
                 f"unknown fault {name!r}: use none, or any of {', '.join(ALL_KINDS)}", param_hint="--faults"
             )
-        is_linearizable_only = name in (LOST_MAJORITY, MINORITY_CLOCKS) and consistency in ("eventual", "convergent")
+        is_linearizable_only = name in (LOST_MAJORITY, MINORITY_CLOCKS) and consistency not in ("mixed", "linearizable")
         if is_linearizable_only or (name in VOTE_KINDS and consistency == "eventual"):
             problem = f"the fault {name} does not apply to {consistency} runs: use --consistency linearizable"
             raise typer.BadParameter(problem, param_hint="--faults")

@@ -1,0 +1,1 @@
+"""Seeded runs that drop and re-create buckets of every type."""

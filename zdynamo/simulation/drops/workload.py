@@ -1,0 +1,139 @@
+"""Operators that create and drop buckets, and clients that use those buckets and their neighbours.
+
+Every write has a unique *label*, such as `v12;`, in its value or its key. The labels in a response or a record
+identify the writes that it contains, whatever the type of its bucket.
+"""
+
+import re
+from itertools import count
+from random import Random
+from typing import NamedTuple
+
+from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
+from zdynamo.client.api.drop import Drop
+from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put
+from zdynamo.client.engine.outcomes import Outcome
+from zdynamo.errors import RequestError
+from zdynamo.protocol.client import BucketChanged, ChangeBucket, DataRequest, Done, Found, Modified, Refused
+from zdynamo.protocol.linearizable import version_in
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.scripts import RETRY_MS, call, until_answered
+from zdynamo.simulation.simulator import Simulation
+
+DROPPED = ("b", "c")
+KEPT, KEPT_EXACT = "a", "d"  # Their records are adjacent to those of the dropped buckets.
+UNCREATED, LINEARIZABLE = "uncreated", "linearizable"
+TYPES = (UNCREATED, "siblings", "lww", "counter", "set", "map", *[LINEARIZABLE] * 4)
+SHARED_KEY = b"shared"  # Every life of a bucket writes this key. Each other key is written once.
+DEADLINE_MS = 1_000
+THINK_MS = 300
+LIFE_MS = 1_200  # The longest that an operator keeps a bucket.
+LABEL = re.compile(rb"v\d+;")
+
+
+class Access(NamedTuple):
+    """A successful read or write."""
+
+    place: Key
+    begin_ms: int
+    end_ms: int
+    labels: tuple[bytes, ...]
+    version: int = 0  # Of a write to a linearizable bucket.
+
+
+class DropWorkload:
+    """The scripts of a run, and their outcomes."""
+
+    def __init__(self, simulation: Simulation, random: Random) -> None:
+        self.reads: list[Access] = []
+        self.writes: list[Access] = []
+        self.drops: list[tuple[str, int, int]] = []  # The bucket and the interval of each successful call.
+        self.outcomes: list[tuple[str, str]] = []
+        self.places: dict[Key, None] = {}  # Every key that a client has tried to write.
+        self.types = {KEPT: UNCREATED}  # The buckets that are in use.
+        self.until_ms = 0
+        self._simulation = simulation
+        self._random = random
+        self._numbers = count()
+
+    def create(self, bucket: str, kind: str) -> Steps:
+        """Request a bucket until it exists, or until a late write or a member that is down prevents its creation."""
+        settings = {"consistency": kind} if kind == LINEARIZABLE else {"conflict": kind}
+        while kind != UNCREATED:
+            outcome = yield call(ChangeBucket(UNSENT, "", 0, bucket, "create", **settings), DEADLINE_MS)  # type: ignore[arg-type]
+            if isinstance(outcome, BucketChanged):
+                break
+            if isinstance(outcome, Refused) and not outcome.retry:
+                kind = UNCREATED
+            yield Pause(RETRY_MS)
+        self.types[bucket] = kind
+
+    def operate(self, bucket: str) -> Steps:
+        """Create and drop a bucket repeatedly, and leave the last one."""
+        while True:
+            yield from self.create(bucket, self._random.choice(TYPES))
+            yield Pause(self._random.random() * LIFE_MS)
+            if self._simulation.time_ms >= self.until_ms:
+                return
+            while not (yield from self._drop(bucket)):
+                yield Pause(RETRY_MS)
+            self.outcomes.append((f"drop {self.types.pop(bucket)}", "ok"))
+
+    def use(self, buckets: tuple[str, ...]) -> Steps:
+        """Write and read the buckets, also while they are being dropped, until the operators have finished."""
+        while self._simulation.time_ms < self.until_ms + LIFE_MS:
+            yield Pause(self._random.random() * THINK_MS)
+            bucket = self._random.choice(buckets)
+            places = [place for place in self.places if place[0] == bucket and bucket in DROPPED]
+            if places and self._random.random() < 0.4:
+                place, begin_ms = self._random.choice(places[-12:]), self._simulation.time_ms
+                self._on_read(place, begin_ms, (yield call(make_get(place[1], bucket), DEADLINE_MS)))
+            elif bucket in self.types:
+                yield from self._write(bucket, self.types[bucket])
+
+    def read_all(self) -> Steps:
+        for bucket, key in self.places:
+            begin_ms = self._simulation.time_ms
+            self._on_read((bucket, key), begin_ms, (yield from until_answered(make_get(key, bucket))))
+
+    def _drop(self, bucket: str) -> Steps:
+        """Call the client's own operation. A short patience makes the operator abandon and resume some drops."""
+        begin_ms, patience_ms = self._simulation.time_ms, self._random.choice((200, 5_000))
+        try:
+            yield from Drop(bucket, DEADLINE_MS, patience_ms, lambda: self._simulation.time_ms).steps(force=True)
+        except RequestError:
+            self.outcomes.append(("drop", "unknown"))
+            return False
+        self.drops.append((bucket, begin_ms, self._simulation.time_ms))
+        return True
+
+    def _write(self, bucket: str, kind: str) -> Steps:
+        label, begin_ms = b"v%d;" % next(self._numbers), self._simulation.time_ms
+        is_shared = bucket in DROPPED and kind != "counter" and self._random.random() < 0.6
+        key = SHARED_KEY if is_shared else label
+        self.places[bucket, key] = None
+        is_delete = is_shared and self._random.random() < 0.15
+        outcome = yield call(make_delete(key, bucket) if is_delete else _update(bucket, kind, key, label), DEADLINE_MS)
+        is_done = isinstance(outcome, Done | Modified)
+        self.outcomes.append(
+            (f"write to a {'dropped' if bucket in DROPPED else 'kept'} bucket", "ok" if is_done else "unknown")
+        )
+        if is_done and not is_delete:
+            version = version_in(outcome.context) or 0 if isinstance(outcome, Done) else 0
+            self.writes.append(Access((bucket, key), begin_ms, self._simulation.time_ms, (label,), version))
+
+    def _on_read(self, place: Key, begin_ms: int, outcome: Outcome) -> None:
+        if isinstance(outcome, Found):
+            labels = LABEL.findall(b" ".join([place[1], *(sibling.value for sibling in outcome.siblings)]))
+            self.reads.append(Access(place, begin_ms, self._simulation.time_ms, tuple(labels)))
+
+
+def _update(bucket: str, kind: str, key: bytes, label: bytes) -> DataRequest:
+    if kind == "counter":
+        return make_counter_add(key, bucket, amount=1)
+    if kind == "set":
+        return make_set_update(key, bucket, add=[label.decode()])
+    if kind == "map":
+        return make_map_update(key, bucket, fields={label.decode(): 1})
+    return make_put(key, ("", label), bucket)
