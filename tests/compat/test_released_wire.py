@@ -62,7 +62,7 @@ RELEASES = {
             "Register": ("revision",),
             "Layout": ("drops",),
         },
-        gated_types=set(),
+        gated_types={"Mutate.operation"},
         gated_messages=set(),
     ),
 }

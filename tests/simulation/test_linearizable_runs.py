@@ -137,7 +137,7 @@ def test_most_ballots_of_the_bundled_workload_travel_in_bundles() -> None:
 
 
 def test_the_trace_of_a_key_shows_operations_registers_and_faults() -> None:
-    lines = story(plan(1, "kill", seconds=20), (BUCKET, b"counter"))
+    lines = story(plan(1, "kill", seconds=20), (BUCKET, b"stock"))
 
     assert any("increment(value=" in line for line in lines)
     assert any("stores" in line and "[term " in line for line in lines)

@@ -76,6 +76,7 @@ class AsyncClient(BaseClient):
     delete = awaited(operations.delete)
     touch = awaited(operations.touch)
     update = stepping(operations.update)
+    expire = stepping(operations.expire)
     delete_prefix = stepping(operations.delete_prefix)
     clear = stepping(operations.clear)
     get_many = awaited(operations.get_many)

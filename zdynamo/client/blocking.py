@@ -122,6 +122,7 @@ class Client(BaseClient):
     node_status = blocking(operations.node_status)
 
     update = stepping(operations.update)
+    expire = stepping(operations.expire)
     delete_prefix = stepping(operations.delete_prefix)
     clear = stepping(operations.clear)
 

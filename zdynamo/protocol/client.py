@@ -20,6 +20,7 @@ CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
 RETRY_MS_MIN = 25  # The earliest that a client sends an unanswered write to a second node.
 ANY_VERSION = -1
+KEEP_TTL = -2  # As the `ttl_ms` of a put. Earlier releases refuse it, whereas they would ignore a new field.
 UNSUBSCRIBE = -1  # As the `wait_ms` of a poll.
 NAME_BYTES_MAX = 1024  # Of a set's member, a map's field name, or an increment's ID.
 COLLECTION_BYTES_MAX = 2**20  # Of a counter, set or map, and of one update. Every update rewrites the whole record.
@@ -76,7 +77,7 @@ class Put(Struct, array_like=True, tag=1, frozen=True):
     context: bytes = b""  # from a read; if empty, the put overwrites the values that the coordinator knows
     w: int = 0
     pw: int = 0
-    ttl_ms: int = -1  # time to live; 0 never expires, and -1 selects the bucket's setting
+    ttl_ms: int = -1  # 0 never expires, -1 selects the bucket's setting, and -2 keeps the expiry (feature level 3)
     condition: Literal["", "absent", "unchanged"] = ""  # "unchanged" requires that `context` includes every value
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
@@ -103,7 +104,10 @@ class Delete(Struct, array_like=True, tag=2, frozen=True):
 
 
 class Touch(Struct, array_like=True, tag=11, frozen=True):
-    """Extend, on W replicas, the TTL of the values that R replicas return. A touch never conflicts with a put."""
+    """Extend, on W replicas, the TTL of the values that R replicas return. A touch never conflicts with a put.
+
+    From feature level 3 on, it also renews a whole counter, set or map.
+    """
 
     request: RequestId
     cluster: str
@@ -122,19 +126,22 @@ class Touch(Struct, array_like=True, tag=11, frozen=True):
 
 @final
 class Mutate(Struct, array_like=True, tag=15, frozen=True):
-    """Change a key of a linearizable bucket atomically and at most once. Requires feature level 2."""
+    """Change a key of a linearizable bucket atomically and at most once. Requires feature level 2.
+
+    `expire` replaces the TTL, whereas `touch` only extends it. `expire` and `bounded_increment` require level 3.
+    """
 
     request: RequestId
     cluster: str
     deadline_ms: int
     bucket: str
     key: bytes
-    operation: Literal["put", "delete", "touch", "increment", "append"]
+    operation: Literal["put", "delete", "touch", "increment", "append", "expire", "bounded_increment"]
     issued_ms: int = 0  # the Unix time of the first attempt, identical in every attempt
     version: int = ANY_VERSION  # apply only if the key has this version; 0 requires an absent key, and -1 accepts any
     value: bytes = b""  # for `put` and `append`
     content_type: str = ""
-    by: int = 0  # for `increment`
+    by: int = 0  # for `increment` and `bounded_increment`
     ttl_ms: int = -1  # as in `Put`; `increment` and `append` apply it only if they create the key
     expires_ms: int = 0  # if not 0, the Unix time at which the value of a `put` expires, in place of `ttl_ms`
     is_lease: bool = False  # add the allowed clock skew to the TTL, so that no node expires the value early
@@ -142,6 +149,8 @@ class Mutate(Struct, array_like=True, tag=15, frozen=True):
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
     revision: int = ANY_VERSION  # apply only if the key also has this revision, as in `Found`; -1 accepts any
+    minimum: int | None = None  # `bounded_increment` fails its condition if the result would be lower
+    maximum: int | None = None  # or higher
 
     @property
     def sets_expiry(self) -> bool:
@@ -168,7 +177,7 @@ class Modify(Struct, array_like=True, tag=19, frozen=True):
     attempt: int = 1
     w: int = 0
     pw: int = 0
-    ttl_ms: int = -1  # as in `Put`; applies to the written members or fields, or to a new counter
+    ttl_ms: int = -1  # as in `Put`, but not -2; applies to the written members or fields, or to a new counter
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
 

@@ -29,6 +29,8 @@ SCAN_LEVEL = 3  # A Redis cursor may point into a partition. A gateway of releas
 SORTED_SETS_LEVEL = 3  # Values may be Redis sorted sets, which a gateway of release 0.3 would read as strings.
 LIFETIMES_LEVEL = 3  # Counters record when they were created; see `core/records/lifetimes.py`.
 DROP_LEVEL = 3  # Layouts list the buckets that are being dropped; see `core/admin/bucket_drops.py`.
+TTL_LEVEL = 3  # A put may keep a TTL, a register's TTL may be replaced, and a counter, set or map may be touched.
+BOUNDS_LEVEL = 3  # An increment may have a minimum and a maximum.
 BUNDLES_LEVEL = 3  # The ballots of several keys share a message; see `core/linearizable/bundles.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.

@@ -117,7 +117,8 @@ def test_a_request_for_another_type_names_the_right_call(zdynamo_simulation: Sim
 
     for call, reason in [
         (lambda: db.put("k", ["b"], bucket="set"), "is a set bucket: change its keys with set_update"),
-        (lambda: db.touch("k", ttl_ms=1, bucket="set"), "with set_update"),
+        (lambda: db.touch("k", ttl_ms=1, bucket="set", context=before.context), "touch without a context"),
+        (lambda: db.expire("k", 1, bucket="set"), "use touch"),
         (lambda: db.update("k", lambda _: ["b"], bucket="set"), "with set_update"),
         (lambda: db.counter_add("k", bucket="set"), "with set_update"),
         (lambda: db.update("k", lambda _: DELETE, bucket="set"), "delete without a context"),

@@ -1,7 +1,10 @@
-"""Expiry and touch through the client API."""
+"""Expiry, `touch`, `expire` and `keep_ttl` through the client API."""
 
 from datetime import timedelta
 
+import pytest
+
+from zdynamo import errors
 from zdynamo.testkit.simulated import SimulatedCluster
 
 
@@ -55,3 +58,66 @@ def test_a_touch_creates_no_sibling_for_a_write_across_a_partition(zdynamo_simul
     assert here.get("session", r=3).siblings == ["bob"]
     zdynamo_simulation.run(70_000)
     assert not there.get("session").exists
+
+
+SMALL = {"partitions": 4, "buckets": {"exact": {"consistency": "linearizable"}}}
+STRICT_TYPES = {kind: {"conflict": kind, "pr": 2, "pw": 2} for kind in ("counter", "set", "map")}
+
+
+@pytest.mark.zdynamo(**SMALL)
+@pytest.mark.parametrize("bucket", ["default", "exact"])
+def test_writes_keep_a_ttl_and_expire_replaces_it(zdynamo_simulation: SimulatedCluster, bucket: str) -> None:
+    db = zdynamo_simulation.client()
+
+    def state():
+        found = db.get("k", bucket=bucket)
+        return found.value, found.expires_ms
+
+    assert not db.expire("k", 1_000, bucket=bucket)
+    db.update("k", lambda _: 1, ttl_ms=60_000, keep_ttl=True, bucket=bucket)
+    _, first_ms = state()
+    db.update("k", lambda count: count + 1, ttl_ms=90_000, keep_ttl=True, bucket=bucket)
+    assert state() == (2, first_ms)
+    db.put("k", 3, keep_ttl=True, bucket=bucket)
+    assert state() == (3, first_ms)
+    assert db.expire("k", 10_000, bucket=bucket) and 0 < state()[1] < first_ms - 40_000
+    assert db.expire("k", 0, bucket=bucket) and state() == (3, 0)
+    assert db.expire("k", 100, bucket=bucket)
+    context = db.get("k", bucket=bucket).context
+    zdynamo_simulation.run(200)
+    with pytest.raises(errors.ConditionFailed):
+        db.put("k", 4, keep_ttl=True, context=context, bucket=bucket)
+    assert state() == (None, 0)
+
+
+@pytest.mark.zdynamo(partitions=4, buckets=STRICT_TYPES)
+def test_a_touch_renews_a_whole_key_even_if_the_next_coordinator_missed_it(zdynamo_simulation) -> None:
+    cluster = zdynamo_simulation
+    db, stale = cluster.client(via="a"), cluster.client(via="c")
+
+    def add(client, name, **options):
+        client.counter_add("k", bucket="counter", **options)
+        client.set_update("k", add=[name], bucket="set", **options)
+        client.map_update("k", {name: 1}, bucket="map", **options)
+
+    add(db, "milk", ttl_ms=1_000, w=3)
+    cluster.delay("a", "c", 2_000, one_way=True)
+    touched = [db.touch("k", ttl_ms=60_000, bucket=kind) for kind in STRICT_TYPES]
+    cluster.run(1_600)
+    add(stale, "tea")
+    cluster.heal()
+
+    assert touched == [True] * 3 and not db.touch("absent", ttl_ms=1_000, bucket="set")
+    assert [db.get("k", bucket=kind).value for kind in STRICT_TYPES] == [2, ["milk", "tea"], {"milk": 1, "tea": 1}]
+
+
+@pytest.mark.zdynamo(partitions=4, buckets={"set": {"conflict": "set"}})
+def test_additions_drop_expired_members_once_there_are_many(zdynamo_simulation: SimulatedCluster) -> None:
+    db = zdynamo_simulation.client()
+    db.set_update("k", add=range(100), ttl_ms=10, bucket="set")
+    db.set_update("k", add=["permanent"], bucket="set")
+    zdynamo_simulation.run(600)
+
+    db.set_update("k", add=["new"], bucket="set", w=3)
+
+    assert max(len(replica.siblings) for replica in db.explain("k", "set").replicas) == 3

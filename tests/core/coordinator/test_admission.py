@@ -43,7 +43,7 @@ REFUSALS = [
         replace(PUT, cluster="other"),
         "this node is of cluster cluster-of-tests, the other of other: check the address",
     ),
-    (replace(PUT, ttl_ms=-2), "ttl_ms is -2: use 1 to 3162240000000, 0 for never, or -1 for the bucket's expiry"),
+    (replace(PUT, ttl_ms=-3), "ttl_ms is -3: use 1 to 3162240000000, 0 for never, or -1 for the bucket's expiry"),
     (
         replace(PUT, ttl_ms=BIGGEST),
         f"ttl_ms is {BIGGEST}: use 1 to 3162240000000, 0 for never, or -1 for the bucket's expiry",

@@ -185,16 +185,18 @@ def test_retried_updates_are_remembered_until_all_members_have_been_reachable_fo
     assert counts == [SEALED_AT] * 4 + [0]
 
 
-@pytest.mark.parametrize(("is_confirmed", "siblings"), [(False, ["entry"] * 2), (True, ["entry", "marker"])])
+@pytest.mark.parametrize(
+    ("is_confirmed", "siblings"), [(False, ["entry", "entry", "marker"]), (True, ["entry", "marker"])]
+)
 def test_an_expired_member_is_dropped_only_by_a_clock_that_peers_have_confirmed(is_confirmed, siblings) -> None:
-    node = node_with()
+    node = node_with(down="bc")
     node.submit(add(ttl_ms=1_000, w=1))
     node.wall_ms += 5_000
     after(node, 5_000)
     if is_confirmed:
         node.confirm_clock()
 
-    node.submit(modify(2, "set", value=encode([["y"], []]), w=1))
+    node.submit(modify(2, "set", value=encode([["y"], ["z"]]), w=1))
 
     assert [each.content_type for each in decode_record(node.record(node.key(b"k", "set"))).siblings] == siblings
 

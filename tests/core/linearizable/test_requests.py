@@ -35,7 +35,8 @@ def mutate(operation="put", bucket=BUCKET, **fields):
         (mutate(version=-2), "version is -2"),
         (mutate(ttl_ms=5, expires_ms=WALL_MS), "use only one"),
         (mutate(expires_ms=-1), "expires_ms is -1"),
-        (mutate(ttl_ms=-2), "ttl_ms is -2"),
+        (mutate(ttl_ms=-3), "ttl_ms is -3"),
+        (mutate(minimum=0), "accepts no minimum or maximum"),
     ],
     ids=lambda each: each if isinstance(each, str) else "",
 )

@@ -115,3 +115,46 @@ def test_a_deleted_slot_does_not_return_when_its_counter_turns_out_to_be_permane
     add(stale, 4, 60)
 
     assert totals(stale, 1_000) == [7]
+
+
+def touch(copy: Copy, now: int, expires_ms: int) -> None:
+    copy.apply(convergent.renew_counter, now, now=now, expires_ms=expires_ms, has_lifetimes=True)
+
+
+@pytest.mark.parametrize("expires_ms", [90, 0])
+def test_a_touch_renews_the_increments_of_a_node_that_missed_it(expires_ms: int) -> None:
+    writer, toucher = Copy(), Copy()
+    add(writer, 1, 10, 50)
+    toucher.receive(writer)
+    touch(toucher, 20, expires_ms)
+    add(writer, 2, 30)
+
+    writer.receive(toucher)
+    add(writer, 4, 60, 70)
+
+    assert totals(writer, 89, 90) == [7, 0 if expires_ms else 7]
+    assert BY_CONFLICT["counter"].dead_at_ms(writer.record) == (expires_ms or None)
+
+
+def test_a_counter_that_is_touched_and_incremented_again_and_again_does_not_grow() -> None:
+    copy, sizes = Copy(), set()
+    for now in range(10, 200, 10):
+        add(copy, 1, now, now + 15)
+        touch(copy, now + 1, now + 16)
+        sizes.add(len(copy.record.siblings))
+
+    assert (totals(copy, 205, 206), sizes) == ([19, 0], {3})
+
+
+def test_a_touch_does_not_bring_back_the_deleted_part_of_a_counter() -> None:
+    writer, deleter = Copy(), Copy()
+    add(writer, 100, 10, 50)
+    deleter.receive(writer)
+    deleter.apply(convergent.clear, now=20, has_lifetimes=True)
+    deleter.apply(convergent.clear, now=60, has_lifetimes=True)
+    touch(writer, 21, 90)
+    add(writer, 1, 22)
+
+    writer.receive(deleter)
+
+    assert totals(writer, 70) == [1]

@@ -3,12 +3,25 @@
 As in `operations.py`, the docstrings describe the client methods.
 """
 
-from zdynamo.client.api.validation import BY_BUCKET, UNSENT, Duration, check_bucket, check_int, check_key, check_ttl
+from functools import partial
+
+from msgspec.structs import replace
+
+from zdynamo.client.api.validation import (
+    BY_BUCKET,
+    UNSENT,
+    Duration,
+    check_bucket,
+    check_int,
+    check_key,
+    check_ttl,
+    kept_ttl,
+)
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.client.values import encode_value
-from zdynamo.errors import Refused
+from zdynamo.errors import ConditionFailed, Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import Mutate, Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
@@ -25,6 +38,7 @@ def compare_and_set(
     bucket: str = DEFAULT_BUCKET,
     ttl_ms: Duration | None = None,
     expires_ms: int | None = None,
+    keep_ttl: bool = False,
     deadline_ms: int | None = None,
 ) -> Call[int]:
     """Atomically store a value if the key has the expected version.
@@ -36,6 +50,7 @@ def compare_and_set(
         bucket: The name of a linearizable bucket.
         ttl_ms: The time to live. If zero, the value never expires. Defaults to the bucket's TTL.
         expires_ms: The Unix time at which the value expires, in place of `ttl_ms`. If zero, the value never expires.
+        keep_ttl: Keep the expiry time of the current value.
         deadline_ms: The time limit for the call. Defaults to the client's.
 
     Returns:
@@ -45,14 +60,16 @@ def compare_and_set(
         ConditionFailed: The key has another version, which the error carries as `version`.
         Refused: The bucket is not linearizable.
         RequestError: The request failed. `Client` lists the subclasses.
-        ValueError: Both `ttl_ms` and `expires_ms` were passed.
+        ValueError: More than one of `ttl_ms`, `expires_ms` and `keep_ttl` was passed.
 
     Example:
         stock = client.get("stock", bucket="shop")
         client.compare_and_set("stock", stock.value - 1, version=stock.version, bucket="shop")
     """
     stored = encode_value(value)
-    request = make_compare_and_set(key, stored, bucket, version=version, ttl_ms=ttl_ms, expires_ms=expires_ms)
+    request = make_compare_and_set(
+        key, stored, bucket, version=version, ttl_ms=ttl_ms, expires_ms=expires_ms, keep_ttl=keep_ttl
+    )
     return Call(request, read=_version_of, deadline_ms=self._within_ms(deadline_ms))
 
 
@@ -86,6 +103,8 @@ def increment(
     by: int = 1,
     *,
     bucket: str = DEFAULT_BUCKET,
+    minimum: int | None = None,
+    maximum: int | None = None,
     ttl_ms: Duration | None = None,
     deadline_ms: int | None = None,
 ) -> Call[int]:
@@ -95,6 +114,8 @@ def increment(
         key: The key, as str or bytes. Its value is an int, or a decimal number as str or bytes, and keeps that type.
         by: The amount to add, which may be negative.
         bucket: The name of a linearizable bucket.
+        minimum: The lowest result to accept.
+        maximum: The highest result to accept.
         ttl_ms: The time to live if this call creates the key. Defaults to the bucket's TTL.
         deadline_ms: The time limit for the call. Defaults to the client's.
 
@@ -102,15 +123,17 @@ def increment(
         The new value.
 
     Raises:
+        ConditionFailed: The result would be below `minimum` or above `maximum`. The value is unchanged.
         WrongType: The value is not an integer, or the result does not fit in a signed 64-bit integer.
         Refused: The bucket is not linearizable.
         RequestError: The request failed. `Client` lists the subclasses.
 
     Example:
         number = client.increment("invoices", bucket="counters")
+        left = client.increment("stock:tea", -1, bucket="counters", minimum=0)
     """
-    request = make_increment(key, bucket, by=by, ttl_ms=ttl_ms)
-    return Call(request, read=_result_of, deadline_ms=self._within_ms(deadline_ms))
+    request = make_increment(key, bucket, by=by, ttl_ms=ttl_ms, minimum=minimum, maximum=maximum)
+    return Call(request, read=partial(incremented, request), deadline_ms=self._within_ms(deadline_ms))
 
 
 def append(
@@ -156,19 +179,23 @@ def make_compare_and_set(
     version: int,
     ttl_ms: Duration | None = None,
     expires_ms: int | None = None,
+    keep_ttl: bool = False,
 ) -> Mutate:
     """Build a conditional put from `stored`, the result of `encode_value`. Raises: ValueError for two expiry times."""
     if expires_ms is not None:
         if ttl_ms is not None:
             raise ValueError("ttl_ms and expires_ms are mutually exclusive: pass only one")
         check_range("expires_ms", expires_ms, 0, EXPIRES_MS_MAX)
+    lifetime_ms = 0 if expires_ms == 0 else _lifetime_ms(ttl_ms)
+    if keep_ttl:
+        lifetime_ms = kept_ttl(ttl_ms if expires_ms is None else expires_ms)
     return Mutate(
         *_addressed(key, bucket),
         "put",
         version=_check_version(version),
         content_type=stored[0],
         value=stored[1],
-        ttl_ms=0 if expires_ms == 0 else _lifetime_ms(ttl_ms),
+        ttl_ms=lifetime_ms,
         expires_ms=expires_ms or 0,
     )
 
@@ -177,15 +204,46 @@ def make_compare_and_delete(key: str | bytes, bucket: str, *, version: int) -> M
     return Mutate(*_addressed(key, bucket), "delete", version=_check_version(version))
 
 
-def make_increment(key: str | bytes, bucket: str, *, by: int = 1, ttl_ms: Duration | None = None) -> Mutate:
-    by = check_range("by", by, -INTEGER_MAX - 1, INTEGER_MAX)
-    return Mutate(*_addressed(key, bucket), "increment", by=by, ttl_ms=_lifetime_ms(ttl_ms))
+def make_increment(
+    key: str | bytes,
+    bucket: str,
+    *,
+    by: int = 1,
+    ttl_ms: Duration | None = None,
+    minimum: int | None = None,
+    maximum: int | None = None,
+) -> Mutate:
+    lowest = -INTEGER_MAX - 1
+    by = check_range("by", by, lowest, INTEGER_MAX)
+    request = Mutate(*_addressed(key, bucket), "increment", by=by, ttl_ms=_lifetime_ms(ttl_ms))
+    if minimum is None and maximum is None:
+        return request
+    if minimum is not None:
+        minimum = lowest = check_range("minimum", minimum, lowest, INTEGER_MAX)
+    if maximum is not None:
+        maximum = check_range("maximum", maximum, lowest, INTEGER_MAX)
+    return replace(request, operation="bounded_increment", minimum=minimum, maximum=maximum)
+
+
+def make_expire(key: str | bytes, bucket: str, *, ttl_ms: Duration) -> Mutate:
+    return Mutate(*_addressed(key, bucket), "expire", ttl_ms=check_ttl(ttl_ms))
 
 
 def make_append(key: str | bytes, stored: tuple[str, bytes], bucket: str, *, ttl_ms: Duration | None = None) -> Mutate:
     content_type, value = stored
     lifetime_ms = _lifetime_ms(ttl_ms)
     return Mutate(*_addressed(key, bucket), "append", value=value, content_type=content_type, ttl_ms=lifetime_ms)
+
+
+def incremented(request: Mutate, outcome: Outcome) -> int:
+    """Return the result of an increment. Raises: RequestError; ConditionFailed, which names the bounds."""
+    try:
+        return _result_of(outcome)
+    except ConditionFailed as error:
+        bounds = ("below the minimum", request.minimum), ("above the maximum", request.maximum)
+        beyond = " or ".join(f"{name} of {bound}" for name, bound in bounds if bound is not None)
+        error.args = (f"adding {request.by} would take the value {beyond}, so nothing was written",)
+        raise
 
 
 def check_range(name: str, number: int, lowest: int, highest: int) -> int:

@@ -11,11 +11,13 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
 
 from zdynamo.client.api.batches import K, batch_of
 from zdynamo.client.api.delete_prefix import Progress, delete_steps
+from zdynamo.client.api.expire import Expire
 from zdynamo.client.api.update import BucketResolver, Function, Steps, Update
 from zdynamo.client.api.validation import (
     UNSENT,
     Duration,
     check_key,
+    check_ttl,
     contexts_by_key,
     make_delete,
     make_explain,
@@ -84,6 +86,7 @@ def put(
     w: int | None = None,
     pw: int | None = None,
     ttl_ms: Duration | None = None,
+    keep_ttl: bool = False,
     if_absent: bool = False,
     if_context: bytes | None = None,
     deadline_ms: int | None = None,
@@ -102,6 +105,8 @@ def put(
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
         pw: The number of acknowledgements that must come from owners, not fallbacks.
         ttl_ms: The time to live. If zero, the value never expires. Defaults to the bucket's TTL.
+        keep_ttl: Keep the expiry time of the current value, which is first read from R owners. A new key gets the
+            bucket's TTL. With the context of a value that has expired or been deleted, the put fails its condition.
         if_absent: Write only if R replicas have no value for the key.
         if_context: Write only if R replicas have no write that is missing from this context.
         deadline_ms: The time limit for the call. Defaults to the client's.
@@ -113,7 +118,7 @@ def put(
         ConditionFailed: The condition was not met. The error carries the current `context`.
         RequestError: The request failed. `Client` lists the subclasses.
         TypeError: The value cannot be encoded.
-        ValueError: More than one of `context`, `if_absent` and `if_context` was passed.
+        ValueError: More than one of `context`, `if_absent` and `if_context` was passed, or `keep_ttl` with `ttl_ms`.
 
     Example:
         context = client.put("cart", ["milk"])
@@ -129,6 +134,7 @@ def put(
         ttl_ms=ttl_ms,
         if_absent=if_absent,
         if_context=if_context,
+        keep_ttl=keep_ttl,
     )
     return Call(request, read=context_of, deadline_ms=self._within_ms(deadline_ms))
 
@@ -179,7 +185,8 @@ def touch(
 ) -> Call[bool]:
     """Extend a key's TTL without resending its value.
 
-    A touch never shortens the TTL and never conflicts with a write.
+    A touch never conflicts with a write. It never shortens a TTL or gives one to a permanent value; `expire` does. In
+    a counter, set or map bucket, it renews the whole key.
 
     Args:
         key: The key, as str or bytes.
@@ -204,6 +211,56 @@ def touch(
     return Call(request, read=changed_by, deadline_ms=self._within_ms(deadline_ms))
 
 
+def expire(
+    self: BaseClient,
+    key: str | bytes,
+    ttl_ms: Duration,
+    *,
+    bucket: str = DEFAULT_BUCKET,
+    r: int | None = None,
+    w: int | None = None,
+    deadline_ms: int | None = None,
+) -> Steps:
+    """Set, shorten or remove a key's TTL.
+
+    In a linearizable bucket, the change is atomic and keeps the version. In other buckets, a TTL other than zero
+    rewrites the value conditionally, as `update` does, so prefer `touch` to extend a TTL.
+
+    Args:
+        key: The key, as str or bytes.
+        ttl_ms: The time to live from now. If zero, the value never expires.
+        bucket: The bucket name.
+        r: The number of replicas that must respond. Defaults to the bucket's setting.
+        w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
+        deadline_ms: The time limit for all steps together.
+
+    Returns:
+        True if the key has a value.
+
+    Raises:
+        WrongType: The key is a counter, set or map, whose TTL can only be extended or removed.
+        SiblingsFound: There are siblings, and the bucket has no merge function.
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        client.expire("session:42", 60_000)
+    """
+    resolver = BucketResolver(self._driver(), bucket)
+    return Expire(
+        key,
+        lambda value: value,
+        bucket=bucket,
+        resolver=resolver,
+        merges=resolver.can_merge,
+        chance=self._jitter,
+        now_ms=self._now_ms,
+        deadline_ms=self._within_ms(deadline_ms),
+        r=r,
+        w=w,
+        ttl_ms=check_ttl(ttl_ms),
+    ).steps()
+
+
 def update(
     self: BaseClient,
     key: str | bytes,
@@ -214,6 +271,7 @@ def update(
     r: int | None = None,
     w: int | None = None,
     ttl_ms: Duration | None = None,
+    keep_ttl: bool = False,
     deadline_ms: int | None = None,
 ) -> Steps:
     """Read a value, apply `function`, and write the result back.
@@ -231,6 +289,7 @@ def update(
         r: The number of replicas that must respond. Defaults to the bucket's setting.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
         ttl_ms: The time to live. If zero, the value never expires. Defaults to the bucket's TTL.
+        keep_ttl: Keep the expiry time of an existing value. `ttl_ms` then applies only if the update creates the key.
         deadline_ms: The time limit for all steps together. A write acknowledged by then counts as a success.
 
     Returns:
@@ -258,6 +317,7 @@ def update(
         r=r,
         w=w,
         ttl_ms=ttl_ms,
+        keep_ttl=keep_ttl,
     ).steps()
 
 

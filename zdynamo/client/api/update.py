@@ -70,6 +70,7 @@ class Update:
         r: int | None = None,
         w: int | None = None,
         ttl_ms: Duration | None = None,
+        keep_ttl: bool = False,
     ) -> None:
         """Validate the arguments and start the deadline.
 
@@ -87,7 +88,7 @@ class Update:
         self._now_ms = now_ms
         self._due_ms = now_ms() + deadline_ms
         self._get: Get = make_get(key, bucket, r=r)
-        self._r, self._w, self._ttl_ms = r, w, ttl_ms
+        self._r, self._w, self._ttl_ms, self._keeps_ttl = r, w, ttl_ms, keep_ttl
         make_put(key, ("", b""), bucket, w=w, ttl_ms=ttl_ms)  # Validates the write arguments before the first read.
         self._pauses = 0
 
@@ -98,18 +99,21 @@ class Update:
         """
         while True:
             try:
-                found = value_of((yield self._call(self._get)), self._resolver)
-                changed = self._changed(found.value)
-                context_of((yield self._call(self._write(changed, found))))
+                return (yield from self._attempt())
             except UNWRITTEN as error:
                 pause = self._pause()
                 if self._left_ms <= pause.ms:
                     raise _update_error(error) from None
                 yield pause
-            else:
-                if changed is DELETE:
-                    return None
-                return (yield from self._resolve_siblings(changed)) if found.version is None else changed
+
+    def _attempt(self) -> Steps:
+        """Read and write once. An error in `UNWRITTEN` means that nothing was written."""
+        found = value_of((yield self._call(self._get)), self._resolver)
+        changed = self._changed(found.value)
+        context_of((yield self._call(self._write(changed, found))))
+        if changed is DELETE:
+            return None
+        return (yield from self._resolve_siblings(changed)) if found.version is None else changed
 
     @property
     def _left_ms(self) -> int:
@@ -128,15 +132,16 @@ class Update:
         if changed is DELETE:
             return make_delete(self._key, self._bucket, context=found.context or None, r=self._r, w=self._w)
         if not found.context:  # The key has no recorded history.
-            return self._put(changed, if_absent=True)
+            return self._put(changed, found, if_absent=True)
         return (
-            self._put(changed, context=found.context)
+            self._put(changed, found, context=found.context)
             if found.version is None and self._merges()
-            else self._put(changed, if_context=found.context)
+            else self._put(changed, found, if_context=found.context)
         )
 
-    def _put(self, value: Any, **condition: Any) -> Put:
-        return make_put(self._key, encode_value(value), self._bucket, w=self._w, ttl_ms=self._ttl_ms, **condition)
+    def _put(self, value: Any, found: Value, **options: Any) -> Put:
+        options |= {"keep_ttl": True} if self._keeps_ttl and found.exists else {"ttl_ms": self._ttl_ms}
+        return make_put(self._key, encode_value(value), self._bucket, w=self._w, **options)
 
     def _resolve_siblings(self, written: Any) -> Steps:
         """Merge the acknowledged write with concurrent writes, as far as the deadline and availability allow."""
@@ -166,7 +171,7 @@ class Update:
         """Return the merged value and the put that stores it."""
         try:
             merged = found.value
-            return merged, self._put(merged, context=found.context)
+            return merged, self._put(merged, found, context=found.context)
         except Exception as error:  # The resolver is user code.
             reason = str(error) if isinstance(error, errors.ZdynamoError) else f"{type(error).__name__}: {error}"
             raise errors.MergeFunctionError(f"the update was written, but merging failed: {reason}") from error

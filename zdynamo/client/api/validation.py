@@ -11,7 +11,7 @@ from typing import Any, Literal
 
 from zdynamo.errors import Refused
 from zdynamo.keyspace import BUCKET_BYTES_MAX
-from zdynamo.protocol.client import CONTEXT_BYTES_MAX, TTL_MS_MAX, Delete, Explain, Get, Put, Touch
+from zdynamo.protocol.client import CONTEXT_BYTES_MAX, KEEP_TTL, TTL_MS_MAX, Delete, Explain, Get, Put, Touch
 
 COPIES_MAX = 255  # Far above any real replication factor, which only the cluster knows.
 DEADLINE_MS_MAX = 2**31  # For a whole call. `engine.calls` limits the deadline sent to a node.
@@ -40,12 +40,15 @@ def make_put(
     ttl_ms: Duration | None = None,
     if_absent: bool = False,
     if_context: bytes | None = None,
+    keep_ttl: bool = False,
 ) -> Put:
     """Build a put from `stored`, the result of `encode_value`. Raises: ValueError for conflicting conditions."""
     content_type, value = stored
     copies = DEFAULT if w is None else check_copies("w", w)
     primary = DEFAULT if pw is None else check_copies("pw", pw)
     lifetime_ms = BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
+    if keep_ttl:
+        lifetime_ms = kept_ttl(ttl_ms)
     seen = b"" if context is None else check_context(context)
     condition: Literal["", "absent", "unchanged"] = ""
     if if_absent or if_context is not None:
@@ -173,6 +176,13 @@ def check_ttl(ttl_ms: Duration, *, name: str = "ttl_ms") -> int:
     if not 0 <= ttl_ms <= TTL_MS_MAX:
         raise Refused(f"{name} is {ttl_ms}: use 1 to {TTL_MS_MAX}, or 0 for a value that never expires")
     return ttl_ms
+
+
+def kept_ttl(other: Duration | None) -> int:
+    """Return the `ttl_ms` of a request with `keep_ttl`. Raises: ValueError if the caller also passed an expiry."""
+    if other is not None:
+        raise ValueError("keep_ttl cannot be combined with a new TTL or expiry time: pass only one")
+    return KEEP_TTL
 
 
 def check_duration(name: str, duration: Duration) -> int:

@@ -17,11 +17,12 @@ from zdynamo.protocol.client import (
     WrongType,
 )
 from zdynamo.protocol.cluster import DATA_TYPES
+from zdynamo.protocol.request_types import REQUEST_TYPES
 
 ACCEPTED: dict[str, set[type]] = {
     "plain": {Get, Put, Delete, Touch},
     "linearizable": {Get, Put, Delete, Touch, Mutate},
-    **{data_type: {Get, Delete, Modify} for data_type in DATA_TYPES},
+    **{data_type: {Get, Delete, Touch, Modify} for data_type in DATA_TYPES},
 }
 UPDATED_WITH = {
     "counter": "counter_add, zdynamo counter or HTTP PATCH",
@@ -37,8 +38,9 @@ def bucket_refusal(message: DataRequest, kind: BucketKind, buckets: Buckets) -> 
         return Refused(request, reason, retry=True)
     if type(message) not in ACCEPTED[kind] or (type(message) is Modify and message.kind != kind):
         reason = _kind_error(message, kind, buckets)
-    elif type(message) is Delete and message.context and kind in DATA_TYPES:
-        reason = f"bucket {name!r} is a {kind} bucket: delete without a context or condition"
+    elif kind in DATA_TYPES and isinstance(message, Delete | Touch) and message.context:
+        verb = REQUEST_TYPES[type(message)].name
+        reason = f"bucket {name!r} is a {kind} bucket: {verb} without a context or condition"
     else:
         return None
     is_old_client = isinstance(message, Put | Delete | Touch) and not message.issued_ms  # It cannot decode `WrongType`.

@@ -14,6 +14,7 @@ from zdynamo.protocol.client import (
     ANY_VERSION,
     COLLECTION_BYTES_MAX,
     CONTEXT_BYTES_MAX,
+    KEEP_TTL,
     NAME_BYTES_MAX,
     TTL_MS_MAX,
     ChangeBucket,
@@ -30,6 +31,7 @@ from zdynamo.protocol.client import (
     Touch,
     WriteRequest,
 )
+from zdynamo.protocol.levels import BOUNDS_LEVEL, TTL_LEVEL, level_required
 from zdynamo.protocol.linearizable import INTEGER_MAX, TIME_MS_MAX
 from zdynamo.protocol.request_types import KEYED_REQUESTS
 
@@ -41,6 +43,7 @@ LATE = "the request may have waited too long while this node was paused: send it
 WRITE_WAIT_MS_MAX = 1_000
 ATTEMPTS_MAX = 1_000_000  # Keeps the attempt number encodable after forwarding increments it.
 PAGE_KEYS_MAX = 1000
+GATED_OPERATIONS = {"expire": ("expire", TTL_LEVEL), "bounded_increment": ("an increment with bounds", BOUNDS_LEVEL)}
 
 
 class Admission(Service):
@@ -91,7 +94,7 @@ def _header_error(message: Any, placement: Placement, limits: NodeLimits) -> str
 def _put_error(message: Put, placement: Placement, limits: NodeLimits) -> str:
     if len(message.value) > limits.value_bytes_max:
         return f"the value has {len(message.value)} bytes: use at most {limits.value_bytes_max}"
-    if message.ttl_ms != -1 and (reason := _ttl_error(message.ttl_ms)):
+    if message.ttl_ms != -1 and (reason := _put_ttl_error(message.ttl_ms, placement)):
         return reason
     if message.condition == "absent" and message.context:
         return "the condition 'absent' does not accept a context: omit the context or use 'unchanged'"
@@ -109,7 +112,11 @@ def _mutate_error(message: Mutate, placement: Placement, limits: NodeLimits) -> 
         return f"expires_ms is {message.expires_ms}: use a Unix time in milliseconds"
     if message.expires_ms and message.ttl_ms != -1:
         return "both ttl_ms and expires_ms are set: use only one"
-    return _ttl_error(message.ttl_ms)
+    if (gate := GATED_OPERATIONS.get(message.operation)) and placement.level < gate[1]:
+        return level_required(*gate)
+    if (message.minimum is not None or message.maximum is not None) and message.operation != "bounded_increment":
+        return f"the operation {message.operation} accepts no minimum or maximum: use bounded_increment"
+    return _put_ttl_error(message.ttl_ms, placement) if message.operation == "put" else _ttl_error(message.ttl_ms)
 
 
 def _modify_error(message: Modify, placement: Placement, limits: NodeLimits) -> str:
@@ -133,6 +140,12 @@ def _page_error(message: ListKeys, placement: Placement, limits: NodeLimits) -> 
         if len(key) > limits.key_bytes_max:
             return f"{name} has {len(key)} bytes: use at most {limits.key_bytes_max}"
     return ""
+
+
+def _put_ttl_error(ttl_ms: int, placement: Placement) -> str:
+    if ttl_ms != KEEP_TTL:
+        return _ttl_error(ttl_ms)
+    return level_required("keep_ttl", TTL_LEVEL) if placement.level < TTL_LEVEL else ""
 
 
 def _ttl_error(ttl_ms: int) -> str:

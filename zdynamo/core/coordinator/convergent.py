@@ -1,9 +1,11 @@
-"""Updates and deletes in counter, set and map buckets. `records/convergent.py` defines their effect on a record.
+"""Updates, touches and deletes in counter, set and map buckets. `records/convergent.py` defines their effect.
 
 First attempts of set additions, and of increments of a counter that this node stores, change the local copy directly
 and are batched like puts. Other requests must observe the elements that they replace, or the TTL of an existing
 counter, so they first merge a read into the local copy. That read is sloppy, and needs no more nodes than the write,
 unless the request or the bucket requires owners.
+
+Only a change that has read drops expired elements, because the local copy may have missed a touch that renewed them.
 """
 
 from collections.abc import Callable, Collection
@@ -15,7 +17,7 @@ from zdynamo.core.buckets.types import type_of
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
 from zdynamo.core.coordinator.get import ReadResult, Reads, read_before
-from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX, NEARLY_FULL, STALE_READ, expiry_of
+from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX, NEARLY_FULL, NO_EXPIRY, STALE_READ, expiry_of
 from zdynamo.core.coordinator.put import WriteEntry, Writes
 from zdynamo.core.coordinator.quorum import Quorum, quorum_of
 from zdynamo.core.events import Effect, LogEvent, Now, fields_of_key
@@ -24,7 +26,7 @@ from zdynamo.core.records import convergent
 from zdynamo.core.records.convergent import Edit, Name
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.markers import retried_count
-from zdynamo.core.records.record import Record, merge
+from zdynamo.core.records.record import Record, extend_ttl, merge
 from zdynamo.core.replica.replica import StoredRecord
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
@@ -37,29 +39,32 @@ from zdynamo.protocol.client import (
     Modify,
     Overloaded,
     Refused,
+    Touch,
 )
-from zdynamo.protocol.cluster import Dot
-from zdynamo.protocol.levels import LIFETIMES_LEVEL
+from zdynamo.protocol.cluster import Bucket, Dot
+from zdynamo.protocol.levels import LIFETIMES_LEVEL, TTL_LEVEL, level_required
 from zdynamo.protocol.peer import DataAnswer
 from zdynamo.protocol.traces import is_sampled
 
 ACTORS_WARN = 100  # Each actor adds a clock entry and, in a counter, a slot. Every update rewrites them all.
 SPREAD_MS = 600_000  # While all members are reachable, every stored attempt reaches all owners within this time.
 RETRIED_MAX = 32_768  # A key that remembers more retried IDs refuses retries, because forgetting one is not safe.
+EXPIRED_MAX = 64  # With this many expired members in the local copy of a set, an addition reads first and drops them.
 TOO_MANY_RETRIES = "the key remembers too many retried updates: repeat the update, and bring back any node that is down"
 OVERFLOW = "the increment would overflow the counter, which is a signed 64-bit integer: use a smaller amount"
 ENTRY_NAMES = {"counter": "increment IDs", "set": "members", "map": "fields"}
 
 
 class Change(Struct):
-    """An update or delete in progress."""
+    """An update, touch or delete in progress."""
 
-    message: Modify | Delete
+    message: Modify | Delete | Touch
     entry: WriteEntry
     edit: Callable[[Record, Edit], Record]
     names: Collection[Name] = ()  # Of the entries that the change writes.
     expires_ms: int = 0
     birth: int = 0  # Of the dots that the change generates.
+    has_read: bool = False
 
 
 class ConvergentWrites(Service):
@@ -78,7 +83,7 @@ class ConvergentWrites(Service):
     def begin(
         self,
         origin: Origin,
-        message: Modify | Delete,
+        message: Modify | Delete | Touch,
         key: bytes,
         partition: int,
         due_ms: int,
@@ -95,9 +100,11 @@ class ConvergentWrites(Service):
         if isinstance(message, Delete):
             self._counters["deletes"] += 1
             return self._read_first(Change(message, entry, convergent.clear), message.r or bucket.r, placement, now)
-        self._counters["modifies"] += 1
+        self._counters["modifies" if isinstance(message, Modify) else "touches"] += 1
         if self._store.disk_space != "enough":
             return entry.reject(Refused(message.request, NEARLY_FULL, retry=True))
+        if isinstance(message, Touch):
+            return self._touch(message, entry, bucket, placement, now)
         try:
             change, is_blind = _change_of(message, entry)
         except Malformed as error:
@@ -108,18 +115,41 @@ class ConvergentWrites(Service):
         if entry.is_retry or not is_blind:
             return self._read_first(change, bucket.r, placement, now)
         local = self._replica.load(key)
-        if message.kind == "counter" and not convergent.exists(local.record, self._clock.wall_ms):
+        if self._benefits_from_read(message, local.record):
             return self._read_first(change, bucket.r, placement, now, is_optional=True)
         is_traced = message.trace and is_sampled(message.trace)
         entry.is_batchable = len(message.value) <= BATCHED_VALUE_BYTES_MAX and not is_traced
         return self._write(change, local, None, placement, now)
 
+    def _benefits_from_read(self, message: Modify, local: Record) -> bool:
+        """Return True for a counter that may exist only elsewhere, and for a set that has members to drop."""
+        if message.kind == "counter":
+            return not convergent.exists(local, self._clock.wall_ms)
+        safe_wall_ms = self._clock.safe_wall_ms
+        return sum([0 < sibling.expires_ms <= safe_wall_ms for sibling in local.siblings]) >= EXPIRED_MAX
+
+    def _touch(self, message: Touch, entry: WriteEntry, bucket: Bucket, placement: Placement, now: Now) -> list[Effect]:
+        if placement.level < TTL_LEVEL:
+            return entry.reject(Refused(message.request, level_required(f"touching a {bucket.conflict}", TTL_LEVEL)))
+        if message.ttl_ms < 0 and not bucket.expiry_ms:
+            return entry.reject(Refused(message.request, NO_EXPIRY))
+        change = Change(message, entry, partial(self._renew, entry), expires_ms=expiry_of(message, bucket, self._clock))
+        return self._read_first(change, message.r or bucket.r, placement, now)
+
+    def _renew(self, entry: WriteEntry, record: Record, edit: Edit) -> Record:
+        """Extend the TTL of all elements, except those that may have expired on any node."""
+        alive_at_ms = edit.wall_ms + self._clock.skew_ms
+        if entry.bucket_type.data_type == "counter":
+            return convergent.renew_counter(record, edit, alive_at_ms)
+        return extend_ttl(record, entry.bucket_type.candidates(record), edit.expires_ms, alive_at_ms)
+
     def _read_first(
         self, change: Change, r: int, placement: Placement, now: Now, *, is_optional: bool = False
     ) -> list[Effect]:
-        """Read, and then write. If `is_optional`, the change is correct without the read, which needs no owners."""
-        write = change.entry
-        is_strict = not is_optional and (write.quorum.primary or self._buckets.of(change.message.bucket).pr)
+        """Read, and then write. If `is_optional`, the read needs no more owners than the write."""
+        write, change.has_read = change.entry, True
+        is_strict = bool(write.quorum.primary or self._buckets.of(change.message.bucket).pr)
+        is_strict &= not is_optional or write.quorum.primary >= r
         read = read_before(write, Quorum(r, r if is_strict else 0), partial(self._on_read, change))
         read.needed_min = 0 if is_strict else min(r, write.quorum.needed)
         return self._reads.begin(read, placement, now)
@@ -128,7 +158,9 @@ class ConvergentWrites(Service):
         entry = change.entry
         if self._partitions[entry.partition].is_stale_round(read.reaping_round):
             return entry.reject(Refused(entry.request, STALE_READ, retry=True))
-        if isinstance(change.message, Delete) and not read.record.siblings and not entry.is_retry:
+        alive_at_ms = self._clock.wall_ms + self._clock.skew_ms
+        is_too_late = isinstance(change.message, Touch) and not convergent.exists(read.record, alive_at_ms)
+        if is_too_late or (isinstance(change.message, Delete) and not read.record.siblings and not entry.is_retry):
             return answer(entry.origin, Done(entry.request, b"", changed=False))
         return self._write(change, self._replica.load(entry.key), read, placement, now)
 
@@ -162,7 +194,7 @@ class ConvergentWrites(Service):
             return Refused(entry.request, TOO_MANY_RETRIES)
         if isinstance(message, Delete):
             entry.changed = is_applied or not entry.bucket_type.is_dead(before, clock.wall_ms)
-        else:
+        elif isinstance(message, Modify):
             total = convergent.total_of(record, clock.wall_ms) if message.kind == "counter" else 0
             if total != convergent.clamp(total) and abs(total) > abs(convergent.total_of(before, clock.wall_ms)):
                 return Refused(entry.request, OVERFLOW)
@@ -181,7 +213,7 @@ class ConvergentWrites(Service):
             partial(self._mint, change),
             clock.next(max([sibling.time for sibling in record.siblings], default=0)),
             clock.wall_ms,
-            safe_wall_ms,
+            safe_wall_ms if change.has_read else 0,
             change.expires_ms,
             change.entry.is_retry,
             spread_ms=safe_wall_ms - SPREAD_MS if has_spread else 0,

@@ -1,9 +1,11 @@
 """Translation of a client's put, delete or touch (TTL extension) into a quorum write.
 
-A touch, a conditional put and a delete without a context first read from R replicas.
+A touch, a delete without a context, and a put that has a condition or keeps the TTL first read from R replicas.
 """
 
 from functools import partial
+
+from msgspec.structs import replace
 
 from zdynamo.core.buckets.types import BucketType, type_of
 from zdynamo.core.context import NodeContext, Service
@@ -16,11 +18,13 @@ from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import context_after, decode_context, encode_context
 from zdynamo.core.records.hybrid_clock import HybridClock
+from zdynamo.core.records.lifetimes import end_of
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, VersionVector, covers
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import (
     DISK_FULL,
+    KEEP_TTL,
     ConditionFailed,
     Delete,
     Done,
@@ -95,8 +99,8 @@ class PlainWrites(Service):
         gone = (request,) if entry.is_retry else ()  # An earlier attempt may have left an undiscovered twin.
         expires_ms = expiry_of(message, bucket, self._clock)
         entry.draft = Sibling(NO_DOT, 0, expires_ms, False, message.content_type, message.value, request, gone)
-        if message.condition:
-            continuation = partial(self._put_if, entry, message.condition, seen or NOTHING_SEEN)
+        if message.condition or message.ttl_ms == KEEP_TTL:
+            continuation = partial(self._put_if, entry, message, seen or NOTHING_SEEN)
             return self._read_first(entry, max(bucket.r, bucket.pr), continuation, placement, now)
         if not entry.is_retry:
             is_traced = message.trace and is_sampled(message.trace)
@@ -112,14 +116,24 @@ class PlainWrites(Service):
         return writes.begin(entry, seen, placement, now)
 
     def _put_if(
-        self, entry: WriteEntry, condition: str, seen: VersionVector, read: ReadResult, placement: Placement, now: Now
+        self, entry: WriteEntry, message: Put, seen: VersionVector, read: ReadResult, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Overwrite the merge of the read result and the current local copy, if it satisfies the condition."""
+        """Overwrite the merge of the read result and the current local copy, if it satisfies the condition.
+
+        A put that keeps the TTL and has a context requires a value, so that it cannot revive one that has just expired.
+        """
         record = records.merge(read.record, self._replica.load(entry.key).record)
         if attempt := records.written_by(record, entry.request):
             entry.context = context_after(record, attempt, seen, entry.request)
             return self._write_back(entry, record, read.reaping_round, placement, now)
-        if is_satisfied(condition, record, seen, entry.draft, self._clock.wall_ms, entry.bucket_type):
+        wall_ms, is_gone = self._clock.wall_ms, False
+        if message.ttl_ms == KEEP_TTL:
+            expiries = [value.expires_ms for value in entry.bucket_type.visible(record, wall_ms)]
+            entry.draft = replace(entry.draft, expires_ms=max(expiries, key=end_of, default=entry.draft.expires_ms))
+            is_gone = bool(message.context) and not expiries
+            if message.context and expiries and not message.condition:
+                return self._write(entry, seen, placement, now)
+        if not is_gone and is_satisfied(message.condition, record, seen, entry.draft, wall_ms, entry.bucket_type):
             entry.draft = records.carrying(entry.draft, record.siblings)
             return self._write(entry, records.join(seen, record.clock), placement, now)
         self._counters["conditions.failed"] += 1
@@ -252,13 +266,13 @@ def is_satisfied(
     """Return True if a put's condition holds for the record merged from R replicas.
 
     *absent* requires that no value is visible. *unchanged* requires that `seen` covers every sibling, and fails if the
-    record that the writer saw has been purged. Both fail for a delayed attempt whose client has written again since.
+    record that the writer saw has been purged. A delayed attempt fails if its client has written again since.
     The check is optimistic: two concurrent puts may both pass.
     """
     if any(records.is_later(old, draft) for old in record.siblings):
         return False
-    if condition == "absent":
-        return bucket_type.is_dead(record, wall_ms)
+    if condition != "unchanged":
+        return not condition or bucket_type.is_dead(record, wall_ms)
     if record == EMPTY:
         return seen == NOTHING_SEEN
     return all(covers(seen, old.dot) for old in record.siblings)

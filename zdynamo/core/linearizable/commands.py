@@ -13,6 +13,7 @@ from struct import Struct as Layout
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.core.pending import Origin
 from zdynamo.core.records.hybrid_clock import HybridClock
@@ -68,7 +69,8 @@ class Command(Struct):
     key: bytes
     partition: int
     deadline_at_ms: int
-    mutate: Mutate | None = None  # None for a read or a rewrite. The TTL is resolved and therefore never -1.
+    mutate: Mutate | None = None  # None for a read or a rewrite. The TTL is resolved and never negative.
+    keeps_ttl: bool = False  # The TTL of the put applies only if the key has no value.
     expects_done: bool = False  # The client sent a `Put`, `Delete` or `Touch`.
     is_rewrite: bool = False
     may_be_applied: bool = False  # The command has entered an `Accept`, on this node or on another.
@@ -122,9 +124,11 @@ class Executor:
         status, result = Status.CONDITION_FAILED, 0
         if mutate.version in (ANY_VERSION, register.version) and mutate.revision in (ANY_VERSION, register.revision):
             before = register.version, register.expires_ms
+            if command.keeps_ttl and register.version:
+                mutate = replace(mutate, ttl_ms=0, expires_ms=register.expires_ms)
             status, result = _apply(mutate, register, clock, draw, self._value_bytes_max)
             if self.has_revisions and register.version and (register.version, register.expires_ms) != before:
-                register.revision = draw() if mutate.operation == "touch" else register.version
+                register.revision = draw() if register.version == before[0] else register.version
         insort(receipts, prefix + _RESULT.pack(status, register.version, result))
         command.may_be_applied = True
         return _response(command, key, status, register.version, result)
@@ -163,13 +167,14 @@ def _apply(
         if register.expires_ms and not 0 < expires_ms < register.expires_ms:
             register.expires_ms = expires_ms
         return Status.APPLIED, exists
+    if mutate.operation == "expire":
+        register.expires_ms = expires_ms if exists else 0
+        return Status.APPLIED, exists
     if mutate.operation == "put":
         register.content_type, register.value, result = mutate.content_type, mutate.value, 1
     else:
         status, result = (
-            _increment(mutate, register)
-            if mutate.operation == "increment"
-            else _append(mutate, register, value_bytes_max)
+            _append(mutate, register, value_bytes_max) if mutate.operation == "append" else _increment(mutate, register)
         )
         if status != Status.APPLIED:
             return status, result
@@ -196,7 +201,9 @@ def _increment(mutate: Mutate, register: Register) -> tuple[Status, int]:
         return Status.NOT_AN_INTEGER, 0
     if not -INTEGER_MAX - 1 <= stored <= INTEGER_MAX:
         return Status.NOT_AN_INTEGER, 0
-    number = stored + mutate.by
+    number, minimum, maximum = stored + mutate.by, mutate.minimum, mutate.maximum
+    if (minimum is not None and number < minimum) or (maximum is not None and number > maximum):
+        return Status.CONDITION_FAILED, 0
     if not -INTEGER_MAX - 1 <= number <= INTEGER_MAX:
         return Status.OVERFLOW, 0
     if is_msgpack:

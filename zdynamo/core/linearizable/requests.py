@@ -20,6 +20,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.client import (
     ANY_VERSION,
+    KEEP_TTL,
     DataRequest,
     Delete,
     Get,
@@ -107,11 +108,12 @@ class LinearizableRequests(Service):
         assert isinstance(message, WRITES), "the dispatcher refuses other requests"
         ttl_ms = getattr(message, "ttl_ms", 0)
         mutate = _as_mutate(message, self._buckets.of(message.bucket).expiry_ms if ttl_ms < 0 else ttl_ms)
-        if self._store.disk_space != "enough" and mutate.operation not in ("delete", "touch"):
+        if self._store.disk_space != "enough" and mutate.operation not in ("delete", "touch", "expire"):
             refusal = Refused(message.request, NEARLY_FULL, retry=True)
             return answer(command.origin, OutcomeUnknown(message.request, 1, 0) if command.may_be_applied else refusal)
         self._counters["linearizable.writes"] += 1
         command.mutate, command.expects_done = mutate, type(message) is not Mutate
+        command.keeps_ttl = ttl_ms == KEEP_TTL
         return self._proposer.submit(command, placement, now)
 
     def _error(self, message: DataRequest, key: bytes) -> str:

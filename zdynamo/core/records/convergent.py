@@ -9,9 +9,10 @@ observed-remove set. Replication, repair and reaping therefore need no knowledge
 - A *floor* is a tombstone with the deleted part of a slot, as `[slot ID, counter of the slot's dot, total]`. It applies
   if the slot was incremented concurrently with the delete.
 - A *marker* is a tombstone that remembers the requests whose siblings were dropped (`markers.py`).
-- A counter with a TTL has a tombstone with its *lifetimes*, which settle the expiry (`lifetimes.py`).
+- A counter with a TTL has a tombstone with its *lifetimes*, which settle the expiry, and a touch adds a *renewal*
+  (`lifetimes.py`).
 
-Every change adds at least one sibling, so no merge results in a record without siblings.
+Every change that drops a sibling also adds one, so no merge results in a record without siblings.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -24,7 +25,7 @@ from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, encode
 
 from zdynamo.core.records.hybrid_clock import wall_ms_of
-from zdynamo.core.records.lifetimes import LIFETIMES, as_read, encode_lifetimes, end_of
+from zdynamo.core.records.lifetimes import LIFETIMES, RENEWAL, as_read, as_renewed, encode_lifetimes, end_of, renewals
 from zdynamo.core.records.markers import MARKER, REQUEST_BYTES, is_sealed, marker_contents
 from zdynamo.core.records.record import Record, Sibling, VersionVector, current, has_ended, is_later, join
 from zdynamo.errors import Malformed
@@ -34,7 +35,8 @@ from zdynamo.protocol.linearizable import INTEGER_MAX
 
 ENTRY, SLOT, FLOOR = "entry", "slot", "floor"  # The content types of the siblings.
 # These keep a sibling visible when a later marker remembers the marker of the same request.
-SLOT_SUFFIX, LIFETIMES_SUFFIX = b"s", b"l"
+SLOT_SUFFIX, LIFETIMES_SUFFIX, RENEWAL_SUFFIX = b"s", b"l", b"r"
+TIMES = (LIFETIMES, RENEWAL)  # The tombstones that determine the expiry of a counter.
 NIL = Raw(encode(None))  # The value of a set's member.
 NAME_TYPES = (int, str, bytes)  # In the order in which a set is sorted.
 
@@ -167,7 +169,7 @@ def increment(record: Record, edit: Edit, amount: int) -> Record:
     dot = edit.mint()
     own = {sibling.dot for sibling in live if sibling.dot[:2] == dot[:2]}
     dropped, slot, total = [], dot, amount
-    for sibling, id, before in _parse([each for each in record.siblings if each.dot in own], SLOT):
+    for sibling, id, before in _parse([each for each in as_renewed(record).siblings if each.dot in own], SLOT):
         if end_of(sibling.expires_ms) >= end_of(expires_ms):  # An extended slot would outlive its floors.
             dropped, slot, total = [sibling], id, before + amount
     if total != clamp(total):
@@ -180,18 +182,29 @@ def increment(record: Record, edit: Edit, amount: int) -> Record:
     return _apply(record, edit, dropped, [added], needs_marker=False)
 
 
+def renew_counter(record: Record, edit: Edit, start_ms: int) -> Record:
+    """Extend a counter that is alive at `start_ms` until the edit's expiry, together with concurrent increments."""
+    end_ms = end_of(edit.expires_ms)
+    if all(end_of(sibling.expires_ms) >= end_ms for sibling in _live(record, start_ms)):
+        return record
+    expires_ms = edit.expires_ms
+    for earlier in reversed(renewals(record)):  # The new renewal replaces them, so it must span those that it meets.
+        if end_of(earlier.expires_ms) >= start_ms:
+            start_ms, expires_ms = min(start_ms, earlier.start_ms), max(expires_ms, earlier.expires_ms, key=end_of)
+    added = Sibling(edit.mint(), edit.time, expires_ms, True, RENEWAL, encode(start_ms), edit.request + RENEWAL_SUFFIX)
+    dropped = [each for each in record.siblings if each.content_type == RENEWAL and end_of(each.expires_ms) >= start_ms]
+    return _apply(record, edit, dropped, [added], needs_marker=False)
+
+
 def clear(record: Record, edit: Edit) -> Record:
     """Remove every element, except the entries that the same client has written in a later request."""
     dropped = [
         sibling
         for sibling in record.siblings
-        if (not sibling.tombstone or sibling.content_type == LIFETIMES)
+        if (not sibling.tombstone or sibling.content_type in TIMES)
         and not (sibling.content_type == ENTRY and _is_later(sibling, edit))
     ]
-    floors = [
-        Sibling(edit.mint(), edit.time, max(0, each.expires_ms), True, FLOOR, encode((slot, each.dot[2], total)), b"")
-        for each, slot, total in _parse(dropped, SLOT)
-    ]
+    floors = [_new_floor(edit, *fields) for fields in _parse(dropped, SLOT)]
     slots = {slot for _, slot, _ in _parse(dropped, SLOT)}
     newest = _floors(record)
     for sibling, slot, counter, _ in _parse(record.siblings, FLOOR):
@@ -211,7 +224,7 @@ def _ensure_counter(record: Record, edit: Edit, live: list[Sibling]) -> tuple[Re
         return record, -edit.wall_ms
     value = encode_lifetimes(record, edit.wall_ms, edit.expires_ms)
     added = Sibling(edit.mint(), edit.time, 0, True, LIFETIMES, value, edit.request + LIFETIMES_SUFFIX)
-    dropped = [sibling for sibling in record.siblings if sibling.content_type == LIFETIMES]
+    dropped = [sibling for sibling in record.siblings if sibling.content_type in TIMES]
     return _apply(record, edit, dropped, [added], needs_marker=False), edit.expires_ms
 
 
@@ -256,6 +269,11 @@ def _new_entry(edit: Edit, name: Name, value: Raw) -> Sibling:
 def name_hash(name: Name) -> bytes:
     """Return the bytes that follow the request ID in each entry of a member or field."""
     return xxhash.xxh3_64_digest(encode(name))
+
+
+def _new_floor(edit: Edit, deleted: Sibling, slot: Dot, total: int) -> Sibling:
+    expires_ms = 0 if edit.has_lifetimes else max(0, deleted.expires_ms)  # A touch may renew the slot on another node.
+    return Sibling(edit.mint(), edit.time, expires_ms, True, FLOOR, encode((slot, deleted.dot[2], total)), b"")
 
 
 def _entry_id(edit: Edit, name: Name) -> bytes:

@@ -8,8 +8,13 @@ of the lifetime that its coordinator knew. From `LIFETIMES_LEVEL` on, a record a
 - Without a TTL, `expires_ms` is the negated start. Zero, which lower levels write, means that the start is unknown.
 
 A lifetime that starts within an earlier one is *void*, and readers give its elements the expiry of the earlier one.
+
+A touch writes a *renewal*: a tombstone whose value is a start time. Readers give the renewal's own expiry to every
+element that would expire between that start and that expiry. Extending the elements themselves would not suffice,
+because a concurrent increment replaces its slot with one that has the old expiry.
 """
 
+from contextlib import suppress
 from math import inf
 
 import msgspec
@@ -19,13 +24,13 @@ from msgspec.msgpack import Decoder, encode
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import Record, Sibling
 
-LIFETIMES = "lifetimes"  # The content type of the tombstone.
+LIFETIMES, RENEWAL = "lifetimes", "renewal"  # The content types of the tombstones.
 LIFETIMES_MAX = 8  # Beyond this, the oldest ones are listed as one.
 
-_DECODER = Decoder(list[tuple[int, int]])
+_DECODER, _START = Decoder(list[tuple[int, int]]), Decoder(int)
 
 
-class Lifetime(Struct, frozen=True):
+class Lifetime(Struct, frozen=True, order=True):
     start_ms: int
     expires_ms: int  # As the elements store it.
 
@@ -47,6 +52,31 @@ def encode_lifetimes(record: Record, start_ms: int, expires_ms: int) -> bytes:
 
 def as_read(record: Record) -> Record:
     """Return a counter with the expiry that applies to each element. The result must not be stored."""
+    return as_renewed(_without_void(record))
+
+
+def as_renewed(record: Record) -> Record:
+    """Return a counter with its renewals applied."""
+    for renewal in renewals(record):
+        expires_ms = renewal.expires_ms or -renewal.start_ms
+        siblings = [
+            msgspec.structs.replace(each, expires_ms=expires_ms) if renewal.includes(each.expires_ms) else each
+            for each in record.siblings
+        ]
+        record = Record(record.clock, tuple(siblings))
+    return record
+
+
+def renewals(record: Record) -> list[Lifetime]:
+    """Return the renewals of a counter in the order of their start. Skip invalid siblings."""
+    found = []
+    for sibling in [each for each in record.siblings if each.content_type == RENEWAL]:
+        with suppress(msgspec.DecodeError):
+            found.append(Lifetime(_START.decode(sibling.value), sibling.expires_ms))
+    return sorted(found)
+
+
+def _without_void(record: Record) -> Record:
     if not (listed := _listed(record)):
         return record
     starts = {expires_ms: start_ms for start_ms, expires_ms in sorted(listed, reverse=True)}

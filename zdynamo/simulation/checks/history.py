@@ -29,6 +29,7 @@ class Operation(Struct, kw_only=True):
     context_values: tuple[bytes, ...] | None = None  # The values that its context supersedes. None without a context.
     context_ms: int = -1  # When the observation that produced the context began. If -1, `begin_ms` applies.
     ttl_ms: int = 0  # The TTL of a put or touch. If zero, the value never expires.
+    ttl_from: "Operation | None" = None  # The put whose expiry this one keeps. Without a context, it may miss that put.
     strict: bool = False  # Read and write quorums intersect: pr=R and pw=W, with R + W > N.
     begin_ms: int
     deadline_ms: int  # Relative to `begin_ms`.

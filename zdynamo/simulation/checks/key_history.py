@@ -77,9 +77,10 @@ class KeyHistory:
         """Return True if the put is expired throughout a read, even with a fast writer clock and slow reader clock."""
         if not put.ttl_ms:
             return False
+        has_own_ttl = put.ttl_from is None or put.context_values is None
         expires_ms = max(
             each.at_work_until_ms + self._ahead_ms(each.at_work_until_ms) + each.ttl_ms
-            for each in (put, *self._touches)
+            for each in (put.ttl_from or put, *[put] * has_own_ttl, *self._touches)
         )
         return expires_ms < begin_ms - self._behind_ms(end_ms) - self._skew_ms
 
@@ -103,7 +104,7 @@ class KeyHistory:
 
     def _expires_ms(self, put: Operation) -> int:
         """Return a put's earliest possible expiry. TTL extensions count only if the key has no other put or delete."""
-        deciding = [put]
+        deciding = [put.ttl_from or put]
         if len(self.puts) == 1 and not self.deletes:
             deciding += [each for each in self._touches if each.outcome == "ok" and each.strict]
         return max(each.begin_ms - self._behind_ms(each.at_work_until_ms) + each.ttl_ms for each in deciding)

@@ -259,7 +259,7 @@ class _Search:
         operation = self._ranked[rank]
         if self._unknown.is_overdue(state, operation):
             state = state.cleared()
-        return step(state, operation)
+        return step(self._unknown.shortened(state), operation)
 
     def _after(self, node: _Node, rank: int, state: State, used: int) -> _Node:
         pending = list(node.pending)
@@ -301,8 +301,9 @@ def describe(operation: Operation) -> str:
         values = ((name, getattr(operation, name)) for name in names)
         return [f"{name}={_shorten(repr(value))}" for name, value in values if value is not None]
 
-    arguments = ", ".join(shown("value", "if_version", "expires_after", "expires_by", "unchanged_since"))
-    arguments += ", keeps_expiry" * operation.keeps_expiry
+    times = "expires_after", "expires_by", "unchanged_since"
+    arguments = ", ".join(shown("value", "if_version", "minimum", "maximum", *times))
+    arguments += ", keeps_expiry" * operation.keeps_expiry + ", replaces_expiry" * operation.replaces_expiry
     is_absent = operation.action == "get" and operation.outcome == "ok" and operation.result is None
     answer = " ".join(["absent" if is_absent else operation.outcome, *shown("result", "version", "expires_at")])
     client = f" client {operation.client!r}" if operation.client else ""

@@ -35,6 +35,9 @@ class Operation(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=T
     keeps_expiry: bool = False  # the put leaves the expiry of an existing value as it is, like SET KEEPTTL in Redis
     expires_at: float | None = None  # the expiry time that a get reported, if any
     unchanged_since: float | None = None  # the put requires that no value was written after this time, like WATCH
+    replaces_expiry: bool = False  # the touch may also shorten the TTL, like EXPIRE
+    minimum: int | None = None  # the condition of an increment fails if the result would be outside these bounds
+    maximum: int | None = None
 
     def __post_init__(self) -> None:
         """Reject an operation that the model cannot interpret."""
@@ -47,6 +50,9 @@ class Operation(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=T
             raise ValueError(f"the action {self.action} does not accept `if_version`")
         if self.outcome == "ok" and self.action in {"increment", "append"} and not isinstance(self.result, int):
             raise ValueError(f"a successful {self.action} requires an integer `result`, not {self.result!r}")
+
+    def is_within_bounds(self, result: int) -> bool:
+        return (self.minimum is None or result >= self.minimum) and (self.maximum is None or result <= self.maximum)
 
     @property
     def creates_version(self) -> bool:
@@ -98,8 +104,10 @@ def execute(state: State, write: Operation) -> State | None:
         return state.cleared()
     after = inf if write.expires_after is None else write.expires_after
     by = inf if write.expires_by is None else write.expires_by
-    if action == "touch":  # A touch can only postpone the expiry.
-        return State(old, state.version, state.highest, max(after, state.expires_after), max(by, state.expires_by))
+    if action == "touch":
+        if not write.replaces_expiry:
+            after, by = max(after, state.expires_after), max(by, state.expires_by)
+        return State(old, state.version, state.highest, after, by)
     if write.keeps_expiry and old is not None:
         after, by = state.expires_after, state.expires_by
     if action == "put" or old is None:
@@ -114,7 +122,7 @@ def step(state: State, operation: Operation) -> State | None:
     found = state.with_version(operation.version_found)
     if found is None:
         return None
-    if operation.outcome == "condition_failed":
+    if operation.outcome == "condition_failed" and operation.action != "increment":
         return None if found.version == operation.if_version else found
     if operation.action == "get":
         expires_at = inf if operation.expires_at is None else max(operation.expires_at, operation.returned)
@@ -122,6 +130,9 @@ def step(state: State, operation: Operation) -> State | None:
     written = execute(found, operation)
     if operation.outcome == "wrong_type":
         return found if written is None else None
+    if operation.outcome == "condition_failed":
+        is_refused = written and isinstance(written.value, int) and not operation.is_within_bounds(written.value)
+        return found if is_refused else None
     if written is None or not _has_result(operation, found.value, written.value):
         return None
     return written.with_version(operation.version)
@@ -129,7 +140,7 @@ def step(state: State, operation: Operation) -> State | None:
 
 def _has_result(write: Operation, old: Value | None, new: Value | None) -> bool:
     if write.action == "increment":
-        return write.result == new
+        return write.result == new and isinstance(new, int) and write.is_within_bounds(new)
     if write.action == "append":
         return write.result == len(str(new))
     return write.action == "put" or write.result is None or write.result == (old is not None)

@@ -16,7 +16,7 @@ from zdynamo.core.records.record import CLIENT_BYTES, VersionVector, covers
 from zdynamo.protocol.cluster import DataType, Dot
 from zdynamo.protocol.levels import LIFETIMES_LEVEL, NEWEST_LEVEL
 from zdynamo.simulation.checks.client_invariants import Violation
-from zdynamo.simulation.checks.history import Key, OperationOutcome
+from zdynamo.simulation.checks.history import LATE_MS, Key, OperationOutcome
 
 BASE = 4
 INCREMENTS_MAX = 30  # Per counter, so that every total fits in 64 bits.
@@ -46,12 +46,12 @@ class Update(Struct, kw_only=True, eq=False):
     request: bytes = b""
     outcome: OperationOutcome = ""
     attempts: list[Attempt] = []
-    found_nothing: bool = False  # A delete of an absent key, which may be acknowledged without an attempt.
+    found_nothing: bool = False  # A delete or touch of an absent key, which may be acknowledged without an attempt.
 
     def __str__(self) -> str:
         parts = [f"write {name}" if value is None else f"write {name}={value}" for name, value in self.written.items()]
         parts += [f"remove {name}" for name in self.removed] + ["delete"] * self.is_delete
-        return f"[{', '.join(parts)}] by {self.client} at {self.begin_ms} ms"
+        return f"[{', '.join(parts) or 'touch'}] by {self.client} at {self.begin_ms} ms"
 
     def removes(self, name: str) -> bool:
         return self.is_delete or name in self.removed
@@ -93,6 +93,7 @@ class TypedHistory(Struct, kw_only=True):
     place: Key
     kind: DataType
     updates: list[Update] = []
+    touches: list[Update] = []  # They write and remove nothing.
     readings: list[Reading] = []
 
 
@@ -110,6 +111,7 @@ class TypeChecker:
         self.kept: set[Update] = set()  # The writes that some reading had to show.
         self.removed: set[Update] = set()  # The writes that some reading had to omit because of a later update.
         self.expired: set[Update] = set()
+        self.renewed: set[Update] = set()  # The writes that some reading had to show only because of a touch.
         self._history = history
         self._clock_error_ms = clock_error_ms
         self._skew_ms = skew_ms
@@ -144,6 +146,8 @@ class TypeChecker:
         for write in required:
             if write not in excused:
                 self.kept.add(write)
+                if self._first_expiry_ms(write, reading) < reading.begin_ms:
+                    self.renewed.add(write)
                 if not any(self._may_stand_for(source, write, reading) for source in sources):
                     yield self._violation("no-lost-update", f"{reading} lacks {name} of the acknowledged {write}")
 
@@ -178,13 +182,28 @@ class TypeChecker:
             write
             for write in writes
             if any(removal.may_have_observed(write) for removal in removals)
-            or any(
-                each.ttl_ms and each.begin_ms + each.ttl_ms <= by_ms for each in self._expiry_sources(write, reading)
-            )
+            or self._earliest_expiry_ms(write, reading) <= by_ms
         }
         while replaced := {old for old in writes if old not in ended and any(_may_replace(new, old) for new in ended)}:
             ended |= replaced
         return ended
+
+    def _first_expiry_ms(self, write: Update, reading: Reading) -> float:
+        """Return the earliest time at which a write may expire unless it is touched."""
+        sources = self._expiry_sources(write, reading)
+        return min((each.begin_ms + each.ttl_ms for each in sources if each.ttl_ms), default=inf)
+
+    def _earliest_expiry_ms(self, write: Update, reading: Reading) -> float:
+        """Return the earliest expiry of a write. A touch renews a counter even with its concurrent increments."""
+        expires_ms = self._first_expiry_ms(write, reading)
+        margin_ms = self._tolerance_ms(reading.end_ms) + self._disorder_ms(reading.end_ms)
+        for touch in self._history.touches:
+            is_strict = all(each.strict and each.vouched for each in (touch, *self._updates))
+            is_earlier = self._history.kind == "counter" or (write.outcome == "ok" and write.end_ms < touch.begin_ms)
+            is_in_time = touch.end_ms + margin_ms < expires_ms and not touch.found_nothing
+            if is_strict and is_earlier and is_in_time and reading.must_reflect(touch):
+                expires_ms = max(expires_ms, touch.begin_ms + touch.ttl_ms)
+        return expires_ms
 
     def _certain_end(self, name: str, write: Update, reading: Reading) -> str:
         """Return the reason why the reading must not show this write of an element, or an empty string."""
@@ -198,6 +217,7 @@ class TypeChecker:
                     return f"was acknowledged before the strict {update}"
         sources = self._expiry_sources(write, reading)
         expires_ms = max(_last_ms(each) + each.ttl_ms if each.ttl_ms else inf for each in sources)
+        expires_ms = max([expires_ms, *(touch.end_ms + LATE_MS + touch.ttl_ms for touch in self._history.touches)])
         return _EXPIRED if expires_ms + self._tolerance_ms(reading.end_ms) < reading.begin_ms else ""
 
     def _must_observe(self, name: str, update: Update, write: Update) -> bool:

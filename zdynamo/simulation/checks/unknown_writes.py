@@ -4,9 +4,11 @@ An unknown write may take effect at any time after its call, or never. Trying ev
 exponential, so the search applies these writes only immediately before an answered operation that depends on them.
 Each such sequence is reduced to at most one removal, then at most one put, then increments or appends.
 
-Four approximations keep the sequences short. Each accepts more histories, so none can report a false violation:
+These approximations keep the sequences short. Each accepts more histories, so none can report a false violation:
 
-- After an unknown touch, no value of the key is required to expire.
+- After an unknown touch, no value of the key is required to expire. If it replaces the expiry, every value may
+  expire from that expiry on.
+- An unknown increment has no bounds.
 - After an unknown put that keeps the expiry, the value may expire at any time.
 - A condition on a version that no answer reports is assumed to hold if that version can still occur.
 - Versions are compared only by order, so any number of unknown writes fit between two versions.
@@ -47,6 +49,8 @@ class UnknownWrites:
         self._created = {each.version for each in answered if each.creates_version and each.version}
         self._reported = {0, *(each.version for each in answered), *(each.version_found for each in answered)}
         self._first_touch = min((each.called for each in unknown if each.action == "touch"), default=inf)
+        shortened = (each.expires_after for each in unknown if each.replaces_expiry and each.expires_after is not None)
+        self._first_expiry = min(shortened, default=inf)
         texts = "\0".join({each.result for each in gets if isinstance(each.result, str)}) if unknown else ""
         groups: dict[Operation, _Group] = {}
         for index, write in enumerate(sorted(unknown, key=lambda each: each.called)):
@@ -69,6 +73,11 @@ class UnknownWrites:
         """Return whether the value must have expired before the operation was called."""
         return state.expires_by < operation.called and state.expires_by < self._first_touch
 
+    def shortened(self, state: State) -> State:
+        """Return the state with the earliest expiry that an unknown touch may have given it."""
+        is_affected = state.value is not None and self._first_expiry < state.expires_after
+        return state._replace(expires_after=self._first_expiry) if is_affected else state
+
     def branches(self, state: State, used: int, goal: Operation, now: float) -> Iterator[Branch]:
         """Yield the states that expiry and the unknown writes called by `now` can produce just before `goal`."""
         version = goal.version_found
@@ -88,7 +97,7 @@ class UnknownWrites:
     def _removals(self, state: State, used: int, now: float) -> Iterator[Branch]:
         if state.value is None:
             return
-        if state.expires_after <= now:
+        if min(state.expires_after, self._first_expiry) <= now:
             yield state.cleared(), used
             return
         for group in self._removers:
@@ -106,7 +115,7 @@ class UnknownWrites:
                 continue
             if (bit := group.next_bit(used, now)) and (written := execute(state, group.write)):
                 yield written, used | bit
-                if target is not None:
+                if _depends_on_value(goal, target):
                     yield from self._modifications(written, used | bit, goal, now)
 
     def _modifications(self, state: State, used: int, goal: Operation, now: float) -> Iterator[Branch]:
@@ -122,7 +131,7 @@ class UnknownWrites:
                 if after is None or not self._may_reach(after.value, target, goal):
                     continue
                 yield after, was_used | bit
-                if target is not None:  # Otherwise, further writes can wait for an answer that shows the value.
+                if _depends_on_value(goal, target):
                     commutes = group.write.action == "increment" and before.value is not None
                     queue.append((after, was_used | bit, index if commutes else 0))
 
@@ -149,3 +158,8 @@ class UnknownWrites:
         if isinstance(value, str) and isinstance(target, str):
             return len(value) <= len(target) if goal.action == "append" else target.startswith(value)
         return target is None
+
+
+def _depends_on_value(goal: Operation, target: Value | None) -> bool:
+    """Return whether an answer constrains the value. Otherwise, further writes can wait for an answer that does."""
+    return target is not None or (goal.action == "increment" and goal.outcome == "condition_failed")

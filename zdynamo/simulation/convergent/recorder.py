@@ -16,13 +16,14 @@ KINDS: dict[str, DataType] = {"counters": "counter", "sets": "set", "maps": "map
 KEYS = (b"a/hot", b"a/brief", b"b/kept")
 BURST = "sets", b"c/burst"  # Receives many concurrent adds, which a fault makes the client retry together.
 SHORT_COUNTERS = tuple(("counters", b"c/%d" % number) for number in range(3))  # Used only within one TTL.
+RENEWED = tuple((bucket, b"c/renewed") for bucket in KINDS)  # Touched, and then used beyond their first TTL.
 
 
 class TypeRecorder:
     """The history of every typed key."""
 
     def __init__(self, simulation: Simulation) -> None:
-        places = (*((bucket, key) for bucket in KINDS for key in KEYS), BURST, *SHORT_COUNTERS)
+        places = (*((bucket, key) for bucket in KINDS for key in KEYS), BURST, *SHORT_COUNTERS, *RENEWED)
         self.histories = {place: TypedHistory(place=place, kind=KINDS[place[0]]) for place in places}
         self.attempts: defaultdict[bytes, list[Attempt]] = defaultdict(list)  # by request
         self._simulation = simulation
@@ -52,7 +53,7 @@ class TypeRecorder:
         for history in self.histories.values():
             history.readings.clear()
             history.updates = [update for update in history.updates if update.begin_ms <= ended_ms]
-            for update in history.updates:
+            for update in (*history.updates, *history.touches):
                 if update.outcome == "ok" and update.end_ms >= began_ms:
                     update.outcome = "unknown"
 
@@ -62,7 +63,7 @@ class TypeRecorder:
             return []
         history = self.histories[place]
         lines = [(each.end_ms, f"< {each} returns {each.value}") for each in history.readings]
-        for update in history.updates:
+        for update in (*history.updates, *history.touches):
             options = " (strict)" * update.strict + f", expires after {update.ttl_ms} ms" * bool(update.ttl_ms)
             lines += [(update.begin_ms, f"> {update}{options}"), (update.end_ms, f"< {update}: {update.outcome}")]
         return lines

@@ -24,7 +24,7 @@ from zdynamo.simulation.checks.type_invariants import TypeChecker, TypedHistory
 from zdynamo.simulation.checks.watch_invariants import WatchHistory, converged
 from zdynamo.simulation.clients import connect
 from zdynamo.simulation.convergent.consumer import Consumer
-from zdynamo.simulation.convergent.recorder import BURST, KEYS, KINDS, SHORT_COUNTERS, TypeRecorder
+from zdynamo.simulation.convergent.recorder import BURST, KEYS, KINDS, RENEWED, SHORT_COUNTERS, TypeRecorder
 from zdynamo.simulation.convergent.workload import (
     LINEARIZABLE,
     LONG_DEADLINE_MS,
@@ -133,6 +133,8 @@ class ConvergentRun(Run):
         simulation.at(simulation.time_ms + random.randrange(for_ms), self._burst)
         for place in SHORT_COUNTERS:
             self._scripts.start(self._use_short_counter(place, end_ms - random.randrange(for_ms // 2)), self._driver)
+        for place in RENEWED:
+            self._scripts.start(self._renew(place, random.randrange(for_ms // 2)), self._driver)
         self._write("c", for_ms, think_ms=random.choice((300, 500)))
         self.faults.end_all()
         return not self.violations and self._converge()
@@ -248,6 +250,14 @@ class ConvergentRun(Run):
             w = random.choice((1, 1, None))  # An isolated node accepts w=1.
             self._scripts.start(session.increment_via(name, place, later_ttl_ms, w=w), self._driver)
 
+    def _renew(self, place: Key, after_ms: int) -> Steps:
+        """Create a key with a TTL, and touch it while another client updates it."""
+        session, other = (self._session(f"renew{number}", is_careful=True) for number in range(2))
+        yield Pause(after_ms)
+        yield from session.add_expiring(place)
+        self._scripts.start(other.add_expiring(place), self._random.choice(self._writers))
+        yield from session.outlive_ttl(place)
+
     def _is_partitioned(self) -> bool:
         return any(fault.end_ms < 0 and fault.name in PARTITIONS for fault in self.faults.log)
 
@@ -299,7 +309,7 @@ class ConvergentRun(Run):
         is_vouched, clock_errors_ms = self._vouched_predicate(), expiry_tolerance_ms(self.faults)
         was_skewed = any(fault.name == "skew" for fault in self.faults.log)
         for place, history in self.recorder.histories.items():
-            for update in history.updates:
+            for update in (*history.updates, *history.touches):
                 update.vouched = is_vouched(place, update.begin_ms, update.end_ms)
             for reading in history.readings:
                 reading.strict &= is_vouched(place, reading.begin_ms, reading.end_ms)
@@ -317,6 +327,7 @@ class ConvergentRun(Run):
             self.coverage[f"{history.kind} writes verified as present"] += len(checker.kept)
             self.coverage[f"{history.kind} writes verified as removed"] += len(checker.removed)
             self.coverage[f"{history.kind} writes verified as expired"] += len(checker.expired)
+            self.coverage["writes verified as renewed"] += len(checker.renewed)
             self.coverage["updates applied twice"] += sum(len(update.attempts) > 1 for update in history.updates)
 
     def _durable_at_reply(self, history: TypedHistory) -> Iterator[Violation]:

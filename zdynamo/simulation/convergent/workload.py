@@ -7,7 +7,7 @@ from typing import Any
 
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
 from zdynamo.client.api.update import Pause, Steps
-from zdynamo.client.api.validation import make_delete, make_get, make_put
+from zdynamo.client.api.validation import make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.values import Value, encode_value, value_of
@@ -34,6 +34,7 @@ TTLS_MS = (50, 300, 700)
 TTL_RATIOS = dict.fromkeys(PLAIN_KEYS, 0.25) | {BRIEF: 0.75, KEPT: 0}
 DEADLINES_MS = (150, 400, 1_000)
 LONG_DEADLINE_MS = 2_500
+FIRST_TTL_MS, RENEWED_TTL_MS = 1_200, 3_000
 
 
 def bucket_sections(limits: NodeLimits, *, is_strict: bool) -> tuple[Section, ...]:
@@ -120,6 +121,27 @@ class Session:
         history, has_id = self._recorder.histories[place], self._random.random() < 0.3
         yield from self._update(history, self._next_increment(history), has_id=has_id, ttl_ms=ttl_ms, w=w, via=name)
 
+    def add_expiring(self, place: Key) -> Steps:
+        """Add a new increment, member or field with a short TTL."""
+        history, name = self._recorder.histories[place], self._unique()
+        element = {name: name if history.kind == "map" else None}
+        written = self._next_increment(history) if history.kind == "counter" else element
+        yield from self._update(history, written, ttl_ms=FIRST_TTL_MS)
+
+    def outlive_ttl(self, place: Key) -> Steps:
+        """Touch a key. After its first TTL, update it, which may drop expired elements, and read it."""
+        history, simulation = self._recorder.histories[place], self._simulation
+        touch = Update(
+            client=self._name, ttl_ms=RENEWED_TTL_MS, strict=self._has_strict_buckets, begin_ms=simulation.time_ms
+        )
+        history.touches.append(touch)
+        outcome = yield self._call(make_touch(place[1], place[0], ttl_ms=touch.ttl_ms))
+        touch.end_ms, touch.outcome = simulation.time_ms, _classify(outcome)
+        touch.found_nothing = isinstance(outcome, Done) and not outcome.changed
+        yield Pause(max(0, touch.begin_ms + FIRST_TTL_MS + simulation.limits.clock_skew_ms - simulation.time_ms))
+        yield from self.add_expiring(place)
+        yield from self._read(history)
+
     def _increment(self) -> Steps:
         history = self._typed_key("counters")
         if written := self._next_increment(history):
@@ -159,7 +181,10 @@ class Session:
                 yield from self._update(history, written)
 
     def _read_typed(self) -> Steps:
-        history, begin_ms = self._typed_key(*KINDS), self._simulation.time_ms
+        yield from self._read(self._typed_key(*KINDS))
+
+    def _read(self, history: TypedHistory) -> Steps:
+        begin_ms = self._simulation.time_ms
         outcome = yield self._call(make_get(history.place[1], history.place[0], pr=self._pr))
         if isinstance(outcome, Found | Absent):
             is_strict = self._has_strict_buckets or self._is_strict

@@ -8,11 +8,12 @@ from random import Random
 from typing import Literal, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.client.api.validation import make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import Absent, Done, Found
+from zdynamo.protocol.client import KEEP_TTL, Absent, Done, Found
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.simulation.checks.history import Key, Operation, OperationKind
 from zdynamo.simulation.clients import RecordedCall, SimulatedClient
@@ -105,6 +106,7 @@ class Session:
             self._put_and_delete: 4,
             self._touch: 5,
             self._keep_alive: 10,
+            self._keep_ttl: 4,
             self._put_many: 6,
             self._read_many: 6,
         }
@@ -217,6 +219,18 @@ class Session:
                 yield [self._touch_call(self._session_key, observed if self._random.random() < 0.5 else None)]
             else:
                 self._session_key = None
+
+    def _keep_ttl(self) -> Steps:
+        """Put a value with a short TTL, and overwrite it with one that must expire at the same time."""
+        key = self._random.choice((OPEN, STRICT, LATEST, SHORT)), b"edited-%d" % len(self._workload.operations)
+        first = self._put(key, None, ttl_ms=TTLS_MS[0])
+        yield [first]
+        if written := self._written.get(key):
+            observed = None if key[0] == SHORT else written  # Only this bucket has a TTL for a put that finds no value.
+            condition: Literal["", "unchanged"] = "unchanged" if observed and self._random.random() < 0.5 else ""
+            operation, put = self._put(key, observed, condition=condition, ttl_ms=SHORT_TTL_MS)
+            operation.ttl_from = first[0]
+            yield [(operation, replace(put, ttl_ms=KEEP_TTL))]
 
     def _get(self, key: Key) -> Reading:
         """Read a key and return the observation, or None if the read failed."""

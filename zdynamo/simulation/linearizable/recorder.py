@@ -12,7 +12,7 @@ from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.values import decode_value
 from zdynamo.errors import RequestError
 from zdynamo.protocol import client as messages
-from zdynamo.protocol.client import ANY_VERSION, DataRequest, Delete, Get, Mutate, Put, Touch
+from zdynamo.protocol.client import ANY_VERSION, KEEP_TTL, DataRequest, Delete, Get, Mutate, Put, Touch
 from zdynamo.protocol.linearizable import version_in
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
@@ -65,6 +65,8 @@ class Recorder:
             return operation
         if isinstance(request, Mutate) and request.revision != ANY_VERSION:
             return self._watched_put(operation, self.watched_at[request.value], tolerance)
+        if request.ttl_ms == KEEP_TTL:
+            return replace(operation, keeps_expiry=True)
         if isinstance(request, Mutate) and request.expires_ms:
             after = by = float(request.expires_ms - START_WALL_MS)
         elif request.ttl_ms > 0:
@@ -87,6 +89,10 @@ class Recorder:
 def _arguments(request: DataRequest) -> dict[str, Any]:
     if isinstance(request, Get):
         return {"action": "get"}
+    if isinstance(request, Mutate) and request.operation == "expire":
+        return {"action": "touch", "replaces_expiry": True}
+    if isinstance(request, Mutate) and request.operation == "bounded_increment":
+        return {"action": "increment", "value": request.by, "minimum": request.minimum, "maximum": request.maximum}
     if isinstance(request, Mutate):
         values = {"increment": request.by, "delete": None, "touch": None}
         value = values[request.operation] if request.operation in values else _value(request)

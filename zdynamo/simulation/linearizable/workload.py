@@ -14,7 +14,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.client.api.leases import Lease, LockRequests
-from zdynamo.client.api.linearizable import make_append, make_compare_and_delete, make_compare_and_set, make_increment
+from zdynamo.client.api.linearizable import (
+    make_append,
+    make_compare_and_delete,
+    make_compare_and_set,
+    make_expire,
+    make_increment,
+)
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.calls import Call
@@ -32,7 +38,8 @@ from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
 BUCKET = "exact"
 HOT_KEYS = (b"hot-0", b"hot-1")
-COUNTER, LOG, LOCK = b"counter", b"log", b"lock"
+COUNTER, LOG, LOCK, STOCK, SESSION = b"counter", b"log", b"lock", b"stock", b"session"
+STOCK_MAX = 2  # Small, so that increments often reach a bound.
 IDLE_KEYS = (b"idle-0", b"idle-1", b"idle-2")  # Used rarely and soon deleted, so that they are reaped and recreated.
 TTLS_MS = (50, 300, 1_500)
 
@@ -52,7 +59,7 @@ class LinearizablePlan(Struct, kw_only=True):
 
     @property
     def keys(self) -> tuple[bytes, ...]:
-        return (*self.hot_keys, COUNTER, LOG, LOCK, *IDLE_KEYS)
+        return (*self.hot_keys, COUNTER, LOG, LOCK, STOCK, SESSION, *IDLE_KEYS)
 
 
 # Many sessions send their calls together and to different keys, so that most ballots travel in bundles.
@@ -134,6 +141,8 @@ class _Session:
                 self._use_briefly: 10,
                 self._hold_lock: 6,
                 self._list: 3,
+                self._change_stock: 8,
+                self._change_session: 5,
             }
 
     def steps(self) -> Steps:
@@ -210,6 +219,15 @@ class _Session:
 
     def _touch(self) -> Steps:
         yield self._call(make_touch(self._hot_key(), BUCKET, ttl_ms=self._random.choice((0, *TTLS_MS))))
+
+    def _change_stock(self) -> Steps:
+        yield self._call(make_increment(STOCK, BUCKET, by=self._random.choice((-1, 1)), minimum=0, maximum=STOCK_MAX))
+
+    def _change_session(self) -> Steps:
+        """Replace the TTL of a key, rewrite the key with that TTL, and read the resulting expiry."""
+        yield self._call(make_expire(SESSION, BUCKET, ttl_ms=self._random.choice((0, *TTLS_MS))))
+        yield self._call(make_put(SESSION, self._unique(), BUCKET, keep_ttl=True))
+        yield self._call(make_get(SESSION, BUCKET))
 
     def _use_briefly(self) -> Steps:
         """Create a key, and delete it or let it expire."""
