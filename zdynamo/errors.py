@@ -1,5 +1,7 @@
 """The public exception hierarchy."""
 
+from typing import Any
+
 
 class ZdynamoError(Exception):
     """The base class of all zdynamo errors."""
@@ -134,7 +136,9 @@ class WrongType(Refused):
 
 
 class LockTimeout(RequestError):
-    """A lock was still held when `wait_ms` had passed."""
+    """A lock was still held when `wait_ms` had passed. `holder` is its `LockHolder`, or None if that is unknown."""
+
+    holder: Any = None
 
 
 class LockLost(RequestError):

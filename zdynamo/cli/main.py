@@ -19,8 +19,8 @@ from zdynamo.system.processes import end_as_interrupted
 SECTIONS = {
     "Run nodes": {"start": "start", "local": "local", "gateway": "gateway"},
     "Read and write data": {
-        "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "keys": "keys", "watch": "watch", "dump": "dump",
-        "load": "load", "import": "redis_import",
+        "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "expire": "kv", "keys": "keys", "watch": "watch",
+        "dump": "dump", "load": "load", "import": "redis_import",
     },
     "Buckets, atomic writes and locks": {"bucket": "bucket", "increment": "atomic", "append": "atomic", "lock": "lock"},
     "Counters, sets and maps": {"counter": "convergent", "set": "convergent", "map": "convergent"},
@@ -45,7 +45,7 @@ SUGGESTIONS = {
     "ls": "keys",
     "list": "keys",
     "nodes": "members",
-    "expire": "touch",
+    "persist": "expire --ttl 0",
     "buckets": "bucket list",
     "incr": "increment",
 }
@@ -203,6 +203,7 @@ def _format_usage_error(error: Exception, arguments: list[str]) -> str:
     message = one_line(error.format_message()).rstrip(".")  # type: ignore[attr-defined]
     message = re.sub(r"'(-[\w-]+)'", r"\1", message)
     message = re.sub(r"is not a valid int( range)?$", "is not an integer", message)
+    message = re.sub(r"('[+-]?\d+([, ]\d{3})+' is not an integer)$", r"\1: omit the separators", message)
     context = getattr(error, "ctx", None)
     see = f": see {context.command_path} --help" if message and context else ""
     unknown = re.match("No such option: (-[^-])", message)

@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
@@ -13,7 +14,8 @@ import typer
 
 from zdynamo.compat.names import ADDRESS_VARIABLE
 from zdynamo.console import WrongUsage, as_usage
-from zdynamo.errors import ConfigError, Unreachable
+from zdynamo.errors import ConfigError, Unreachable, ZdynamoError
+from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.values import parse_duration_ms, parse_path, parse_size
 from zdynamo.system.addresses import NODES_VARIABLE
 
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
 
 DEFAULT_NODES = [f"127.0.0.1:{port}" for port in (7400, 7410, 7420)]  # The ports of `zdynamo local`.
 DEFAULT_TIMEOUT_MS = 5000
+COMPLETION_TIMEOUT_MS = 1000
+BUCKET_VARIABLE = "ZDYNAMO_BUCKET"
+PLAIN_WORD = re.compile(r"[\w.:/@+-]+")  # Only such names are completed, because a shell may evaluate others.
 
 T = TypeVar("T")
 
@@ -96,7 +101,23 @@ YesOption = Annotated[bool, typer.Option("--yes", help="Skip the confirmation pr
 ZonesOption = Annotated[
     list[str] | None, typer.Option("--zone", metavar="NAME", help="Select all members in this zone. Repeatable.")
 ]
-BucketOption = Annotated[str, typer.Option("--bucket", metavar="NAME", help="The bucket that contains the key.")]
+
+
+def complete_bucket(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Return the names of the configured buckets for shell completion, or none if the cluster does not respond."""
+    try:
+        with connect(ctx.params.get("nodes") or DEFAULT_NODES, COMPLETION_TIMEOUT_MS) as client:
+            names = {DEFAULT_BUCKET, *(bucket.name for bucket in client.buckets())}
+    except (ZdynamoError, typer.BadParameter):
+        return []
+    return sorted(name for name in names if name.startswith(incomplete) and PLAIN_WORD.fullmatch(name))
+
+
+def bucket_option(help_text: str, *, envvar: str | None = BUCKET_VARIABLE) -> Any:
+    return typer.Option("--bucket", "-b", envvar=envvar, metavar="NAME", help=help_text, autocompletion=complete_bucket)
+
+
+BucketOption = Annotated[str, bucket_option("The bucket that contains the key.")]
 
 
 def connect(nodes: Sequence[str], timeout_ms: int) -> "Client":

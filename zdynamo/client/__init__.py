@@ -4,8 +4,9 @@ from typing import TYPE_CHECKING
 
 from zdynamo.client.api.buckets import BucketInfo
 from zdynamo.client.api.drop import DropStatus
+from zdynamo.client.api.lock_holders import LockHolder
 from zdynamo.client.api.update import DELETE
-from zdynamo.client.api.watching import WatchEvent
+from zdynamo.client.api.watching import KeyEvent, StatusEvent, WatchEvent
 from zdynamo.client.blocking import Client
 from zdynamo.client.locks import AsyncLock, Lock
 from zdynamo.client.values import Value
@@ -22,7 +23,10 @@ __all__ = [
     "BucketInfo",
     "Client",
     "DropStatus",
+    "KeyEvent",
     "Lock",
+    "LockHolder",
+    "StatusEvent",
     "Value",
     "Watch",
     "WatchEvent",

@@ -15,7 +15,7 @@ from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import Duration
-from zdynamo.client.api.watching import KEYS_MAX, WatchEvent, scope_of
+from zdynamo.client.api.watching import KEYS_MAX, AnyEvent, scope_of
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Submission, T
 from zdynamo.client.io.loop_delivery import LoopDelivery
@@ -89,6 +89,7 @@ class AsyncClient(BaseClient):
     compare_and_delete = awaited(linearizable.compare_and_delete)
     increment = awaited(linearizable.increment)
     append = awaited(linearizable.append)
+    lock_holder = awaited(linearizable.lock_holder)
     submit_compare_and_set = submitting(linearizable.compare_and_set)
     submit_compare_and_delete = submitting(linearizable.compare_and_delete)
     submit_increment = submitting(linearizable.increment)
@@ -118,9 +119,11 @@ class AsyncClient(BaseClient):
         bucket: str | UnsetType = UNSET,
         after: str | None = None,
         r: int | None = None,
-        deadline_ms: int | None = None,
+        deadline_ms: Duration | None = None,
     ) -> "AsyncKeys":
         """Iterate over keys with `async for`. See `Client.keys` for the arguments and errors."""
+        if bucket is UNSET and self._bucket != DEFAULT_BUCKET:
+            bucket = self._bucket
         listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
         return AsyncKeys(self, listing)
 
@@ -128,15 +131,16 @@ class AsyncClient(BaseClient):
         self,
         key: str | bytes,
         *,
-        bucket: str = DEFAULT_BUCKET,
+        bucket: str | None = None,
         ttl_ms: Duration = TTL_MS,
         wait_ms: Duration | None = None,
         owner: str = "",
         auto_renew: bool = True,
         token: int | None = None,
-        deadline_ms: int | None = None,
+        deadline_ms: Duration | None = None,
     ) -> AsyncLock:
         """Return a lock to acquire with `async with`. See `Client.lock` for the arguments and errors."""
+        bucket = self._bucket_or_default(bucket)
         requests = LockRequests(
             key, bucket, ttl_ms, wait_ms, owner, self._within_ms(deadline_ms), self._now_ms, self._jitter, self._turns
         )
@@ -147,7 +151,7 @@ class AsyncClient(BaseClient):
         key: str | bytes | None = None,
         *,
         prefix: str | bytes | None = None,
-        bucket: str = DEFAULT_BUCKET,
+        bucket: str | None = None,
         known: Known | None = None,
         r: int | None = None,
         pr: int | None = None,
@@ -155,6 +159,7 @@ class AsyncClient(BaseClient):
         keys_max: int = KEYS_MAX,
     ) -> "AsyncWatch":
         """Return a watch to use with `async with` and `async for`. See `Client.watch` for the arguments and errors."""
+        bucket = self._bucket_or_default(bucket)
         return AsyncWatch(self, scope_of(key, prefix, bucket, r, pr, keys_max), known, resolver)
 
     async def close(self) -> None:
@@ -246,12 +251,12 @@ class AsyncKeys(AsyncIterator[bytes]):
         return self._listing.cursor
 
 
-class AsyncWatch(BaseWatch, AsyncIterator[WatchEvent]):
+class AsyncWatch(BaseWatch, AsyncIterator[AnyEvent]):
     """An asynchronous iterator over the events of a key or prefix. Iterate from one task at a time."""
 
     _woken: "asyncio.Future[None] | None" = None  # Set while the consumer is in `next`.
 
-    async def next(self, timeout_ms: Duration | None = None) -> WatchEvent | None:
+    async def next(self, timeout_ms: Duration | None = None) -> AnyEvent | None:
         """Wait for the next event, like `Watch.next`. Cancelling the wait loses no event."""
         end_at_ms, loop = self._end_at_ms(timeout_ms), asyncio.get_running_loop()
         with self._waking_on_client_close():
@@ -268,7 +273,7 @@ class AsyncWatch(BaseWatch, AsyncIterator[WatchEvent]):
             finally:
                 self._woken = None
 
-    async def __anext__(self) -> WatchEvent:
+    async def __anext__(self) -> AnyEvent:
         event = await self.next()
         if event is None:
             raise StopAsyncIteration

@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING, Any, Self
 import zmq
 
 from zdynamo.client.api.lock_turns import Turns
-from zdynamo.client.api.validation import check_deadline, check_hedge
+from zdynamo.client.api.validation import Duration, check_bucket, check_deadline, check_hedge
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.io.thread import IoThread
 from zdynamo.errors import RequestError
+from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.security.tokens import Credential, credentials_of, own_credentials
 from zdynamo.system import monotonic
 from zdynamo.system.addresses import NODES_VARIABLE, parse_addresses
@@ -35,6 +36,9 @@ DEADLINE_MS = 5_000
 class BaseClient:
     """A connection to a cluster, opened on the first call."""
 
+    # A bucket handle shares the `__dict__` of its client. Only these slots are its own.
+    __slots__ = ("__dict__", "__weakref__", "_bucket", "_parent")
+
     _requires_parent_span = False  # If True, trace a call only when the current span is recording.
     _jitter: Callable[[], float] = staticmethod(random.random)  # Retry jitter for `update` and locks, in [0, 1).
     _now_ms: Callable[[], int] = staticmethod(monotonic.now_ms)
@@ -42,9 +46,9 @@ class BaseClient:
     def __init__(
         self,
         *addresses: str | Sequence[str],
-        deadline_ms: int = DEADLINE_MS,
+        deadline_ms: Duration = DEADLINE_MS,
         cluster: str = "",
-        hedge_after_ms: int = 0,
+        hedge_after_ms: Duration = 0,
         token: str | None = None,
         context: "zmq.Context[Any] | None" = None,
         tracing: "bool | TracerProvider" = False,
@@ -68,13 +72,15 @@ class BaseClient:
             ValueError: There is no address, or an address or token is invalid.
             ImportError: Tracing is enabled but OpenTelemetry is not installed.
         """
+        self._bucket = DEFAULT_BUCKET
+        self._parent: BaseClient | None = None  # A handle keeps its client from being garbage-collected.
         self._drivers: dict[int, Driver] = {}  # By process ID, so a forked child never uses its parent's driver.
         self._background: set[Callable[[], None]] = set()  # Functions that stop a lease renewal or wake a watch.
         self._turns = Turns()
         self._closed = False
         self._addresses = parse_addresses(_flatten(addresses) if addresses else (os.environ.get(NODES_VARIABLE, ""),))
         if not self._addresses:
-            raise ValueError('pass the public address of at least one node, such as "127.0.0.1:7400"')
+            raise ValueError('pass the public address of a node, such as "127.0.0.1:7400", or set ZDYNAMO_NODES')
         self._deadline_ms = check_deadline(deadline_ms)
         self._cluster = cluster
         self._hedge_after_ms = check_hedge(hedge_after_ms)
@@ -87,6 +93,21 @@ class BaseClient:
         self._spans: CallSpans | None = None  # Created on the first traced call.
         self._creator_pid = os.getpid()
 
+    def bucket(self, name: str) -> Self:
+        """Return a handle that has all methods of this client, with `name` as the default for `bucket`.
+
+        A handle sends no request and is cheap to create. It shares the client's connections, so closing either
+        closes both.
+
+        Example:
+            carts = client.bucket("carts")
+            carts.put("cart:7", ["milk"])
+        """
+        handle = object.__new__(type(self))
+        handle._parent, handle.__dict__ = self._parent or self, self.__dict__
+        handle._bucket = check_bucket(name)
+        return handle
+
     @property
     def _credentials(self) -> tuple[Credential, ...]:
         return own_credentials() if self._token is None else credentials_of(self._token)
@@ -94,7 +115,7 @@ class BaseClient:
     def __copy__(self) -> Self:
         """Return an open client with the same settings and separate connections. Close it separately."""
         clone = object.__new__(type(self))
-        vars(clone).update(self._unopened())
+        clone.__setstate__(self._unopened())
         return clone
 
     def __deepcopy__(self, _: object) -> Self:
@@ -109,16 +130,23 @@ class BaseClient:
             raise TypeError("cannot pickle a client with inproc:// addresses: other processes cannot reach them")
         return {**self._unopened(), "_context": None, "_tracing": bool(self._tracing)}
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        self._bucket, self._parent = vars(self).pop("_bucket", DEFAULT_BUCKET), None
+
     def _unopened(self) -> dict[str, Any]:
         fresh = {"_drivers": {}, "_background": set(), "_turns": Turns(), "_spans": None, "_closed": False}
-        return vars(self) | fresh
+        return vars(self) | fresh | {"_bucket": self._bucket}
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """Close a garbage-collected client, unless the interpreter is shutting down."""
-        if not is_finalizing():
+        if self._parent is None and not is_finalizing():
             self._shut_down(waits=False)
 
-    def _within_ms(self, deadline_ms: int | None) -> int:
+    def _bucket_or_default(self, bucket: str | None) -> str:
+        return self._bucket if bucket is None else bucket
+
+    def _within_ms(self, deadline_ms: Duration | None) -> int:
         return self._deadline_ms if deadline_ms is None else check_deadline(deadline_ms)
 
     def _driver(self) -> Driver:

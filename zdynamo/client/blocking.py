@@ -101,6 +101,7 @@ class Client(BaseClient):
     compare_and_delete = blocking(linearizable.compare_and_delete)
     increment = blocking(linearizable.increment)
     append = blocking(linearizable.append)
+    lock_holder = blocking(linearizable.lock_holder)
     submit_compare_and_set = submitting(linearizable.compare_and_set)
     submit_compare_and_delete = submitting(linearizable.compare_and_delete)
     submit_increment = submitting(linearizable.increment)
@@ -135,7 +136,7 @@ class Client(BaseClient):
         bucket: str | UnsetType = UNSET,
         after: str | None = None,
         r: int | None = None,
-        deadline_ms: int | None = None,
+        deadline_ms: Duration | None = None,
     ) -> "Keys":
         """Iterate over the keys that have a value, partition by partition and in order within each.
 
@@ -143,7 +144,7 @@ class Client(BaseClient):
             first: The prefix. It is the bucket if `prefix` is given, or if `ZDYNAMO_COMPAT=0.1` is set and `bucket` is
                 not given. Prefer the keywords.
             prefix: List only keys that start with this prefix.
-            bucket: The bucket to list. If omitted, the default bucket.
+            bucket: The bucket to list. Defaults to the client's.
             after: The `.cursor` of an earlier iterator over the same bucket and prefix, to resume from.
             r: The number of replicas that must respond.
             deadline_ms: The time limit for fetching each page.
@@ -157,6 +158,8 @@ class Client(BaseClient):
         Example:
             users = list(client.keys(prefix="user:"))
         """
+        if bucket is UNSET and self._bucket != DEFAULT_BUCKET:
+            bucket = self._bucket
         listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
         return Keys(self, listing)
 
@@ -164,13 +167,13 @@ class Client(BaseClient):
         self,
         key: str | bytes,
         *,
-        bucket: str = DEFAULT_BUCKET,
+        bucket: str | None = None,
         ttl_ms: Duration = TTL_MS,
         wait_ms: Duration | None = None,
         owner: str = "",
         auto_renew: bool = True,
         token: int | None = None,
-        deadline_ms: int | None = None,
+        deadline_ms: Duration | None = None,
     ) -> Lock:
         """Return a lock on a key of a linearizable bucket. Acquire it with `with` or `acquire`.
 
@@ -197,6 +200,7 @@ class Client(BaseClient):
             with client.lock("report", bucket="locks") as lock:
                 storage.write(data, fence=lock.token)
         """
+        bucket = self._bucket_or_default(bucket)
         requests = LockRequests(
             key, bucket, ttl_ms, wait_ms, owner, self._within_ms(deadline_ms), self._now_ms, self._jitter, self._turns
         )
@@ -207,7 +211,7 @@ class Client(BaseClient):
         key: str | bytes | None = None,
         *,
         prefix: str | bytes | None = None,
-        bucket: str = DEFAULT_BUCKET,
+        bucket: str | None = None,
         known: Known | None = None,
         r: int | None = None,
         pr: int | None = None,
@@ -222,7 +226,7 @@ class Client(BaseClient):
         Args:
             key: The key to watch, as str or bytes.
             prefix: Watch all keys that start with this prefix instead. An empty prefix selects the whole bucket.
-            bucket: The bucket name.
+            bucket: The bucket name. Defaults to the client's.
             known: The `.known` of an earlier watch, from any process. Only the differences are delivered.
             r: The number of replicas that must respond to each read. Defaults to the bucket's setting.
             pr: The number of responses that must come from owners, not fallbacks.
@@ -240,6 +244,7 @@ class Client(BaseClient):
                 for event in watch:
                     print(event.type, event.key, event.value)
         """
+        bucket = self._bucket_or_default(bucket)
         return Watch(self, scope_of(key, prefix, bucket, r, pr, keys_max), known, resolver, self._sleep_until_woken)
 
     def close(self) -> None:

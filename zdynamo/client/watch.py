@@ -13,7 +13,7 @@ from typing import Any, Self
 
 from zdynamo.client.api.update import BucketResolver
 from zdynamo.client.api.validation import Duration, check_duration
-from zdynamo.client.api.watching import Scope, Watcher, WatchEvent
+from zdynamo.client.api.watching import AnyEvent, Scope, Watcher
 from zdynamo.client.api.watching.feeds import NEVER
 from zdynamo.client.api.watching.watcher import DEADLINE_MS, Action
 from zdynamo.client.base import BaseClient
@@ -102,7 +102,7 @@ class BaseWatch(ABC):
         finally:
             self._client._background.discard(self._wake)
 
-    def _take(self) -> WatchEvent | None:
+    def _take(self) -> AnyEvent | None:
         """Do the work that is due, and return the next event if there is one."""
         if self.closed:
             return None
@@ -161,7 +161,7 @@ def _arrive(
     return wake
 
 
-class Watch(BaseWatch, Iterator[WatchEvent]):
+class Watch(BaseWatch, Iterator[AnyEvent]):
     """An iterator over the events of a key or prefix, from `Client.watch`. Iterate from one thread at a time."""
 
     def __init__(
@@ -175,7 +175,7 @@ class Watch(BaseWatch, Iterator[WatchEvent]):
         super().__init__(client, scope, known, resolver)
         self._wait = wait
 
-    def next(self, timeout_ms: Duration | None = None) -> WatchEvent | None:
+    def next(self, timeout_ms: Duration | None = None) -> AnyEvent | None:
         """Wait for the next event.
 
         Args:
@@ -199,7 +199,7 @@ class Watch(BaseWatch, Iterator[WatchEvent]):
                     return None
                 self._wait(self._wake_ups, sleep_ms)
 
-    def __next__(self) -> WatchEvent:
+    def __next__(self) -> AnyEvent:
         event = self.next()
         if event is None:
             raise StopIteration

@@ -21,7 +21,7 @@ from zdynamo.parsing.text import read_settings_file
 
 ENVIRONMENT_PREFIX = "ZDYNAMO_"
 CLIENT_ENVIRONMENT = frozenset(  # Ignored.
-    {"ZDYNAMO_NODES", "ZDYNAMO_TOKEN", "ZDYNAMO_FENCING_TOKEN", ADDRESS_VARIABLE, COMPAT_VARIABLE}
+    {"ZDYNAMO_NODES", "ZDYNAMO_BUCKET", "ZDYNAMO_TOKEN", "ZDYNAMO_FENCING_TOKEN", ADDRESS_VARIABLE, COMPAT_VARIABLE}
 )
 # The variables that Kubernetes and Docker links set for each service, as NAME=VALUE. No setting has such a form.
 SERVICE_LINK = re.compile(r"\w+_(PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)[_=]|SERVICE_(HOST=|PORT[_=]))")

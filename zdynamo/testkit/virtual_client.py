@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from zdynamo.client import Client
 from zdynamo.client.api.update import Pause, Steps
-from zdynamo.client.api.validation import DEADLINE_MS_MAX, UNSENT
+from zdynamo.client.api.validation import DEADLINE_MS_MAX, UNSENT, Duration
 from zdynamo.client.engine.calls import Call, Submission
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import NoNodeReached, answer_of
@@ -91,7 +91,7 @@ class VirtualClient(Client):
         self._virtual_driver = VirtualDriver(simulation, names, random=random, beside=beside, routes=routes)
         self._jitter = random.random
 
-    def node_status(self, address: str, *, deadline_ms: int | None = None) -> NodeDescription:
+    def node_status(self, address: str, *, deadline_ms: Duration | None = None) -> NodeDescription:
         """Return the counters and statistics of the node with this name."""
         named = address if address.endswith(":client") else f"{address}:client"
         read = partial(answer_of, expected=NodeDescription)

@@ -1,7 +1,7 @@
 """The commands `increment` and `append`, which need a linearizable bucket."""
 
 import os
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -17,13 +17,13 @@ from zdynamo.cli.options import (
     parse_ttl_ms,
 )
 from zdynamo.cli.outcomes import exit_if_unknown
-from zdynamo.client.api.linearizable import make_append, make_increment
+from zdynamo.client.api.linearizable import make_append, make_increment, mutated_by
 from zdynamo.client.engine.calls import Call
-from zdynamo.client.engine.outcomes import answer_of, raw_outcome
+from zdynamo.client.engine.outcomes import raw_outcome
 from zdynamo.client.values import encode_value
 from zdynamo.console import show_json
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.protocol.client import Mutate, Mutated
+from zdynamo.protocol.client import Mutate
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
 CreationTtl = Annotated[
@@ -32,11 +32,15 @@ CreationTtl = Annotated[
 ]
 
 
+def _integer_option(name: str, help_text: str) -> Any:
+    return typer.Option(name, min=-INTEGER_MAX - 1, max=INTEGER_MAX, metavar="N", help=help_text)
+
+
 def increment(
     key: KeyArgument,
-    by: Annotated[
-        int, typer.Option("--by", min=-INTEGER_MAX - 1, max=INTEGER_MAX, metavar="N", help="The amount to add.")
-    ] = 1,
+    by: Annotated[int, _integer_option("--by", "The amount to add.")] = 1,
+    minimum: Annotated[int | None, _integer_option("--minimum", "The lowest result to accept.")] = None,
+    maximum: Annotated[int | None, _integer_option("--maximum", "The highest result to accept.")] = None,
     ttl: CreationTtl = None,
     nodes: NodesOption = DEFAULT_NODES,
     bucket: BucketOption = DEFAULT_BUCKET,
@@ -46,13 +50,15 @@ def increment(
     """Atomically add to an integer, and print the result.
 
     The bucket must be linearizable. A key without a value counts as 0. After exit code 5, the increment may have been
-    applied. After any other failure it was not.
+    applied. After any other failure it was not. A result beyond --minimum or --maximum gives exit code 1.
 
     Example: zdynamo increment invoices --bucket counters
 
-    Example: zdynamo increment stock --by -3 --bucket counters
+    Example: zdynamo increment stock --by -3 --minimum 0 --bucket counters
     """
-    request = make_increment(os.fsencode(key), bucket, by=by, ttl_ms=parse_ttl_ms(ttl))
+    request = make_increment(
+        os.fsencode(key), bucket, by=by, ttl_ms=parse_ttl_ms(ttl), minimum=minimum, maximum=maximum
+    )
     _mutate(request, "value", nodes, timeout_ms, as_json=as_json)
 
 
@@ -80,7 +86,7 @@ def append(
 def _mutate(request: Mutate, result_field: str, nodes: list[str], timeout_ms: int, *, as_json: bool) -> None:
     """Send a request and print its result. The client's public methods do not return the version."""
     with connect(nodes, timeout_ms) as client, exit_if_unknown():
-        mutated = answer_of(client._wait(Call(request, read=raw_outcome, deadline_ms=timeout_ms)), Mutated)
+        mutated = mutated_by(request, client._wait(Call(request, read=raw_outcome, deadline_ms=timeout_ms)))
     if as_json:
         show_json({"key": json_key(request.key), result_field: mutated.result, "version": mutated.version})
     else:

@@ -21,7 +21,7 @@ from zdynamo.cli.options import (
 from zdynamo.cli.outcomes import exit_if_unknown
 from zdynamo.console import note, short_bytes, short_count, short_duration, show_json, show_line, show_table
 from zdynamo.parsing.values import parse_choice, parse_conflict
-from zdynamo.protocol.cluster import Consistency
+from zdynamo.protocol.cluster import DATA_TYPES, Consistency
 
 if TYPE_CHECKING:
     from zdynamo.client import BucketInfo
@@ -40,7 +40,12 @@ Expiry = Annotated[
 ]
 Conflict = Annotated[
     str | None,
-    typer.Option("--conflict", metavar="MODE", help="siblings, lww, merge:MODULE:FUNCTION, counter, set or map."),
+    typer.Option(
+        "--conflict",
+        metavar="MODE",
+        help="siblings, lww, merge:MODULE:FUNCTION, counter, set or map.",
+        autocompletion=lambda: ["siblings", "lww", "merge:", *DATA_TYPES],
+    ),
 ]
 
 bucket = typer.Typer(
@@ -57,7 +62,12 @@ def create(
     name: Name,
     consistency: Annotated[
         str,
-        typer.Option("--consistency", metavar="MODEL", help="eventual or linearizable. It cannot be changed later."),
+        typer.Option(
+            "--consistency",
+            metavar="MODEL",
+            help="eventual or linearizable. It cannot be changed later.",
+            autocompletion=lambda: list(get_args(Consistency)),
+        ),
     ] = "eventual",
     r: R = None,
     w: W = None,

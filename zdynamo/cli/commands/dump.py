@@ -17,6 +17,7 @@ from zdynamo.cli.options import (
     FullSpeed,
     NodesOption,
     TimeoutOption,
+    bucket_option,
     check_addresses,
 )
 from zdynamo.console import counted, note, progress_bar
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 def dump(
     nodes: NodesOption = DEFAULT_NODES,
-    bucket: Annotated[str, Option("--bucket", metavar="NAME", help="The bucket to export.")] = DEFAULT_BUCKET,
+    bucket: Annotated[str, bucket_option("The bucket to export.")] = DEFAULT_BUCKET,
     prefix: Annotated[str, Option("--prefix", metavar="P", help="Export only keys with this prefix.")] = "",
     after: Annotated[
         str, Option("--after", metavar="CURSOR", help="Resume an earlier dump of the same bucket and prefix.")

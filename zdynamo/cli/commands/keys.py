@@ -16,6 +16,7 @@ from zdynamo.cli.options import (
     JsonOption,
     NodesOption,
     TimeoutOption,
+    bucket_option,
     connect,
 )
 from zdynamo.console import counted, note
@@ -24,7 +25,7 @@ from zdynamo.keyspace import DEFAULT_BUCKET
 
 def keys(
     nodes: NodesOption = DEFAULT_NODES,
-    bucket: Annotated[str, typer.Option("--bucket", metavar="NAME", help="The bucket to list.")] = DEFAULT_BUCKET,
+    bucket: Annotated[str, bucket_option("The bucket to list.")] = DEFAULT_BUCKET,
     prefix: Annotated[str, typer.Option("--prefix", metavar="P", help="List only keys with this prefix.")] = "",
     after: Annotated[
         str, typer.Option("--after", metavar="CURSOR", help="Resume a listing of the same bucket and prefix.")

@@ -1,4 +1,4 @@
-"""The commands `put`, `get`, `delete` and `touch`."""
+"""The commands `put`, `get`, `delete`, `touch` and `expire`."""
 
 import os
 import shlex
@@ -9,6 +9,7 @@ import typer
 
 from zdynamo.admin.json_values import decode_context, exact_members, json_value, merged_siblings, version_fields
 from zdynamo.cli.options import (
+    BUCKET_VARIABLE,
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
     BucketOption,
@@ -23,7 +24,7 @@ from zdynamo.cli.options import (
 )
 from zdynamo.cli.outcomes import exit_if_unknown, exit_if_unknown_in
 from zdynamo.console import FAILED, NOT_FOUND, note, show_json, show_value
-from zdynamo.errors import ConditionFailed, Refused
+from zdynamo.errors import ConditionFailed, Refused, SiblingsFound
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.text import join_chunks, read_chunks
 
@@ -76,6 +77,7 @@ def put(
         str | None,
         typer.Option("--ttl", metavar="DURATION", help="Time to live, such as 500ms, 30s or 7d, or 0 for no expiry."),
     ] = None,
+    keep_ttl: Annotated[bool, typer.Option("--keep-ttl", help="Keep the expiry time of the current value.")] = False,
     w: W = 0,
     pw: PW = 0,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
@@ -99,6 +101,8 @@ def put(
             "these options are mutually exclusive", param_hint="--context, --if-absent, --if-context, --if-version"
         )
     _check_no_quorum(if_version, w or pw, "-w, --pw")
+    if keep_ttl and ttl is not None:
+        raise typer.BadParameter("these options are mutually exclusive", param_hint="--ttl, --keep-ttl")
     ttl_ms = parse_ttl_ms(ttl)
     read_context = _parse_context(context, "--context", "omit --context to write unconditionally")
     expected = _parse_context(if_context, "--if-context", "use --if-absent for a key without a value")
@@ -109,13 +113,13 @@ def put(
                 with exit_if_unknown_in(client, bucket):
                     written = client.put(
                         os.fsencode(key), stored, bucket=bucket, context=read_context, w=w, pw=pw, ttl_ms=ttl_ms,
-                        if_absent=if_absent, if_context=expected,
+                        keep_ttl=keep_ttl, if_absent=if_absent, if_context=expected,
                     )  # fmt: skip
                 fields = version_fields(written)
             else:
                 with exit_if_unknown():
                     version = client.compare_and_set(
-                        os.fsencode(key), stored, version=if_version, bucket=bucket, ttl_ms=ttl_ms
+                        os.fsencode(key), stored, version=if_version, bucket=bucket, ttl_ms=ttl_ms, keep_ttl=keep_ttl
                     )
                 fields = {"version": version}
     except ConditionFailed as failed:
@@ -256,8 +260,8 @@ def touch(
 ) -> None:
     """Extend a key's TTL without resending its value.
 
-    The TTL is never shortened. With --context, the TTL is extended only if the key is unchanged since that read. The
-    exit code is 3 if the key has no value or has changed.
+    A counter, set or map is renewed as a whole. The TTL is never shortened; `expire` does that. With --context, the TTL
+    is extended only if the key is unchanged since that read. The exit code is 3 if the key has no value or has changed.
 
     Example: zdynamo touch session/17 --ttl 30m
     """
@@ -272,6 +276,44 @@ def touch(
     else:
         note(f"{key} was not found in bucket {bucket}, or its value has changed")
     if not touched:
+        raise typer.Exit(NOT_FOUND)
+
+
+def expire(
+    key: KeyArgument,
+    ttl: Annotated[
+        str,
+        typer.Option(
+            "--ttl", metavar="DURATION", show_default=False, help="TTL from now, such as 30m, or 0 for no expiry."
+        ),
+    ],
+    nodes: NodesOption = DEFAULT_NODES,
+    bucket: BucketOption = DEFAULT_BUCKET,
+    r: R = 0,
+    w: W = 0,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Set, shorten or remove a key's TTL.
+
+    Outside a linearizable bucket, this rewrites the value, so prefer `touch` to extend a TTL. The exit code is 3 if the
+    key has no value.
+
+    Example: zdynamo expire session/17 --ttl 1m
+    """
+    ttl_ms = parse_ttl_ms(ttl) or 0
+    with connect(nodes, timeout_ms) as client, exit_if_unknown_in(client, bucket):
+        try:
+            exists = client.expire(os.fsencode(key), ttl_ms, bucket=bucket, r=r, w=w)
+        except SiblingsFound:
+            raise Refused(f"{key} has siblings: resolve them first, see `{_get_command(key, bucket)}`") from None
+    if as_json:
+        show_json({"key": json_key(key), "exists": exists})
+    elif exists:
+        print("OK")
+    else:
+        note(f"{key} was not found in bucket {bucket}")
+    if not exists:
         raise typer.Exit(NOT_FOUND)
 
 
@@ -346,7 +388,8 @@ def text_or_bytes(argument: str) -> str | bytes:
 
 def _get_command(key: str, bucket: str) -> str:
     """Return the shell command that prints the key with its context."""
-    return shlex.join(["zdynamo", "get", key, "--json", *(["--bucket", bucket] if bucket != DEFAULT_BUCKET else [])])
+    is_implied = bucket == (os.environ.get(BUCKET_VARIABLE) or DEFAULT_BUCKET)
+    return shlex.join(["zdynamo", "get", key, "--json", *([] if is_implied else ["--bucket", bucket])])
 
 
 def json_key(key: str | bytes) -> object:

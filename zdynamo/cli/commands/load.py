@@ -20,6 +20,7 @@ from zdynamo.cli.options import (
     JsonOption,
     NodesOption,
     TimeoutOption,
+    bucket_option,
     check_addresses,
     path_parser,
     size_parser,
@@ -36,7 +37,7 @@ LINE_BYTES_MAX = 256 * 2**20  # JSON escapes can make a record of the default ma
 FileArgument = Annotated[
     Path | None, Argument(metavar="[FILE]", parser=path_parser, help="A JSON Lines file. Default: standard input (-).")
 ]
-TargetOption = Annotated[str, Option("--bucket", metavar="NAME", help="Override the bucket named in each line.")]
+TargetOption = Annotated[str, bucket_option("Override the bucket named in each line.", envvar=None)]
 LineLimitOption = Annotated[
     int, Option("--line-bytes-max", metavar="SIZE", parser=size_parser, help="Stop at a line longer than this.")
 ]

@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from msgspec.structs import asdict
 from typer.core import TyperCommand
 
 from zdynamo.cli.commands.kv import json_key
@@ -22,7 +23,7 @@ from zdynamo.cli.options import (
     parse_ttl_ms,
 )
 from zdynamo.cli.outcomes import exit_if_unknown
-from zdynamo.console import LOCK_NOT_HELD, WrongUsage, note, show_json
+from zdynamo.console import LOCK_NOT_HELD, NOT_FOUND, WrongUsage, note, show_json
 from zdynamo.errors import LockLost, LockTimeout, Refused, RequestError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.values import parse_duration_ms
@@ -32,7 +33,7 @@ from zdynamo.system.supervisor.signals import Signals
 from zdynamo.system.supervisor.supervisor import Outcome, Supervisor
 
 if TYPE_CHECKING:
-    from zdynamo.client import Client, Lock
+    from zdynamo.client import Client, Lock, LockHolder
 
 TOKEN_VARIABLE = "ZDYNAMO_FENCING_TOKEN"
 RENEWAL_POLL_MS = 10
@@ -52,7 +53,7 @@ class WrapperCommand(TyperCommand):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         end = args.index("--") if "--" in args else len(args)
         own, command = args[:end], args[end + 1 :]
-        if not command and not set(own) & set(ctx.help_option_names):
+        if not command and not ctx.resilient_parsing and not set(own) & {"--holder", *ctx.help_option_names}:
             raise WrongUsage("the command to run is missing: write it after --, as in zdynamo lock KEY -- COMMAND")
         super().parse_args(ctx, own)
         ctx.args = command
@@ -81,6 +82,9 @@ def run_with_lock(
             help="The time between SIGTERM and SIGKILL, at most a third of --ttl. Default: 2s, or that third if less.",
         ),
     ] = None,
+    holder: Annotated[
+        bool, typer.Option("--holder", help="Run no command: print who holds the lock, or exit with 3 if it is free.")
+    ] = False,
     nodes: NodesOption = DEFAULT_NODES,
     bucket: BucketOption = DEFAULT_BUCKET,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
@@ -102,7 +106,15 @@ def run_with_lock(
     background processes continue without the lock.
 
     Example: zdynamo lock nightly-report --bucket locks --wait 0 -- ./report.sh --full
+
+    Example: zdynamo lock nightly-report --bucket locks --holder
     """
+    if holder:
+        if context.args:
+            raise WrongUsage("--holder only reports the holder: omit it, or omit the command")
+        with connect(nodes, timeout_ms) as client:
+            _show_holder(name, client.lock_holder(os.fsencode(name), bucket=bucket), as_json=as_json)
+        return
     ttl_ms = parse_ttl_ms(ttl)
     if not ttl_ms:
         raise typer.BadParameter("a lease must expire: use a duration such as 10s", param_hint="--ttl")
@@ -122,6 +134,17 @@ def run_with_lock(
         lost = bool(held.token and problem)
         show_json({"key": json_key(name), "token": held.token or None, "exit_code": exit_code, "lost": lost})
     raise typer.Exit(LOCK_NOT_HELD if problem or exit_code is None else exit_code)
+
+
+def _show_holder(key: str, holder: "LockHolder | None", *, as_json: bool) -> None:
+    if as_json:
+        show_json({"key": json_key(key), "holder": holder and asdict(holder)})
+    elif holder:
+        print(holder)
+    else:
+        note(f"the lock {key} is free")
+    if not holder:
+        raise typer.Exit(NOT_FOUND)
 
 
 def _parse_grace_ms(text: str | None, ttl_ms: int) -> int:
@@ -159,8 +182,9 @@ def _run_locked(
     try:
         with exit_if_unknown("the command was not started, but the lock may be taken until its lease expires"):
             client._run(held._acquire(), sleep=partial(_pause, signals))
-    except LockTimeout:
-        return None, f"the lock {key} is held, so the command was not started: retry, or raise --wait"
+    except LockTimeout as error:
+        by = f" by {error.holder}" if error.holder else ""
+        return None, f"the lock {key} is held{by}, so the command was not started: retry, or raise --wait"
     except LockLost as error:
         return None, f"{error}; the command was not started"
     try:

@@ -22,6 +22,7 @@ from zdynamo.cli.options import (
     JsonOption,
     NodesOption,
     TimeoutOption,
+    bucket_option,
     connect,
     parse_option,
     path_parser,
@@ -47,7 +48,7 @@ def watch(
         str | None, typer.Option("--prefix", metavar="P", help="Watch all keys with this prefix, which may be empty.")
     ] = None,
     nodes: NodesOption = DEFAULT_NODES,
-    bucket: Annotated[str, typer.Option("--bucket", metavar="NAME", help="The bucket to watch.")] = DEFAULT_BUCKET,
+    bucket: Annotated[str, bucket_option("The bucket to watch.")] = DEFAULT_BUCKET,
     state_path: Annotated[
         Path | None,
         typer.Option(

@@ -105,7 +105,7 @@ def set_bucket(
     pw: int | None = None,
     expiry_ms: Duration | None = None,
     conflict: str | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Steps:
     """Change the settings of a bucket on all nodes. An omitted setting keeps its value.
 
@@ -128,7 +128,7 @@ def set_bucket(
     return _change_current_revision(self._driver(), request, self._within_ms(deadline_ms))
 
 
-def buckets(self: BaseClient, *, deadline_ms: int | None = None) -> Call[list[BucketInfo]]:
+def buckets(self: BaseClient, *, deadline_ms: Duration | None = None) -> Call[list[BucketInfo]]:
     """List the buckets that have settings, in the cluster or in a node's configuration file.
 
     Args:

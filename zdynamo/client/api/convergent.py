@@ -17,7 +17,7 @@ from zdynamo.client.api.validation import (
     check_ttl,
 )
 from zdynamo.client.base import BaseClient
-from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.calls import Batch, Call, Submission
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.client.values import encode_value
 from zdynamo.protocol.client import Modified, Modify
@@ -25,6 +25,7 @@ from zdynamo.protocol.cluster import DataType
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
 PAIR = b"\x92"  # The header of a MessagePack array with two items.
+NO_CHANGES = (PAIR + b"\x90\x90", PAIR + b"\x80\x90")  # Of a set and of a map. Nodes refuse them.
 
 Member = str | bytes | int
 
@@ -34,12 +35,12 @@ def counter_add(
     key: str | bytes,
     amount: int = 1,
     *,
-    bucket: str,
+    bucket: str | None = None,
     id: str | bytes | None = None,
     ttl_ms: Duration | None = None,
     w: int | None = None,
     pw: int | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Call[int]:
     """Add to a counter. Concurrent increments all count, including those on different sides of a network partition.
 
@@ -67,6 +68,7 @@ def counter_add(
     Example:
         client.counter_add("page:home", bucket="views")
     """
+    bucket = self._bucket_or_default(bucket)
     request = make_counter_add(key, bucket, amount=amount, id=id, ttl_ms=ttl_ms, w=w, pw=pw)
     return Call(request, read=_total_of, deadline_ms=self._within_ms(deadline_ms))
 
@@ -75,15 +77,17 @@ def set_update(
     self: BaseClient,
     key: str | bytes,
     *,
-    bucket: str,
+    bucket: str | None = None,
     add: Iterable[Member] = (),
     remove: Iterable[Member] = (),
     ttl_ms: Duration | None = None,
     w: int | None = None,
     pw: int | None = None,
-    deadline_ms: int | None = None,
-) -> Call[None]:
+    deadline_ms: Duration | None = None,
+) -> Submission[None]:
     """Add and remove members of a set in one update. If an add and a remove are concurrent, the add wins.
+
+    An empty update does nothing, and sends no request.
 
     Args:
         key: The key, as str or bytes. An empty set has no value.
@@ -100,13 +104,14 @@ def set_update(
         Refused: The set or a member would exceed a size limit.
         RequestError: The request failed. `Client` lists the subclasses.
         TypeError: A member has another type, or `add` or `remove` is a single str or bytes.
-        ValueError: The update is empty, or adds and removes the same member.
+        ValueError: The update adds and removes the same member.
 
     Example:
         client.set_update("cart:7", bucket="carts", add=["milk"], remove=["eggs"])
     """
+    bucket = self._bucket_or_default(bucket)
     request = make_set_update(key, bucket, add=add, remove=remove, ttl_ms=ttl_ms, w=w, pw=pw)
-    return Call(request, read=_check_modified, deadline_ms=self._within_ms(deadline_ms))
+    return _unless_empty(request, self._within_ms(deadline_ms))
 
 
 def map_update(
@@ -114,16 +119,17 @@ def map_update(
     key: str | bytes,
     fields: Mapping[str, object] | None = None,
     *,
-    bucket: str,
+    bucket: str | None = None,
     remove: Iterable[str] = (),
     ttl_ms: Duration | None = None,
     w: int | None = None,
     pw: int | None = None,
-    deadline_ms: int | None = None,
-) -> Call[None]:
+    deadline_ms: Duration | None = None,
+) -> Submission[None]:
     """Write and remove fields of a map in one update.
 
-    Among concurrent writes of one field, the last wins. If a write and a remove are concurrent, the write wins.
+    Among concurrent writes of one field, the last wins. If a write and a remove are concurrent, the write wins. An
+    empty update does nothing, and sends no request.
 
     Args:
         key: The key, as str or bytes. An empty map has no value.
@@ -140,13 +146,14 @@ def map_update(
         Refused: The map or a field name would exceed a size limit.
         RequestError: The request failed. `Client` lists the subclasses.
         TypeError: A field name is not a str, a value cannot be encoded, or `remove` is a single str.
-        ValueError: The update is empty, or writes and removes the same field.
+        ValueError: The update writes and removes the same field.
 
     Example:
         client.map_update("user:7", {"city": "Oslo"}, bucket="profiles", remove=["phone"])
     """
+    bucket = self._bucket_or_default(bucket)
     request = make_map_update(key, bucket, fields=fields, remove=remove, ttl_ms=ttl_ms, w=w, pw=pw)
-    return Call(request, read=_check_modified, deadline_ms=self._within_ms(deadline_ms))
+    return _unless_empty(request, self._within_ms(deadline_ms))
 
 
 def make_counter_add(
@@ -229,13 +236,17 @@ def _check_members(argument: str, members: Iterable[Member]) -> list[Member]:
 
 
 def _encode_changes(written: list[Member] | dict[str, object], removed: list[Member]) -> bytes:
-    if not written and not removed:
-        raise ValueError("the update is empty: pass at least one member or field to write or remove")
     names = set(removed)
     for name in written:
         if name in names:
             raise ValueError(f"the update both writes and removes {name!r}: do only one")
     return PAIR + encode_value(written)[1] + encode_value(removed)[1]
+
+
+def _unless_empty(request: Modify, deadline_ms: int) -> Submission[None]:
+    if request.value in NO_CHANGES:
+        return Batch([], read=lambda _: None, deadline_ms=deadline_ms)
+    return Call(request, read=_check_modified, deadline_ms=deadline_ms)
 
 
 def _total_of(outcome: Outcome) -> int:

@@ -6,7 +6,7 @@ the TTL from before that first send, never from a retry or from the response.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from typing import Any
 
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from zdynamo import errors
 from zdynamo.client.api.fairness import Waiter
 from zdynamo.client.api.linearizable import make_compare_and_delete, make_compare_and_set
+from zdynamo.client.api.lock_holders import holder_of
 from zdynamo.client.api.lock_turns import Turns
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import Duration, check_duration, make_get
@@ -29,6 +30,7 @@ RENEWALS_PER_TTL = 3
 RENEWAL_RETRY_MS = 100  # The longest delay after a failed renewal.
 RENEWAL_PAUSE_MAX_MS = 1_000  # A sleep may not count the time in which the machine is suspended.
 LOSS_POLL_MS = 20  # The longest delay before `wait_lost` notices a rejected renewal.
+HOLDER_READ_MS = 1_000  # A `LockTimeout` is raised without the holder if reading it takes longer.
 LATE_RENEWALS_MAX = 3  # An acquisition fails if this many renewals also take longer than the TTL.
 
 EXPIRED = "its lease expired before it was renewed"
@@ -130,8 +132,7 @@ class LockRequests:
             left_ms, is_first = due_ms - self.now_ms(), False
             if left_ms <= 0 and (failure or not waiter.is_deferring):  # A lock that stays free never times out.
                 yield from waiter.leave()
-                message = f"{self.name} is held and did not become free within {self._wait_ms} ms"
-                raise unknown or failure or errors.LockTimeout(message)
+                raise unknown or failure or (yield from self._timeout())
             yield Pause(min(left_ms if left_ms > 0 else math.inf, waiter.next_delay_ms()))
 
     def renew(self, lease: Lease) -> Steps:
@@ -210,6 +211,16 @@ class LockRequests:
         if (not is_first or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):
             return None
         return (yield from self._take(waiter))
+
+    def _timeout(self) -> Generator[Call[Any], Any, errors.LockTimeout]:
+        """Return the error for a lock that stayed held. It names the holder, unless that takes long to read."""
+        holder = None
+        with suppress(errors.RequestError):
+            holder = holder_of(self._get.bucket, (yield self._call(self._get, min(self._deadline_ms, HOLDER_READ_MS))))
+        by = f" by {holder}" if holder else ""
+        error = errors.LockTimeout(f"{self.name} is held{by} and did not become free within {self._wait_ms} ms")
+        error.holder = holder
+        return error
 
     def _read_token(self) -> Steps:
         """Return the holder's token, or 0. Unlike a failed conditional put, a read does not write to disk."""

@@ -7,6 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from zdynamo.client.api.lock_holders import LockHolder, holder_of
 from zdynamo.client.api.validation import (
     BY_BUCKET,
     UNSENT,
@@ -16,13 +17,13 @@ from zdynamo.client.api.validation import (
     check_key,
     check_ttl,
     kept_ttl,
+    make_get,
 )
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.client.values import encode_value
 from zdynamo.errors import ConditionFailed, Refused
-from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import Mutate, Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
@@ -34,12 +35,12 @@ def compare_and_set(
     key: str | bytes,
     value: object,
     *,
-    version: int,
-    bucket: str = DEFAULT_BUCKET,
+    version: int | None,
+    bucket: str | None = None,
     ttl_ms: Duration | None = None,
     expires_ms: int | None = None,
     keep_ttl: bool = False,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Call[int]:
     """Atomically store a value if the key has the expected version.
 
@@ -66,6 +67,7 @@ def compare_and_set(
         stock = client.get("stock", bucket="shop")
         client.compare_and_set("stock", stock.value - 1, version=stock.version, bucket="shop")
     """
+    bucket = self._bucket_or_default(bucket)
     stored = encode_value(value)
     request = make_compare_and_set(
         key, stored, bucket, version=version, ttl_ms=ttl_ms, expires_ms=expires_ms, keep_ttl=keep_ttl
@@ -74,7 +76,12 @@ def compare_and_set(
 
 
 def compare_and_delete(
-    self: BaseClient, key: str | bytes, *, version: int, bucket: str = DEFAULT_BUCKET, deadline_ms: int | None = None
+    self: BaseClient,
+    key: str | bytes,
+    *,
+    version: int | None,
+    bucket: str | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Call[None]:
     """Atomically delete a key if it has the expected version.
 
@@ -93,6 +100,7 @@ def compare_and_delete(
         job = client.get("job:7", bucket="jobs")
         client.compare_and_delete("job:7", version=job.version, bucket="jobs")
     """
+    bucket = self._bucket_or_default(bucket)
     request = make_compare_and_delete(key, bucket, version=version)
     return Call(request, read=_check_mutated, deadline_ms=self._within_ms(deadline_ms))
 
@@ -102,11 +110,11 @@ def increment(
     key: str | bytes,
     by: int = 1,
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     minimum: int | None = None,
     maximum: int | None = None,
     ttl_ms: Duration | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Call[int]:
     """Atomically add to an integer. A key without a value counts as 0.
 
@@ -132,8 +140,9 @@ def increment(
         number = client.increment("invoices", bucket="counters")
         left = client.increment("stock:tea", -1, bucket="counters", minimum=0)
     """
+    bucket = self._bucket_or_default(bucket)
     request = make_increment(key, bucket, by=by, ttl_ms=ttl_ms, minimum=minimum, maximum=maximum)
-    return Call(request, read=partial(incremented, request), deadline_ms=self._within_ms(deadline_ms))
+    return Call(request, read=lambda each: mutated_by(request, each).result, deadline_ms=self._within_ms(deadline_ms))
 
 
 def append(
@@ -141,9 +150,9 @@ def append(
     key: str | bytes,
     data: str | bytes,
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     ttl_ms: Duration | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Call[int]:
     """Atomically append to a value, or create the key if it has no value.
 
@@ -165,10 +174,36 @@ def append(
     Example:
         client.append("order:7", "shipped;", bucket="events")
     """
+    bucket = self._bucket_or_default(bucket)
     if not isinstance(data, str | bytes | bytearray | memoryview):
         raise TypeError(f"the data to append must be str or bytes, not {type(data).__name__}")
     request = make_append(key, encode_value(data), bucket, ttl_ms=ttl_ms)
     return Call(request, read=_result_of, deadline_ms=self._within_ms(deadline_ms))
+
+
+def lock_holder(
+    self: BaseClient, key: str | bytes, *, bucket: str | None = None, deadline_ms: Duration | None = None
+) -> Call[LockHolder | None]:
+    """Report who holds a lock.
+
+    Args:
+        key: The name of the lock, as str or bytes.
+        bucket: The name of a linearizable bucket.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        A `LockHolder`, or None if the lock is free.
+
+    Raises:
+        Refused: The bucket is not linearizable.
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        if holder := client.lock_holder("report", bucket="locks"):
+            print(holder.owner, holder.expires_at)
+    """
+    request = make_get(key, self._bucket_or_default(bucket))
+    return Call(request, read=partial(holder_of, request.bucket), deadline_ms=self._within_ms(deadline_ms))
 
 
 def make_compare_and_set(
@@ -176,7 +211,7 @@ def make_compare_and_set(
     stored: tuple[str, bytes],
     bucket: str,
     *,
-    version: int,
+    version: int | None,
     ttl_ms: Duration | None = None,
     expires_ms: int | None = None,
     keep_ttl: bool = False,
@@ -200,7 +235,7 @@ def make_compare_and_set(
     )
 
 
-def make_compare_and_delete(key: str | bytes, bucket: str, *, version: int) -> Mutate:
+def make_compare_and_delete(key: str | bytes, bucket: str, *, version: int | None) -> Mutate:
     return Mutate(*_addressed(key, bucket), "delete", version=_check_version(version))
 
 
@@ -235,10 +270,10 @@ def make_append(key: str | bytes, stored: tuple[str, bytes], bucket: str, *, ttl
     return Mutate(*_addressed(key, bucket), "append", value=value, content_type=content_type, ttl_ms=lifetime_ms)
 
 
-def incremented(request: Mutate, outcome: Outcome) -> int:
-    """Return the result of an increment. Raises: RequestError; ConditionFailed, which names the bounds."""
+def mutated_by(request: Mutate, outcome: Outcome) -> Mutated:
+    """Return the response to an increment or append. Raises: RequestError; ConditionFailed, which names the bounds."""
     try:
-        return _result_of(outcome)
+        return answer_of(outcome, Mutated)
     except ConditionFailed as error:
         bounds = ("below the minimum", request.minimum), ("above the maximum", request.maximum)
         beyond = " or ".join(f"{name} of {bound}" for name, bound in bounds if bound is not None)

@@ -44,17 +44,17 @@ def get(
     self: BaseClient,
     key: str | bytes,
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     r: int | None = None,
     pr: int | None = None,
     resolver: Resolver | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Call[Value]:
     """Read a key.
 
     Args:
         key: The key, as str or bytes.
-        bucket: The bucket name.
+        bucket: The bucket name. Defaults to the client's.
         r: The number of replicas that must respond. Defaults to the bucket's setting.
         pr: The number of responses that must come from owners, not fallbacks.
         resolver: A function that merges a list of siblings. Defaults to the bucket's merge function.
@@ -71,6 +71,7 @@ def get(
         if found := client.get("cart"):
             print(found.value)
     """
+    bucket = self._bucket if bucket is None else bucket
     request = make_get(key, bucket, r=r, pr=pr)
     read = partial(value_of, resolver=resolver or BucketResolver(self._driver(), bucket))
     return Call(request, read=read, deadline_ms=self._within_ms(deadline_ms))
@@ -81,7 +82,7 @@ def put(
     key: str | bytes,
     value: object,
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     context: bytes | None = None,
     w: int | None = None,
     pw: int | None = None,
@@ -89,7 +90,7 @@ def put(
     keep_ttl: bool = False,
     if_absent: bool = False,
     if_context: bytes | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Call[bytes]:
     """Store a value.
 
@@ -99,7 +100,7 @@ def put(
     Args:
         key: The key, as str or bytes.
         value: Bytes, str or plain data. See `zdynamo.client.values`.
-        bucket: The bucket name.
+        bucket: The bucket name. Defaults to the client's.
         context: The context of an earlier get or put. The write replaces those values, and values written since then
             remain as siblings.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
@@ -124,6 +125,7 @@ def put(
         context = client.put("cart", ["milk"])
         client.put("cart", ["milk", "eggs"], context=context)
     """
+    bucket = self._bucket if bucket is None else bucket
     request = make_put(
         key,
         encode_value(value),
@@ -143,17 +145,17 @@ def delete(
     self: BaseClient,
     key: str | bytes,
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     context: bytes | None = None,
     r: int | None = None,
     w: int | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Call[bool]:
     """Delete a key.
 
     Args:
         key: The key, as str or bytes.
-        bucket: The bucket name.
+        bucket: The bucket name. Defaults to the client's.
         context: The context of an earlier get or put. If passed, only those values are deleted.
         r: The number of replicas that must respond. Defaults to the bucket's setting.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
@@ -168,6 +170,7 @@ def delete(
     Example:
         client.delete("cart")
     """
+    bucket = self._bucket_or_default(bucket)
     request = make_delete(key, bucket, context=context, r=r, w=w)
     return Call(request, read=changed_by, deadline_ms=self._within_ms(deadline_ms))
 
@@ -177,11 +180,11 @@ def touch(
     key: str | bytes,
     *,
     ttl_ms: Duration | None = None,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     context: bytes | None = None,
     r: int | None = None,
     w: int | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Call[bool]:
     """Extend a key's TTL without resending its value.
 
@@ -191,7 +194,7 @@ def touch(
     Args:
         key: The key, as str or bytes.
         ttl_ms: The time to live from now. If zero, the value never expires. Defaults to the bucket's TTL, if any.
-        bucket: The bucket name.
+        bucket: The bucket name. Defaults to the client's.
         context: The context of an earlier get. If passed, only those values are extended, and none if the key has been
             written since.
         r: The number of replicas that must respond. Defaults to the bucket's setting.
@@ -207,6 +210,7 @@ def touch(
     Example:
         client.touch("session:42", ttl_ms=60_000)
     """
+    bucket = self._bucket_or_default(bucket)
     request = make_touch(key, bucket, ttl_ms=ttl_ms, context=context, r=r, w=w)
     return Call(request, read=changed_by, deadline_ms=self._within_ms(deadline_ms))
 
@@ -216,10 +220,10 @@ def expire(
     key: str | bytes,
     ttl_ms: Duration,
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     r: int | None = None,
     w: int | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Steps:
     """Set, shorten or remove a key's TTL.
 
@@ -229,7 +233,7 @@ def expire(
     Args:
         key: The key, as str or bytes.
         ttl_ms: The time to live from now. If zero, the value never expires.
-        bucket: The bucket name.
+        bucket: The bucket name. Defaults to the client's.
         r: The number of replicas that must respond. Defaults to the bucket's setting.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
         deadline_ms: The time limit for all steps together.
@@ -245,6 +249,7 @@ def expire(
     Example:
         client.expire("session:42", 60_000)
     """
+    bucket = self._bucket_or_default(bucket)
     resolver = BucketResolver(self._driver(), bucket)
     return Expire(
         key,
@@ -266,13 +271,13 @@ def update(
     key: str | bytes,
     function: Function,
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     resolver: Resolver | None = None,
     r: int | None = None,
     w: int | None = None,
     ttl_ms: Duration | None = None,
     keep_ttl: bool = False,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Steps:
     """Read a value, apply `function`, and write the result back.
 
@@ -284,7 +289,7 @@ def update(
         key: The key, as str or bytes.
         function: Receives the current value, or None if there is none, and returns the new value or `zdynamo.DELETE`.
             It may be called several times.
-        bucket: The bucket name.
+        bucket: The bucket name. Defaults to the client's.
         resolver: A function that merges a list of siblings. Defaults to the bucket's merge function.
         r: The number of replicas that must respond. Defaults to the bucket's setting.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
@@ -304,6 +309,7 @@ def update(
     Example:
         client.update("cart", lambda items: [*(items or []), "milk"])
     """
+    bucket = self._bucket_or_default(bucket)
     by_bucket = BucketResolver(self._driver(), bucket)
     return Update(
         key,
@@ -325,11 +331,11 @@ def get_many(
     self: BaseClient,
     keys: Iterable[K],
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     r: int | None = None,
     pr: int | None = None,
     resolver: Resolver | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Batch[dict[K, Value | ZdynamoError]]:
     """Read several keys concurrently.
 
@@ -346,6 +352,7 @@ def get_many(
     Example:
         results = client.get_many(["a", "b"])
     """
+    bucket = self._bucket_or_default(bucket)
     read = partial(value_of, resolver=resolver or BucketResolver(self._driver(), bucket))
     return batch_of(keys, lambda key: make_get(key, bucket, r=r, pr=pr), read, self._within_ms(deadline_ms))
 
@@ -354,12 +361,12 @@ def put_many(
     self: BaseClient,
     values: Mapping[K, object],
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     contexts: Mapping[K, bytes] | None = None,
     w: int | None = None,
     pw: int | None = None,
     ttl_ms: Duration | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Batch[dict[K, bytes | ZdynamoError]]:
     """Store several values concurrently. This is not a transaction: each key succeeds or fails separately.
 
@@ -379,6 +386,7 @@ def put_many(
         results = client.put_many({"a": 1, "b": 2})
         failed = [key for key, result in results.items() if isinstance(result, Exception)]
     """
+    bucket = self._bucket_or_default(bucket)
     if not isinstance(values, Mapping):
         raise TypeError(f"values must be a dict of keys and values, not {type(values).__name__}")
     seen = contexts_by_key(values, contexts)
@@ -398,10 +406,10 @@ def delete_many(
     self: BaseClient,
     keys: Iterable[K],
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     r: int | None = None,
     w: int | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Batch[dict[K, bool | ZdynamoError]]:
     """Delete several keys concurrently.
 
@@ -418,6 +426,7 @@ def delete_many(
     Example:
         results = client.delete_many(["a", "b"])
     """
+    bucket = self._bucket_or_default(bucket)
     return batch_of(keys, lambda key: make_delete(key, bucket, r=r, w=w), changed_by, self._within_ms(deadline_ms))
 
 
@@ -425,15 +434,15 @@ def delete_prefix(
     self: BaseClient,
     prefix: str | bytes,
     *,
-    bucket: str = DEFAULT_BUCKET,
+    bucket: str | None = None,
     progress: Progress | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Steps:
     """Delete every key that starts with a prefix.
 
     Args:
         prefix: A non-empty key prefix.
-        bucket: The bucket name.
+        bucket: The bucket name. Defaults to the client's.
         progress: Called after each batch with the number of keys deleted so far.
         deadline_ms: The time limit for each batch of 1,000 keys.
 
@@ -447,15 +456,23 @@ def delete_prefix(
     Example:
         client.delete_prefix("session:")
     """
+    bucket = self._bucket_or_default(bucket)
     check_key(prefix, name="prefix")
     return delete_steps(prefix, bucket, self._within_ms(deadline_ms), progress)
 
 
-def clear(self: BaseClient, *, bucket: str, progress: Progress | None = None, deadline_ms: int | None = None) -> Steps:
+def clear(
+    self: BaseClient,
+    *,
+    bucket: str | None = None,
+    progress: Progress | None = None,
+    deadline_ms: Duration | None = None,
+) -> Steps:
     """Delete every key in a bucket.
 
     Args:
-        bucket: The bucket to empty. The other arguments are the same as for `delete_prefix`.
+        bucket: The bucket to empty. Required unless the client is a bucket handle. The other
+            arguments are the same as for `delete_prefix`.
 
     Returns:
         The number of keys deleted.
@@ -466,17 +483,19 @@ def clear(self: BaseClient, *, bucket: str, progress: Progress | None = None, de
     Example:
         client.clear(bucket="sessions")
     """
-    return delete_steps(b"", bucket, self._within_ms(deadline_ms), progress)
+    if bucket is None and self._bucket == DEFAULT_BUCKET:
+        raise TypeError("clear() deletes every key of a bucket: name it with bucket=")
+    return delete_steps(b"", self._bucket_or_default(bucket), self._within_ms(deadline_ms), progress)
 
 
 def explain(
-    self: BaseClient, key: str | bytes, bucket: str = DEFAULT_BUCKET, *, deadline_ms: int | None = None
+    self: BaseClient, key: str | bytes, bucket: str | None = None, *, deadline_ms: Duration | None = None
 ) -> Call[Explained]:
     """Inspect the placement and replicas of a key.
 
     Args:
         key: The key, as str or bytes.
-        bucket: The bucket name.
+        bucket: The bucket name. Defaults to the client's.
         deadline_ms: The time limit for the call. Defaults to the client's.
 
     Returns:
@@ -488,11 +507,12 @@ def explain(
     Example:
         print(client.explain("cart"))
     """
+    bucket = self._bucket_or_default(bucket)
     read = partial(answer_of, expected=Explained)
     return Call(make_explain(key, bucket), read=read, deadline_ms=self._within_ms(deadline_ms))
 
 
-def topology(self: BaseClient, *, deadline_ms: int | None = None) -> Call[Topology]:
+def topology(self: BaseClient, *, deadline_ms: Duration | None = None) -> Call[Topology]:
     """Fetch one node's current view of the cluster.
 
     Args:
@@ -511,7 +531,7 @@ def topology(self: BaseClient, *, deadline_ms: int | None = None) -> Call[Topolo
     return Call(DescribeCluster(UNSENT, ""), read=read, deadline_ms=self._within_ms(deadline_ms))
 
 
-def members(self: BaseClient, *, deadline_ms: int | None = None) -> Call[tuple[MemberView, ...]]:
+def members(self: BaseClient, *, deadline_ms: Duration | None = None) -> Call[tuple[MemberView, ...]]:
     """List the members of the cluster.
 
     Args:
@@ -530,7 +550,7 @@ def members(self: BaseClient, *, deadline_ms: int | None = None) -> Call[tuple[M
     return Call(call.request, read=lambda outcome: call.read(outcome).members, deadline_ms=call.deadline_ms)
 
 
-def node_status(self: BaseClient, address: str, *, deadline_ms: int | None = None) -> Call[NodeDescription]:
+def node_status(self: BaseClient, address: str, *, deadline_ms: Duration | None = None) -> Call[NodeDescription]:
     """Fetch the status of one node.
 
     Args:

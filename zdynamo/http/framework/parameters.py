@@ -36,6 +36,8 @@ class Query(NamedTuple):
             return value
         if self.kind == "text":
             return text(value, self.name)
+        if self.most == 1 and value in (b"true", b"false"):
+            return int(value == b"true")
         if self.is_duration and self.name.endswith("_ms") and value[:1].isdigit() and value[-1:].isalpha():
             try:
                 value = b"%d" % parse_duration_ms(text(value, self.name))
@@ -56,6 +58,7 @@ TTL = Query(
     "Time to live in milliseconds. If 0, the value never expires. Defaults to the bucket's TTL.",
     most=TTL_MS_MAX,
 )
+KEEP_TTL = Query("keep_ttl", "If 1, a put keeps the expiry time of the current value. Excludes ttl_ms.", most=1)
 EXACT = Query("exact", 'If 1, a bytes member of a set is always `{"base64": ...}`, and never looks like text.', most=1)
 TIMEOUT = Query("timeout_ms", "The request timeout in milliseconds.", least=1, most=TIMEOUT_MS_MAX)
 

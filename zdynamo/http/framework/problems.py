@@ -98,9 +98,9 @@ def _refused(error: errors.Refused) -> Problem:
     return Problem(400, "refused", str(error))
 
 
-def condition_failed(context: bytes) -> Problem:
+def condition_failed(context: bytes, message: str = "") -> Problem:
     """Return a 412 with the key's current context and version."""
-    message = str(errors.ConditionFailed(context))
+    message = message or str(errors.ConditionFailed(context))
     return Problem(412, "condition_failed", message, headers=context_headers(context), **version_fields(context))
 
 
@@ -112,12 +112,14 @@ TABLE: dict[type[Exception], Callable[[Any], Problem]] = {
         504, "outcome_unknown", str(error), needed=error.needed, got=error.got
     ),
     errors.DeadlineExceeded: lambda error: Problem(504, "deadline_exceeded", str(error)),
-    errors.ConditionFailed: lambda error: condition_failed(error.context),
+    errors.ConditionFailed: lambda error: condition_failed(error.context, str(error)),
     errors.Overloaded: lambda error: busy(str(error), error.retry_after_ms),
     errors.NotAllowed: _not_allowed,
     errors.WrongType: lambda error: Problem(409, "wrong_type", str(error)),
     errors.Refused: _refused,
-    errors.LockTimeout: lambda error: Problem(409, "lock_held", f"{error}: retry, or raise wait_ms"),
+    errors.LockTimeout: lambda error: Problem(
+        409, "lock_held", f"{error}: retry, or raise wait_ms", holder=error.holder
+    ),
     errors.LockLost: lambda error: Problem(412, "lock_lost", str(error)),
     errors.Unreachable: lambda error: Problem(503, "unreachable", str(error)),
     errors.MergeFunctionError: lambda error: Problem(500, "merge_function", str(error)),

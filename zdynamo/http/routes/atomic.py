@@ -3,7 +3,7 @@
 from msgspec import Struct
 from starlette.responses import Response
 
-from zdynamo.client.api.linearizable import make_append, make_increment
+from zdynamo.client.api.linearizable import make_append, make_increment, mutated_by
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.values import OCTETS, TEXT
 from zdynamo.http.framework.media import stored_body
@@ -16,6 +16,8 @@ from zdynamo.protocol.client import Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
 BY = Query("by", "The amount to add, which may be negative. Defaults to 1.", least=-INTEGER_MAX - 1, most=INTEGER_MAX)
+MINIMUM = BY._replace(name="minimum", about="The lowest result to accept.")
+MAXIMUM = BY._replace(name="maximum", about="The highest result to accept.")
 CREATION_TTL = TTL._replace(about=f"{TTL.about} It applies only if this request creates the key.")
 
 
@@ -39,15 +41,15 @@ class Appended(Struct):
     {
         200: Answer("The new value.", {JSON: Incremented}, (VERSION,)),
         409: Answer("The value is not an integer, or the result would overflow 64 bits (`wrong_type`)."),
+        412: Answer("The result would be below `minimum` or above `maximum`. The value is unchanged."),
     },
-    query=(BY, CREATION_TTL, TIMEOUT),
+    query=(BY, MINIMUM, MAXIMUM, CREATION_TTL, TIMEOUT),
 )
 async def increment(request: Request) -> Response:
     """Atomically add to an integer in a linearizable bucket. A key without a value counts as 0."""
-    message = make_increment(
-        request.key, request.bucket, by=request.query.get("by", 1), ttl_ms=request.query.get("ttl_ms")
-    )
-    mutated = answer_of(await request.client.ask(message, request.deadline_ms), Mutated)
+    options = {name: request.query.get(name) for name in ("ttl_ms", "minimum", "maximum")}
+    message = make_increment(request.key, request.bucket, by=request.query.get("by", 1), **options)
+    mutated = mutated_by(message, await request.client.ask(message, request.deadline_ms))
     return JsonResponse(Incremented(mutated.result, mutated.version), 200, {VERSION: str(mutated.version)})
 
 

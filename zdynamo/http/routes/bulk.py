@@ -1,14 +1,16 @@
-"""Bulk requests: unordered gets, puts and deletes with one result each. They are not transactions."""
+"""Bulk requests: unordered gets, puts, deletes and updates with one result each. They are not transactions."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
-from msgspec import UNSET, Struct, UnsetType
+from msgspec import UNSET, Meta, Struct, UnsetType
 from starlette.responses import Response
 
 from zdynamo.admin.json_values import version_fields
+from zdynamo.client.api.convergent import NO_CHANGES
+from zdynamo.client.api.linearizable import make_compare_and_delete, make_compare_and_set
 from zdynamo.client.api.validation import make_delete, make_get, make_put
 from zdynamo.client.base import DEADLINE_MS
 from zdynamo.client.engine.outcomes import NOT_STARTED, Outcome, answer_of
@@ -16,27 +18,37 @@ from zdynamo.errors import ZdynamoError
 from zdynamo.http.app_state import SMALL_BYTES_MAX
 from zdynamo.http.framework.media import json_of, stored_json
 from zdynamo.http.framework.operation import Answer, Body, operation
-from zdynamo.http.framework.parameters import EXACT, PR, PW, TIMEOUT, TTL, R, W
+from zdynamo.http.framework.parameters import EXACT, KEEP_TTL, PR, PW, TIMEOUT, TTL, R, W
 from zdynamo.http.framework.problems import Problem, malformed, not_found, problem_of
 from zdynamo.http.framework.request import Request, parse_context
 from zdynamo.http.framework.responses import JSON, stream_if_large
+from zdynamo.http.routes.conditions import keeps_ttl
 from zdynamo.http.routes.siblings import merge_siblings, sibling_document
-from zdynamo.protocol.client import Absent, ClientRequest, Done, Found, Get
+from zdynamo.http.routes.updates import KeyUpdate, data_type_of, make_modify
+from zdynamo.protocol.client import Absent, ClientRequest, Done, Found, Get, Modified, Modify, Mutated
+from zdynamo.protocol.linearizable import INTEGER_MAX
 from zdynamo.system.monotonic import now_ms
 
 OPERATIONS_MAX = 1_000  # Per request.
 BATCH_BYTES = 64 * 2**20  # Keys are read in batches that have this size if every value is as large as allowed.
 SMALL_VALUES_FACTOR = 4  # A batch that follows one of small values has this many times the keys, to save round trips.
+CONDITIONS = {"context", "if_version"}
+FIELDS = {"get": set(), "put": {"value", *CONDITIONS}, "delete": CONDITIONS, "update": {"update"}}  # By `op`.
 EXAMPLE = {"operations": [{"op": "put", "key": "a", "value": 1}, {"op": "get", "key": "b"}]}
 
 
 class KeyOperation(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """An operation on one key. `value` applies to puts, and `context` to puts and deletes."""
+    """An operation on one key. A put has a `value`, and an update has the body of a PATCH as its `update`.
 
-    op: Literal["get", "put", "delete"]
+    A put or delete may have a `context`, or an `if_version` in a linearizable bucket.
+    """
+
+    op: Literal["get", "put", "delete", "update"]
     key: str
     value: Any = UNSET
     context: str | UnsetType = UNSET
+    if_version: Annotated[int, Meta(ge=0, le=INTEGER_MAX)] | UnsetType = UNSET
+    update: KeyUpdate | UnsetType = UNSET
 
 
 class BulkRequest(Struct, forbid_unknown_fields=True):
@@ -67,29 +79,44 @@ class BulkAnswer(Struct):
     "POST",
     "/v1/buckets/{bucket}/keys",
     {200: Answer("The result of each operation.", {JSON: BulkAnswer})},
-    query=(R, PR, W, PW, TTL, TIMEOUT, EXACT),
+    query=(R, PR, W, PW, TTL, KEEP_TTL, TIMEOUT, EXACT),
     body=Body("One operation per key.", BulkRequest, (JSON,), EXAMPLE),
 )
 async def bulk(request: Request) -> Response:
-    """Get, put or delete up to 1,000 keys with JSON values. Each key succeeds or fails separately."""
-    operations, bucket = (await request.json(BulkRequest)).operations, request.bucket
+    """Get, put, delete or update up to 1,000 keys with JSON values. Each key succeeds or fails separately."""
+    operations = (await request.json(BulkRequest)).operations
     if len(operations) > OPERATIONS_MAX:
         raise malformed(f"the request has {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
     if len({each.key for each in operations}) < len(operations):
         raise malformed("a key is repeated: operations are unordered, so send each key once")
+    types = {each.key: await data_type_of(each.update, request) for each in operations if each.update is not UNSET}
     requests = await request.convert(
-        lambda: [_request(each, bucket, request.query, f"operations[{at}]") for at, each in enumerate(operations)]
+        lambda: [_request(each, request, types, f"operations[{at}]") for at, each in enumerate(operations)]
     )
     # Writes finish before the response starts, so that they do not depend on how fast the client reads.
-    writes: list[ClientRequest] = [each for each in requests if not isinstance(each, Get)]
-    outcomes = await request.client.ask_many(writes, request.deadline_ms) if writes else []
-    written = dict(zip((each.key for each in operations if each.op != "get"), outcomes, strict=True))
+    writes = {each.key: sent for each, sent in zip(operations, requests, strict=True) if each.op != "get"}
+    written = await _write(request, writes)
     reads = _read_in_batches(request, [each for each in requests if isinstance(each, Get)])
     return await stream_if_large(_encode_answers(request, [each.key for each in operations], written, reads), JSON)
 
 
+async def _write(request: Request, writes: dict[str, ClientRequest]) -> dict[str, Outcome | KeyAnswer]:
+    """Send the writes, except empty updates. Return the result of each update that succeeds, or else the outcome."""
+    sent = {key: each for key, each in writes.items() if not (isinstance(each, Modify) and each.value in NO_CHANGES)}
+    outcomes = await request.client.ask_many(list(sent.values()), request.deadline_ms) if sent else []
+    written: dict[str, Outcome | KeyAnswer] = {key: KeyAnswer(key, 204) for key in writes.keys() - sent.keys()}
+    for (key, write), outcome in zip(sent.items(), outcomes, strict=True):
+        written[key] = outcome
+        if isinstance(write, Modify) and isinstance(outcome, Modified):
+            written[key] = KeyAnswer(key, 200, value=outcome.total) if write.kind == "counter" else KeyAnswer(key, 204)
+    return written
+
+
 async def _encode_answers(
-    request: Request, keys: list[str], written: dict[str, Outcome], reads: AsyncGenerator[Outcome | Problem, None]
+    request: Request,
+    keys: list[str],
+    written: dict[str, Outcome | KeyAnswer],
+    reads: AsyncGenerator[Outcome | Problem, None],
 ) -> AsyncGenerator[bytes, None]:
     """Yield a `BulkAnswer` as JSON, one key at a time."""
     async with aclosing(reads):
@@ -130,25 +157,49 @@ async def _read_in_batches(request: Request, gets: list[ClientRequest]) -> Async
             state.release_response(reserved)
 
 
-def _request(operation: KeyOperation, bucket: str, query: dict[str, Any], where: str) -> ClientRequest:
+def _request(operation: KeyOperation, request: Request, data_types: dict[str, str], where: str) -> ClientRequest:
     """Build the request for an operation. Raises: Problem or Refused, which rejects the entire bulk request."""
-    op, key, value = operation.op, operation.key, operation.value
+    op, key, bucket, version = operation.op, operation.key, request.bucket, operation.if_version
+    _check_fields(operation, where)
+    if operation.update is not UNSET:
+        try:
+            return make_modify(operation.update, data_types[key], key, request)
+        except (TypeError, ValueError) as error:
+            raise malformed(f"{where}: {error}") from None
     context = None if operation.context is UNSET else parse_context(operation.context, f"{where}.context")
-    if op != "put" and value is not UNSET:
-        raise malformed(f"{where} is a {op} with a value: omit the value")
-    if op == "get" and context is not None:
-        raise malformed(f"{where} is a get with a context: omit the context")
-    if op == "put" and value is UNSET:
-        raise malformed(f"{where} is a put without a value")
-    r, pr, w, pw, ttl_ms = map(query.get, ("r", "pr", "w", "pw", "ttl_ms"))
+    r, pr, w, pw, ttl_ms = map(request.query.get, ("r", "pr", "w", "pw", "ttl_ms"))
     if op == "get":
         return make_get(key, bucket, r=r, pr=pr)
+    if version is not UNSET and (context or r or w or pw):
+        raise malformed(f"{where} has if_version, which always uses a majority: omit its context, and r, w and pw")
+    if op == "delete" and version is not UNSET:
+        return make_compare_and_delete(key, bucket, version=version)
     if op == "delete":
         return make_delete(key, bucket, context=context, r=r, w=w)
-    return make_put(key, stored_json(value), bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms)
+    stored, keep_ttl = stored_json(operation.value), keeps_ttl(request)
+    if version is not UNSET:
+        return make_compare_and_set(key, stored, bucket, version=version, ttl_ms=ttl_ms, keep_ttl=keep_ttl)
+    return make_put(key, stored, bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms, keep_ttl=keep_ttl)
 
 
-def _answer(request: Request, key: str, outcome: Outcome | Problem, *, is_write: bool) -> KeyAnswer:
+def _check_fields(operation: KeyOperation, where: str) -> None:
+    op = operation.op
+    for name in ("value", "context", "if_version", "update"):
+        if getattr(operation, name) is not UNSET and name not in FIELDS[op]:
+            raise malformed(f"{where} is {_indefinite(op)} with {_indefinite(name)}: omit the {name}")
+    if (required := {"put": "value", "update": "update"}.get(op)) and getattr(operation, required) is UNSET:
+        raise malformed(f"{where} is {_indefinite(op)} without {_indefinite(required)}")
+
+
+def _indefinite(noun: str) -> str:
+    return f"an {noun}" if noun[0] in "iu" else f"a {noun}"
+
+
+def _answer(request: Request, key: str, outcome: Outcome | Problem | KeyAnswer, *, is_write: bool) -> KeyAnswer:
+    if isinstance(outcome, KeyAnswer):
+        return outcome
+    if isinstance(outcome, Mutated):
+        return KeyAnswer(key, 204, version=outcome.version)
     try:
         if isinstance(outcome, Problem):
             raise outcome

@@ -69,8 +69,9 @@ async def put_value(
         if match:
             if_context = (await _read_matching(request, bucket, key, match)).context
         put = make_put(
-            key, stored, bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms, if_absent=if_absent, if_context=if_context
-        )
+            key, stored, bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms, keep_ttl=keeps_ttl(request),
+            if_absent=if_absent, if_context=if_context,
+        )  # fmt: skip
         outcome = await request.client.ask(put, request.remaining_ms() if match else request.deadline_ms)
         if not (match and isinstance(outcome, ConditionFailed)):
             return context_of(outcome)
@@ -110,6 +111,16 @@ def expected_version(request: Request) -> int | None:
     if any(map(request.query.get, ("r", "w", "pw"))):
         raise malformed("if_version always uses a majority of the owners: omit r, w and pw")
     return version
+
+
+def keeps_ttl(request: Request) -> bool:
+    """Return `keep_ttl`. Raises: Problem if the request also sets an expiry."""
+    query = request.query
+    if "keep_ttl" not in query:
+        return False
+    if query["keep_ttl"] and ("ttl_ms" in query or "expires_ms" in query):
+        raise malformed("keep_ttl excludes ttl_ms and expires_ms: send only one")
+    return bool(query["keep_ttl"])
 
 
 def _parse_write_headers(request: Request) -> tuple[bytes | None, list[str], bool]:

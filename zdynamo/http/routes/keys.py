@@ -1,23 +1,20 @@
 """The `/v1` routes for a single key, with raw bodies, contexts, siblings, quorums and conditions."""
 
-from typing import Annotated, Any
-
-from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec import Struct
 from starlette.responses import Response
 
 from zdynamo.admin.explanations import KeyExplanation, explanation
-from zdynamo.admin.json_values import JsonMember, member_of, members_shown_as
-from zdynamo.client.api.buckets import buckets_of
-from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
+from zdynamo.client.api.convergent import NO_CHANGES
 from zdynamo.client.api.linearizable import EXPIRES_MS_MAX, make_compare_and_delete, make_compare_and_set
 from zdynamo.client.api.validation import make_delete, make_explain, make_get, make_touch
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.client.values import Value, value_of
+from zdynamo.client.values import value_of
+from zdynamo.errors import SiblingsFound
 from zdynamo.http.framework.media import is_document, stored_body, stored_json
 from zdynamo.http.framework.operation import Answer, Body, Header, operation
-from zdynamo.http.framework.parameters import EXACT, PR, PW, TIMEOUT, TTL, Query, R, W
-from zdynamo.http.framework.problems import CONTEXT, EXPIRES, VERSION, context_headers, malformed, not_found
+from zdynamo.http.framework.parameters import EXACT, KEEP_TTL, PR, PW, TIMEOUT, TTL, Query, R, W
+from zdynamo.http.framework.problems import CONTEXT, EXPIRES, VERSION, Problem, context_headers, malformed, not_found
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, BareResponse, JsonResponse
 from zdynamo.http.routes.conditions import (
@@ -31,6 +28,7 @@ from zdynamo.http.routes.conditions import (
     entity_tag,
     evaluate_read,
     expected_version,
+    keeps_ttl,
     put_value,
 )
 from zdynamo.http.routes.siblings import (
@@ -41,8 +39,8 @@ from zdynamo.http.routes.siblings import (
     merge_siblings,
     value_response,
 )
-from zdynamo.protocol.client import COLLECTION_BYTES_MAX, Absent, Explained, Found, Modified, Modify, Mutate, Mutated
-from zdynamo.protocol.linearizable import INTEGER_MAX
+from zdynamo.http.routes.updates import UPDATE_BYTES_MAX, KeyUpdate, data_type_of, make_modify
+from zdynamo.protocol.client import COLLECTION_BYTES_MAX, Absent, Explained, Found, Modified, Mutate, Mutated
 
 PATH = "/v1/buckets/{bucket}/keys/{key}"
 ACCEPT = Header(
@@ -57,26 +55,20 @@ EXPIRES_AT = Query(
     most=EXPIRES_MS_MAX,
     is_duration=False,
 )
+NEW_TTL = TTL._replace(about="Send the time to live from now in milliseconds, or 0 for no expiry.", is_required=True)
 WRONG_TYPE = {409: Answer("The bucket's type does not support this request (`wrong_type`).")}
-UPDATE_FIELDS = {"counter": {"increment", "id"}, "set": {"add", "remove"}, "map": {"put", "remove"}}
-UPDATE_BYTES_MAX = 6 * COLLECTION_BYTES_MAX + 2**10  # A JSON escape has up to six bytes for each stored byte.
-UPDATE_FORMS = "send increment and optionally id for a counter, add or remove for a set, and put or remove for a map"
-
-
-class KeyUpdate(Struct, forbid_unknown_fields=True):
-    """An update of a counter (`increment`, `id`), a set (`add`, `remove`) or a map (`put`, `remove`)."""
-
-    increment: Annotated[int, Meta(ge=-INTEGER_MAX - 1, le=INTEGER_MAX)] | UnsetType = UNSET
-    id: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
-    add: list[JsonMember] | UnsetType = UNSET
-    put: dict[str, Any] | UnsetType = UNSET
-    remove: list[JsonMember] | UnsetType = UNSET
 
 
 class Total(Struct):
     """The value of a counter on the node that coordinated the increment."""
 
     value: int
+
+
+class Expiring(Struct):
+    """Whether the key has a value, which now has the new TTL."""
+
+    exists: bool
 
 
 class Touched(Struct):
@@ -122,7 +114,7 @@ def read_response(client: LoopClient, bucket: str, outcome: Outcome, accept: str
     "PUT",
     PATH,
     {204: Answer("Stored by W replicas.", {}, CONTEXT_HEADERS), **WRONG_TYPE, **WRITE_ANSWERS},
-    query=(W, PW, TTL, TIMEOUT, CONVERT, IF_VERSION, EXPIRES_AT),
+    query=(W, PW, TTL, KEEP_TTL, TIMEOUT, CONVERT, IF_VERSION, EXPIRES_AT),
     headers=WRITE_HEADERS,
     body=Body("The value, of any media type. JSON, UTF-8 text and MessagePack are validated.", {}),
 )
@@ -142,7 +134,13 @@ async def put(request: Request) -> Response:
         raise malformed("expires_ms needs if_version and excludes ttl_ms: add if_version, or use only ttl_ms")
     if version is not None:
         message = make_compare_and_set(
-            request.key, stored, request.bucket, version=version, ttl_ms=ttl_ms, expires_ms=expires_ms
+            request.key,
+            stored,
+            request.bucket,
+            version=version,
+            ttl_ms=ttl_ms,
+            expires_ms=expires_ms,
+            keep_ttl=keeps_ttl(request),
         )
         return await _write_if_version(request, message)
     context = await put_value(request, request.bucket, request.key, stored, ttl_ms)
@@ -167,16 +165,16 @@ def stored_response(context: bytes, *, is_verbatim: bool) -> Response:
 async def modify(request: Request) -> Response:
     """Update a counter, set or map. Without `exact`, removing text also removes the bytes that are shown as it."""
     update = await request.json(KeyUpdate, UPDATE_BYTES_MAX)
-    if (count := sum(len(each or ()) for each in (update.add, update.put, update.remove))) > COLLECTION_BYTES_MAX:
-        raise malformed(f"the update has {count} elements: split it into updates of {COLLECTION_BYTES_MAX} bytes")
-    data_type = await _data_type_of(update, request)
+    data_type = await data_type_of(update, request)
     try:
-        message = await request.convert(_make_modify, update, data_type, request)
+        message = await request.convert(make_modify, update, data_type, request.key, request)
         if data_type == "set" and update.remove and len(message.value) > COLLECTION_BYTES_MAX:
             stored = value_of(await request.client.ask(make_get(request.key, request.bucket), request.remaining_ms()))
-            message = await request.convert(_make_modify, update, data_type, request, stored)
+            message = await request.convert(make_modify, update, data_type, request.key, request, stored)
     except (TypeError, ValueError) as error:
         raise malformed(str(error)) from None
+    if message.value in NO_CHANGES:
+        return Response(None, 204)
     modified = answer_of(await request.client.ask(message, request.remaining_ms()), Modified)
     return JsonResponse(Total(modified.total)) if data_type == "counter" else Response(None, 204)
 
@@ -189,10 +187,31 @@ async def modify(request: Request) -> Response:
     headers=WRITE_HEADERS,
 )
 async def touch(request: Request) -> Response:
-    """Extend the TTL of a value. The TTL is never shortened."""
+    """Extend the TTL of a value, or of a whole counter, set or map. The TTL is never shortened."""
     r, w, ttl_ms = map(request.query.get, ("r", "w", "ttl_ms"))
     message = make_touch(request.key, request.bucket, ttl_ms=ttl_ms, context=request.context, r=r, w=w)
     return JsonResponse(Touched((await change_value(request, message)).changed))
+
+
+@operation(
+    "POST",
+    "/v1/buckets/{bucket}/expire/{key}",
+    {
+        200: Answer("Whether the key has a value.", {JSON: Expiring}),
+        409: Answer("The key is a counter, set or map (`wrong_type`), or has siblings (`siblings`)."),
+    },
+    query=(NEW_TTL, R, W, TIMEOUT),
+)
+async def expire(request: Request) -> Response:
+    """Set, shorten or remove the TTL of a value."""
+    r, w, ttl_ms = request.query.get("r"), request.query.get("w"), request.required(NEW_TTL)
+    try:
+        exists = await request.client.expire(
+            request.key, ttl_ms, bucket=request.bucket, r=r, w=w, deadline_ms=request.deadline_ms
+        )
+    except SiblingsFound:
+        raise Problem(409, "siblings", "the key has siblings: resolve them with a PUT that has a context") from None
+    return JsonResponse(Expiring(exists))
 
 
 @operation(
@@ -227,39 +246,9 @@ async def explain(request: Request) -> Response:
     return JsonResponse(explanation(request.key, explained, topology))
 
 
-async def _data_type_of(update: KeyUpdate, request: Request) -> str:
-    """Return the type that an update is for. Raises: Problem if its fields belong to no single type."""
-    given = {name for name in update.__struct_fields__ if getattr(update, name) is not UNSET}
-    matches = [data_type for data_type, fields in UPDATE_FIELDS.items() if given <= fields]
-    if not matches or given <= {"id"}:
-        raise malformed(f"the body has {' and '.join(sorted(given)) or 'no field'}: {UPDATE_FORMS}")
-    if len(matches) == 1:
-        return matches[0]
-    # A lone `remove` fits sets and maps. If the bucket is neither, the coordinator refuses the request.
-    known = request.client.topology_known
-    buckets = buckets_of(known) if known else []
-    if not any(info.name == request.bucket for info in buckets):
-        buckets = await request.client.buckets(deadline_ms=request.remaining_ms())
-    return "map" if any(info.name == request.bucket and info.conflict == "map" for info in buckets) else "set"
-
-
-def _make_modify(update: KeyUpdate, data_type: str, request: Request, stored: Value | None = None) -> Modify:
-    key, bucket = request.key, request.bucket
-    options: dict[str, Any] = {name: request.query.get(name) for name in ("ttl_ms", "w", "pw")}
-    if data_type == "counter":
-        return make_counter_add(key, bucket, amount=update.increment or 0, id=update.id or None, **options)
-    removed: list[Any] = list(map(member_of, update.remove or ()))
-    if data_type == "map":
-        return make_map_update(key, bucket, fields=update.put or {}, remove=removed, **options)
-    added = list(map(member_of, update.add or ()))
-    if not request.query.get("exact"):
-        removed = members_shown_as(removed, added, stored)
-    return make_set_update(key, bucket, add=added, remove=removed, **options)
-
-
 async def _write_if_version(request: Request, message: Mutate) -> Response:
     mutated = answer_of(await request.client.ask(message, request.deadline_ms), Mutated)
     return Response(None, 204, {VERSION: str(mutated.version)})
 
 
-OPERATIONS = (get, put, modify, delete, touch, explain)
+OPERATIONS = (get, put, modify, delete, touch, expire, explain)

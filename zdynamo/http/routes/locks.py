@@ -7,6 +7,7 @@ from msgspec import Struct
 from starlette.responses import Response
 
 from zdynamo.client.api.leases import TTL_MS
+from zdynamo.client.api.lock_holders import LockHolder
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.locks import AsyncLock
 from zdynamo.errors import RequestError
@@ -69,6 +70,17 @@ async def acquire_lock(request: Request) -> Response:
     return _lease_response(lock, received_at_ms)
 
 
+@operation(
+    "GET", PATH, {200: Answer("The holder.", {JSON: LockHolder}), 404: Answer("The lock is free.")}, query=(TIMEOUT,)
+)
+async def lock_holder(request: Request) -> Response:
+    """Report who holds a lock, and when its lease ends."""
+    holder = await request.client.lock_holder(request.key, bucket=request.bucket, deadline_ms=request.deadline_ms)
+    if holder is None:
+        raise Problem(404, "absent", "the lock is free")
+    return JsonResponse(holder)
+
+
 @operation("PUT", PATH, {200: Answer("Renewed.", {JSON: Lease}), 412: LOST}, query=(FENCE, LEASE, TIMEOUT))
 async def renew_lock(request: Request) -> Response:
     """Extend the lease of a held lock. The token does not change."""
@@ -124,4 +136,4 @@ def _lease_response(lock: AsyncLock, received_at_ms: int) -> Response:
     return JsonResponse(Lease(lock.token, elapsed_ms + remaining_ms if remaining_ms else 0))
 
 
-OPERATIONS = (acquire_lock, renew_lock, release_lock)
+OPERATIONS = (acquire_lock, lock_holder, renew_lock, release_lock)

@@ -12,6 +12,8 @@ EventType = Literal["put", "delete", "synced", "stale"]
 class WatchEvent:
     """The new state of one key, or a change in the status of the watch.
 
+    A watch delivers the subclasses `KeyEvent` and `StatusEvent`, so that a type checker infers `key` from `type`.
+
     Attributes:
         type: `"put"` if the key has a new value. `"delete"` if it was deleted or has expired. `"synced"` once the
             current state has been delivered. `"stale"` if reads have failed for 10 seconds; `"synced"` follows when
@@ -58,3 +60,20 @@ class WatchEvent:
     def __repr__(self) -> str:
         fields = "" if self.key is None else f", key={self.key!r}, version={self.version!r}"
         return f"WatchEvent(type={self.type!r}{fields})"
+
+
+class KeyEvent(WatchEvent):
+    """A `"put"` or `"delete"` event."""
+
+    type: Literal["put", "delete"]
+    key: bytes
+
+
+class StatusEvent(WatchEvent):
+    """A `"synced"` or `"stale"` event."""
+
+    type: Literal["synced", "stale"]
+    key: None
+
+
+AnyEvent = KeyEvent | StatusEvent

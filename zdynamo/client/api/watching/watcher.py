@@ -15,7 +15,7 @@ from typing import Any
 
 from zdynamo import errors
 from zdynamo.client.api.validation import UNSENT
-from zdynamo.client.api.watching.events import WatchEvent
+from zdynamo.client.api.watching.events import AnyEvent, KeyEvent, StatusEvent
 from zdynamo.client.api.watching.feeds import NEVER, Feeds
 from zdynamo.client.api.watching.reads import ReadQueue
 from zdynamo.client.api.watching.scan import Scan
@@ -84,7 +84,7 @@ class Watcher:
         self._expiries = Expiries()
         self._versions = dict(self.known)  # Like `known`, but including undelivered events.
         self._unread = set(self.known)  # Saved keys, whose expiry times are unknown until they are read.
-        self._events: deque[WatchEvent] = deque()
+        self._events: deque[AnyEvent] = deque()
         self._handlers: dict[Submission[Any], Callable[[Any, int], None]] = {}  # For submissions other than polls.
         self._error: BaseException | None = None
         self._last_failure: Outcome | None = None  # Of a read, a page or a topology request.
@@ -101,7 +101,7 @@ class Watcher:
         self._awaited_resync = 1  # The resync after which `synced` is emitted, or 0 while the watch is in sync.
         self._is_stale = False
 
-    def next_event(self, resolver: Resolver | None = None) -> WatchEvent | None:
+    def next_event(self, resolver: Resolver | None = None) -> AnyEvent | None:
         """Deliver the next event, if any. Raises: RequestError after the last event of a watch that has failed."""
         if not self._events:
             if self._error:
@@ -284,7 +284,7 @@ class Watcher:
             self._error = errors.Refused(reason)
             return
         _store(self._versions, key, version)
-        self._events.append(WatchEvent("put" if version else "delete", key, version, result))
+        self._events.append(KeyEvent("put" if version else "delete", key, version, result))
 
     def _reread_at_ms(self, result: Found | Absent, now_ms: int) -> int:
         """Return the Unix time at which the result should have changed by expiry, or 0 if it never expires."""
@@ -311,12 +311,12 @@ class Watcher:
             self._is_stale, self._awaited_resync = True, self._resyncs_begun + 1
             self._request_resync(now_ms)
             self._events.append(
-                WatchEvent("stale", error=_error_of(self._last_failure) if self._last_failure else None)
+                StatusEvent("stale", error=_error_of(self._last_failure) if self._last_failure else None)
             )
         is_resynced = 0 < self._awaited_resync <= self._resyncs_ended and self._failing_since_ms == NEVER
         if is_resynced and not self._reads.has_required:
             self._is_stale, self._awaited_resync = False, 0
-            self._events.append(WatchEvent("synced"))
+            self._events.append(StatusEvent("synced"))
 
     def _next_due_ms(self, now_ms: int) -> int:
         """Return the earliest future timer. Work that is overdue is waiting for an outcome or for the consumer."""

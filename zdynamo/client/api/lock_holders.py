@@ -1,0 +1,40 @@
+"""The holder of a lock, as a get of its key reports it."""
+
+from datetime import UTC, datetime
+
+from msgspec import Struct
+
+from zdynamo.client.engine.outcomes import Outcome, fail
+from zdynamo.errors import Refused
+from zdynamo.protocol.client import NOT_LINEARIZABLE, Absent, Found
+from zdynamo.protocol.linearizable import version_in
+
+
+class LockHolder(Struct, frozen=True):
+    """The current holder of a lock."""
+
+    owner: str  # The `owner` argument of the acquisition.
+    token: int  # The fencing token.
+    expires_ms: int  # The Unix time at which the lock becomes free unless it is renewed. If zero, it never does.
+
+    @property
+    def expires_at(self) -> datetime | None:
+        """The UTC time of `expires_ms`, or None if the key is a permanent value and not a lease."""
+        return datetime.fromtimestamp(self.expires_ms / 1000, UTC) if self.expires_ms else None
+
+    def __str__(self) -> str:
+        expiry = f"lease until {self.expires_at:%Y-%m-%dT%H:%M:%SZ}" if self.expires_ms else "no expiry"
+        return f"{self.owner[:200]!r} (token {self.token}, {expiry})"
+
+
+def holder_of(bucket: str, outcome: Outcome) -> LockHolder | None:
+    """Convert the outcome of a get. Return None if the lock is free. Raises: RequestError."""
+    if not isinstance(outcome, Found | Absent):
+        fail(outcome)
+    token = version_in(outcome.context)
+    if token is None:
+        raise Refused(f"{NOT_LINEARIZABLE.format(repr(bucket))}, so it has no locks: name the bucket of the lock")
+    if isinstance(outcome, Absent):
+        return None
+    value = outcome.siblings[0]
+    return LockHolder(value.value.decode(errors="backslashreplace"), token, value.expires_ms)
