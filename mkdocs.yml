@@ -92,6 +92,7 @@ nav:
       - guide/linearizable.md
       - guide/watch.md
       - guide/testing.md
+      - guide/shop.md
   - Operations:
       - operations/deploy.md
       - operations/kubernetes.md

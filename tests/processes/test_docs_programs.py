@@ -1,10 +1,14 @@
 """Run the programs in docs/examples against a real cluster."""
 
+import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from support.cli import ENVIRONMENT, zdynamo
+from support.local import local
 from support.processes import Trio
 
 from zdynamo import Client
@@ -59,3 +63,21 @@ def test_the_minimal_client_routes_to_owners_and_interoperates_with_other_client
             little.ask([0], ["default", b"key-0", 9], key=b"key-0", bucket="default")
     assert little.get(b"nothing")[0] == []
     little.close()
+
+
+def test_the_shop_runs_with_the_tokens_of_its_guide(tmp_path: Path) -> None:
+    guide = (EXAMPLES.parent / "guide" / "shop.md").read_text()
+    [script] = re.findall(r"```sh\n(.*?)```", guide.replace("docs/examples", str(EXAMPLES)), re.DOTALL)
+    zdynamo("keygen", str(tmp_path / "cluster.key"))
+
+    with local(ZDYNAMO_SECURITY_KEYS=str(tmp_path / "cluster.key")) as cluster:
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        environment = {**ENVIRONMENT, "PATH": path, "ZDYNAMO_NODES": cluster.addresses[0]}
+        done = subprocess.run(
+            ["bash", "-ec", script], env=environment, cwd=tmp_path,
+            capture_output=True, text=True, timeout=WITHIN_SECONDS, check=False,
+        )  # fmt: skip
+
+    assert (done.returncode, done.stdout) == (0, "ada bought ['tea'], gift wrap: False\nreport written: True\n"), (
+        done.stderr
+    )

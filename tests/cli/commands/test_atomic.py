@@ -1,9 +1,11 @@
 """Versions, conditions, `increment` and `append` in linearizable buckets, and the exit codes of failed writes."""
 
 import json
+import subprocess
+import sys
 
 import pytest
-from support.cli import as_text, zdynamo
+from support.cli import ENVIRONMENT, as_text, zdynamo
 from support.deadlines import growing_deadline
 from support.failing_node import failing_node, no_majority, no_response, unknown
 
@@ -163,3 +165,60 @@ def test_an_unknown_outcome_exits_with_5_except_in_an_ordinary_bucket(failure, l
         done = as_text(zdynamo(*arguments, stdin=b"k\n"))
 
     assert (done.returncode, done.stderr.count("\n")) == (code, 1), done.stderr
+
+
+def test_an_increment_beyond_a_bound_fails(run):
+    refused = run("increment stock --by -1 --minimum 0")
+
+    assert refused.returncode == 1 and "below the minimum of 0" in refused.stderr
+    assert run("increment stock --maximum 1").stdout == "1\n"
+    assert "omit the separators" in run("increment stock --by 1,000").stderr
+
+
+def test_put_keeps_the_ttl_that_expire_has_set(run):
+    assert run("expire session --ttl 1h").returncode == 3
+    run("put session one")
+
+    assert result(run("expire session --ttl 1h --json")) == (0, {"key": "session", "exists": True})
+    before = result(run("get session --json"))[1]
+    run("put session two --keep-ttl")
+
+    after = result(run("get session --json"))[1]
+    assert (after["value"], after["expires_ms"]) == ("two", before["expires_ms"])
+
+
+def test_the_bucket_comes_from_the_flag_or_else_the_environment(linearizable):
+    environment = {"ZDYNAMO_NODES": linearizable.address("a"), "ZDYNAMO_BUCKET": "exact"}
+    zdynamo("put", "where", "exact", **environment)
+    zdynamo("put", "where", "other", "-b", "other", **environment)
+
+    assert [linearizable.run("get", "where", "--bucket", name).stdout.strip() for name in ("exact", "other")] == [
+        "exact",
+        "other",
+    ]
+
+
+def test_the_holder_of_a_lock_is_printed(run, linearizable):
+    with linearizable.client() as client, client.lock("who", bucket="exact", owner="ada\x1b") as lock:
+        assert run("lock who --holder").stdout.startswith(f"'ada\\x1b' (token {lock.token}, lease until 2")
+
+    assert result(run("lock who --holder --json")) == (3, {"key": "who", "holder": None})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("words", "completed"), [("get k -b ex", "exact"), ("bucket create b --conflict co", "counter")]
+)
+def test_the_shell_completes_buckets_and_types(linearizable, words, completed):
+    environment = {
+        "_ZDYNAMO_COMPLETE": "complete_bash",
+        "COMP_WORDS": f"zdynamo {words}",
+        "COMP_CWORD": str(len(words.split())),
+    }
+    environment |= {**ENVIRONMENT, "ZDYNAMO_NODES": linearizable.address("a")}
+
+    done = subprocess.run(
+        [sys.executable, "-m", "zdynamo"], env=environment, capture_output=True, text=True, check=False
+    )
+
+    assert done.stdout.split() == [completed], done.stderr

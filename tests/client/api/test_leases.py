@@ -22,7 +22,7 @@ from zdynamo.protocol.linearizable import version_context
 ID = bytes(16)
 GRANTED = Mutated(ID, 7, 1)
 TAKEN = ConditionFailed(ID, version_context(9, b"key"))
-HELD = Found(ID, version_context(9, b"key"), ())
+HELD = Found(ID, version_context(9, b"key"), (SiblingValue("text/plain", b"ada", 0, 60_000),))
 FREE = Absent(ID, version_context(0, b"key"))
 UNRESERVED = (FREE, FREE)  # The lock and its reservation.
 UNKNOWN = OutcomeUnknown(ID, 2, 1)
@@ -128,7 +128,7 @@ def test_a_waiter_polls_with_reads_and_writes_only_when_the_key_is_absent():
 def test_a_waiter_reads_once_more_when_its_wait_ends():
     holder = Holder(wait_ms=50)
 
-    with pytest.raises(errors.LockTimeout, match=r"'job' is held .* 50 ms") as raised:
+    with pytest.raises(errors.LockTimeout, match=r"'job' is held by 'ada' \(token 9, .*00:01:00Z\) .* 50 ms") as raised:
         holder.acquire(TAKEN, HELD, HELD, HELD)
 
     assert (holder.now_ms, raised.value.may_be_applied) == (50, False)

@@ -31,6 +31,23 @@ def test_an_increment_returns_the_total_and_an_id_counts_once(http: Http) -> Non
     assert [(each.status, each.json["value"] - 2**62) for each in responses] == [(200, 0), (200, -1), (200, -1)]
 
 
+def test_a_bulk_request_updates_keys_and_skips_empty_updates(http: Http) -> None:
+    def bulk(bucket, *updates):
+        operations = [{"op": "update", "key": f"bulk{at}", "update": each} for at, each in enumerate(updates)]
+        answers = http.ask("POST", f"/v1/buckets/{bucket}/keys", {"operations": operations}).json["answers"]
+        return [(answer["status"], answer.get("value")) for answer in answers]
+
+    assert bulk("counters", {"increment": 2}, {"add": ["a"]}) == [(200, 2), (409, None)]
+    assert (
+        bulk("sets", {"add": ["a"]}, {"remove": []})
+        == bulk("maps", {"put": {}}, {"remove": ["a"]})
+        == [(204, None)] * 2
+    )
+    assert http.ask("PATCH", path("sets", "bulk0"), {"add": []}).status == 204
+    assert http.ask("POST", "/v1/buckets/sets/touch/bulk0?ttl_ms=1h").json == {"touched": True}
+    assert http.get(path("sets", "bulk0")).json == ["a"]
+
+
 def test_a_set_is_updated_read_as_json_and_deleted(http: Http) -> None:
     cart = path("sets", "cart")
     added = http.ask("PATCH", f"{cart}?ttl_ms=1h", {"add": ["milk", "tea", 7, {"base64": "/w=="}]})
@@ -115,7 +132,6 @@ def test_a_bucket_is_created_with_a_permanent_type(http: Http) -> None:
         ("sets", {}, "the body has no field"),
         ("sets", {"ad": ["a"]}, "unknown field `ad`"),
         ("sets", {"add": "a"}, "Expected `array`"),
-        ("sets", {"add": []}, "the update is empty"),
         ("sets", {"add": [True]}, "$.add[0]"),
         ("sets", {"add": [1.0]}, "$.add[0]"),
         ("sets", {"add": [2**64]}, "exceeds 64 bits"),

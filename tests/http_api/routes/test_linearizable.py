@@ -314,3 +314,49 @@ def test_503_means_not_applied_and_504_unknown(failure, method, path, status, de
         runner.run(client.close())
 
     assert response.status == status
+
+
+def test_an_increment_beyond_a_bound_gets_412(send):
+    refused = send("POST", "/increment/stock?by=-1&minimum=0")
+
+    assert refused.status == 412 and "minimum of 0" in refused.json["error"]["message"]
+    assert [send("POST", "/increment/stock?maximum=1").status for _ in range(2)] == [200, 412]
+
+
+@pytest.mark.parametrize("bucket", ["default", "exact"])
+def test_a_put_keeps_the_ttl_that_expire_has_set(http, bucket):
+    key, expire = f"/v1/buckets/{bucket}/keys/session", f"/v1/buckets/{bucket}/expire/session"
+    http.ask("PUT", key, b"{}", {"content-type": "application/json"})
+
+    assert http.ask("POST", f"{expire}?ttl_ms=1h").json == {"exists": True}
+    before = http.get(key).headers
+    http.ask("PUT", f"{key}?keep_ttl=true", b"new")
+
+    assert before["content-type"] == "application/json"
+    assert (http.get(key).body, http.get(key).headers["zdynamo-expires-ms"]) == (b"new", before["zdynamo-expires-ms"])
+    assert http.ask("PUT", f"{key}?keep_ttl=1&ttl_ms=1").status == http.ask("POST", expire).status == 400
+
+
+def test_the_holder_of_a_lock_is_reported(send, http):
+    free = send("GET", "/locks/who")
+    token = send("POST", "/locks/who?owner=ada&ttl_ms=1h").json["token"]
+
+    holder = send("GET", "/locks/who").json
+
+    assert (free.status, holder["owner"], holder["token"]) == (404, "ada", token)
+    assert send("POST", "/locks/who").json["error"]["holder"] == holder
+    assert http.get("/v1/buckets/default/locks/who").status == 400
+
+
+def test_bulk_writes_check_their_versions(send):
+    def bulk(*operations):
+        return send("POST", "/keys", {"operations": operations}).json["answers"]
+
+    created = bulk(*({"op": "put", "key": key, "value": 1, "if_version": 0} for key in ("one", "two")))
+    later = bulk(
+        {"op": "put", "key": "one", "value": 2, "if_version": 0},
+        {"op": "delete", "key": "two", "if_version": created[1]["version"]},
+    )
+
+    assert [answer["status"] for answer in created + later] == [204, 204, 412, 204]
+    assert send("GET", "/keys/two").status == 404

@@ -1,7 +1,8 @@
 """Killing and stopping real nodes under load preserves availability and acknowledged writes."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 from fault_tests.experiment.convergence import converge
@@ -15,6 +16,7 @@ from support.processes import Nodes, sees_all_alive, terminate
 
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import Child
+from zdynamo.errors import ConditionFailed
 
 STOPPED_WITHIN_SECONDS = 2.0
 WITHOUT_SERVICE_SECONDS_MAX = 1.0
@@ -134,3 +136,27 @@ def test_kill_of_all_three_under_load_loses_nothing(nodes: Nodes) -> None:
     wait_until(lambda: all(sees_all_alive(node, trio) for node in trio))
     verdict = load.verdict()
     assert verdict.violations == [] and verdict.found > 0
+
+
+def test_64_clients_sell_exactly_the_stock_while_each_node_is_killed(nodes: Nodes) -> None:
+    trio, sold = nodes.trio(), []
+    addresses = [node.address for node in trio]
+
+    def buy(db: Client, until: int, kill_at: int, victim: Child) -> None:
+        with suppress(ConditionFailed):
+            while len(sold) < until:
+                sold.append(left := db.increment("tea", -1, minimum=0))
+                if left == kill_at:  # The other clients have requests in flight.
+                    kill(victim)
+
+    with ExitStack() as stack, ThreadPoolExecutor(64) as pool:
+        clients = [stack.enter_context(Client(addresses, deadline_ms=30_000)).bucket("stock") for _ in range(64)]
+        clients[0].create_bucket("stock", consistency="linearizable")
+        clients[0].put("tea", 1_000)
+        for at, (kill_at, until) in enumerate([(900, 300), (550, 650), (200, 2_000)]):
+            for buyer in [pool.submit(buy, db, until, kill_at, trio[at]) for db in clients]:
+                buyer.result()
+            trio[at] = nodes.restart(trio[at])
+            wait_until(lambda: all(sees_all_alive(node, trio) and not node_status(node).not_voting for node in trio))
+
+        assert (sorted(sold), clients[0].get("tea").value) == (list(range(1_000)), 0)

@@ -102,6 +102,7 @@ class LockRequests:
         put = make_compare_and_set(key, encode_value(owner), bucket, version=0, ttl_ms=self._ttl_ms)
         self._put = replace(put, is_lease=True)
         self._get = make_get(key, bucket)
+        self._last_held: Found | None = None  # The read of the latest attempt, if it found a holder.
         self.name = f"the lock {self._put.key.decode(errors='backslashreplace')!r}"
         self.now_ms = now_ms
         self._deadline_ms = deadline_ms
@@ -205,6 +206,7 @@ class LockRequests:
 
     def _attempt(self, waiter: Waiter, *, is_first: bool) -> Steps:
         """Take the lock if it is free and not left to another waiter. Return its `Lease`, or None."""
+        self._last_held = None
         if not is_first and (token := (yield from self._read_token())):
             yield from waiter.on_held(token)
             return None
@@ -216,7 +218,8 @@ class LockRequests:
         """Return the error for a lock that stayed held. It names the holder, unless that takes long to read."""
         holder = None
         with suppress(errors.RequestError):
-            holder = holder_of(self._get.bucket, (yield self._call(self._get, min(self._deadline_ms, HOLDER_READ_MS))))
+            read = self._last_held or (yield self._call(self._get, min(self._deadline_ms, HOLDER_READ_MS)))
+            holder = holder_of(self._get.bucket, read)
         by = f" by {holder}" if holder else ""
         error = errors.LockTimeout(f"{self.name} is held{by} and did not become free within {self._wait_ms} ms")
         error.holder = holder
@@ -227,6 +230,7 @@ class LockRequests:
         outcome = yield self._call(self._get)
         if not isinstance(outcome, Found | Absent):
             fail(outcome)
+        self._last_held = outcome if isinstance(outcome, Found) else None
         return (version_in(outcome.context) or 1) if isinstance(outcome, Found) else 0
 
     def _take(self, waiter: Waiter) -> Steps:

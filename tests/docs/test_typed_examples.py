@@ -1,0 +1,37 @@
+"""The Python examples of the manual pass a strict type check. Their own functions need no annotations."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("docs/guide/*.md"))]
+BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+PRELUDE = "from zdynamo import Client; db: Client"  # Some pages continue with the client of another page.
+FLAGS = ["--strict", "--allow-untyped-defs", "--allow-untyped-calls", "--follow-imports=silent"]
+
+
+def as_module(page: str) -> str:
+    """Return the code of a page, with each line at its position in the page."""
+    lines = ["" if "db = " in page else PRELUDE]
+    for block in BLOCK.finditer(page):
+        lines += [""] * (page.count("\n", 0, block.start(1)) - len(lines)) + block[1].splitlines()
+    return "\n".join(lines)
+
+
+@pytest.mark.slow
+def test_the_examples_pass_a_strict_type_check(tmp_path):
+    pages = [page for page in PAGES if BLOCK.search(page.read_text())]
+    modules = [tmp_path / f"page_{page.stem.replace('-', '_')}.py" for page in pages]
+    for page, module in zip(pages, modules, strict=True):
+        module.write_text(as_module(page.read_text()))
+
+    checked = subprocess.run(
+        [sys.executable, "-m", "mypy", *FLAGS, *modules], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+
+    assert len(pages) > 5
+    assert checked.returncode == 0, checked.stdout + checked.stderr
