@@ -189,7 +189,7 @@ def test_retried_updates_are_remembered_until_all_members_have_been_reachable_fo
     ("is_confirmed", "siblings"), [(False, ["entry", "entry", "marker"]), (True, ["entry", "marker"])]
 )
 def test_an_expired_member_is_dropped_only_by_a_clock_that_peers_have_confirmed(is_confirmed, siblings) -> None:
-    node = node_with(down="bc")
+    node = node_with(r=1)
     node.submit(add(ttl_ms=1_000, w=1))
     node.wall_ms += 5_000
     after(node, 5_000)
