@@ -121,7 +121,7 @@ def test_map_writes_and_removes_fields(cluster):
         ("counter bad", 1, "run zdynamo bucket create NAME --conflict counter"),
         ("counter bad --bucket=sets", 1, "is a set bucket"),
         ("put bad value --bucket=maps", 1, "zdynamo map"),
-        ("touch bad --bucket=counters", 1, "zdynamo counter"),
+        ("touch bad --bucket=counters", 1, "the bucket has no expiry"),
         ("bucket set sets --conflict=lww", 1, "cannot change"),
     ],
     ids=lambda each: str(each)[:30].encode(errors="replace").decode(),

@@ -103,8 +103,8 @@ def test_a_lease_that_expired_before_its_response_is_renewed_before_it_is_return
 
 
 def test_a_late_lease_that_another_client_has_taken_is_not_returned():
-    with pytest.raises(errors.LockTimeout):
-        Holder(wait_ms=0).acquire((2_000, GRANTED), TAKEN)
+    with pytest.raises(errors.LockTimeout, match="is held and"):
+        Holder(wait_ms=0).acquire((2_000, GRANTED), TAKEN, NO_QUORUM)  # The holder cannot be read.
 
 
 def test_an_acquisition_gives_up_if_every_response_takes_longer_than_the_ttl():

@@ -22,6 +22,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 
 OPEN = {"/ping", "/healthz", "/readyz"}
 ROUTES = sorted({(each.method, each.path) for each in OPERATIONS} | {("GET", "/"), ("GET", "/docs")})
+QUERIES = {"/v1/events": "?limit=1", "/v1/buckets/{bucket}/expire/{key}": "?ttl_ms=1"}
 BODIES = {
     "/kvstore": {"Key": "a", "Value": 1},
     "/v1/buckets/{bucket}/keys": {"operations": [{"op": "get", "key": "a"}]},
@@ -69,7 +70,7 @@ def test_every_route_except_the_probes_requires_a_token(
 
 @pytest.mark.parametrize(("method", "path"), ROUTES, ids=str)
 def test_no_route_returns_data_without_permission(http: Http, method: str, path: str) -> None:
-    query = "?limit=1" if path == "/v1/events" else "?fence=1" if "/locks/" in path and method != "POST" else ""
+    query = "?fence=1" if "/locks/" in path and method in ("PUT", "DELETE") else QUERIES.get(path, "")
     body = {"increment": 1} if method == "PATCH" and "{key}" in path else BODIES.get(path, b"")
     answer = http.ask(method, path_of(path) + query, body, bearer(token()))
 

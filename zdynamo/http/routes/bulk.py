@@ -84,14 +84,14 @@ class BulkAnswer(Struct):
 )
 async def bulk(request: Request) -> Response:
     """Get, put, delete or update up to 1,000 keys with JSON values. Each key succeeds or fails separately."""
-    operations = (await request.json(BulkRequest)).operations
+    operations, bucket = (await request.json(BulkRequest)).operations, request.bucket
     if len(operations) > OPERATIONS_MAX:
         raise malformed(f"the request has {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
     if len({each.key for each in operations}) < len(operations):
         raise malformed("a key is repeated: operations are unordered, so send each key once")
     types = {each.key: await data_type_of(each.update, request) for each in operations if each.update is not UNSET}
     requests = await request.convert(
-        lambda: [_request(each, request, types, f"operations[{at}]") for at, each in enumerate(operations)]
+        lambda: [_request(each, request, bucket, types, f"operations[{at}]") for at, each in enumerate(operations)]
     )
     # Writes finish before the response starts, so that they do not depend on how fast the client reads.
     writes = {each.key: sent for each, sent in zip(operations, requests, strict=True) if each.op != "get"}
@@ -157,9 +157,11 @@ async def _read_in_batches(request: Request, gets: list[ClientRequest]) -> Async
             state.release_response(reserved)
 
 
-def _request(operation: KeyOperation, request: Request, data_types: dict[str, str], where: str) -> ClientRequest:
+def _request(
+    operation: KeyOperation, request: Request, bucket: str, data_types: dict[str, str], where: str
+) -> ClientRequest:
     """Build the request for an operation. Raises: Problem or Refused, which rejects the entire bulk request."""
-    op, key, bucket, version = operation.op, operation.key, request.bucket, operation.if_version
+    op, key, version = operation.op, operation.key, operation.if_version
     _check_fields(operation, where)
     if operation.update is not UNSET:
         try:
