@@ -2,6 +2,7 @@
 
 import json
 import math
+import os
 import re
 import sys
 from collections.abc import Callable, Sequence
@@ -111,6 +112,11 @@ def complete_bucket(ctx: typer.Context, incomplete: str) -> list[str]:
     except (ZdynamoError, typer.BadParameter):
         return []
     return sorted(name for name in names if name.startswith(incomplete) and PLAIN_WORD.fullmatch(name))
+
+
+def default_bucket() -> str:
+    """Return the bucket that a command uses without `--bucket`."""
+    return os.environ.get(BUCKET_VARIABLE) or DEFAULT_BUCKET
 
 
 def bucket_option(help_text: str, *, envvar: str | None = BUCKET_VARIABLE) -> Any:

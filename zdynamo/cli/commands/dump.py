@@ -19,6 +19,7 @@ from zdynamo.cli.options import (
     TimeoutOption,
     bucket_option,
     check_addresses,
+    default_bucket,
 )
 from zdynamo.console import counted, note, progress_bar
 from zdynamo.errors import RequestError, Unreachable
@@ -50,7 +51,7 @@ def dump(
     Example: zdynamo dump --all > cluster.json
     """
     addresses = check_addresses(nodes, timeout_ms)
-    if dumps_all and (after or bucket != DEFAULT_BUCKET):
+    if dumps_all and (after or bucket != default_bucket()):
         raise BadParameter("omit --bucket and --after, which apply to a single bucket", param_hint="--all")
     import asyncio
 

@@ -9,7 +9,6 @@ import typer
 
 from zdynamo.admin.json_values import decode_context, exact_members, json_value, merged_siblings, version_fields
 from zdynamo.cli.options import (
-    BUCKET_VARIABLE,
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
     BucketOption,
@@ -18,6 +17,7 @@ from zdynamo.cli.options import (
     TimeoutOption,
     YesOption,
     connect,
+    default_bucket,
     parse_json,
     parse_ttl_ms,
     standard_input,
@@ -388,8 +388,7 @@ def text_or_bytes(argument: str) -> str | bytes:
 
 def _get_command(key: str, bucket: str) -> str:
     """Return the shell command that prints the key with its context."""
-    is_implied = bucket == (os.environ.get(BUCKET_VARIABLE) or DEFAULT_BUCKET)
-    return shlex.join(["zdynamo", "get", key, "--json", *([] if is_implied else ["--bucket", bucket])])
+    return shlex.join(["zdynamo", "get", key, "--json", *(["--bucket", bucket] if bucket != default_bucket() else [])])
 
 
 def json_key(key: str | bytes) -> object:

@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from typer import Argument, Option
 
-from zdynamo.cli.options import DEFAULT_NODES, JsonOption, NodesOption, TimeoutOption, check_addresses, path_parser
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    bucket_option,
+    check_addresses,
+    path_parser,
+)
 from zdynamo.console import FAILED, WrongUsage
 
 if TYPE_CHECKING:
@@ -25,7 +33,7 @@ def redis_import(
     check: Annotated[bool, Option("--check", help="Only list unsupported commands and keys.")] = False,
     follow: Annotated[bool, Option("--follow", help="Also copy changes, until Ctrl-C.")] = False,
     replace: Annotated[bool, Option("--replace", help="First delete all keys of the bucket.")] = False,
-    bucket: Annotated[str, Option("--bucket", metavar="NAME", help="The target. Default: redisN for database N.")] = "",
+    bucket: Annotated[str, bucket_option("The target. Default: redisN for database N.", envvar=None)] = "",
     cacert: Annotated[
         Path | None, Option("--cacert", metavar="FILE", parser=path_parser, help="Trust these CAs for rediss://.")
     ] = None,
