@@ -12,6 +12,7 @@ PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob(
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 PRELUDE = "from zdynamo import Client; db: Client"  # Some pages continue with the client of another page.
 FLAGS = ["--strict", "--allow-untyped-defs", "--allow-untyped-calls", "--follow-imports=silent"]
+FLAGS += ["--disable-error-code=import-untyped"]  # Some examples use third-party packages without annotations.
 
 
 def as_module(page: str) -> str:

@@ -18,16 +18,20 @@ from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_r
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
     COLLECTION_BYTES_MAX,
+    KEEP_TTL,
     Modified,
     Modify,
+    Mutate,
     OutcomeUnknown,
     Overloaded,
+    Put,
     QuorumNotMet,
     Refused,
+    Touch,
     WrongType,
 )
 from zdynamo.protocol.cluster import DATA_TYPES, Bucket, ClusterBucket
-from zdynamo.protocol.levels import LIFETIMES_LEVEL, NEWEST
+from zdynamo.protocol.levels import LIFETIMES_LEVEL, NEWEST, FeatureLevel
 from zdynamo.protocol.peer import (
     FetchReplica,
     Forward,
@@ -363,3 +367,20 @@ def test_the_work_of_an_increment_and_of_a_merge_is_linear_in_the_number_of_slot
 
     for small, medium, large in zip(*map(work_for, (20, 40, 200)), strict=True):
         assert large - medium <= 1.1 * 8 * (medium - small)
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        Touch(request_id(1), "", 5000, "set", b"k", 1_000),
+        Put(request_id(1), "", 5000, "plain", b"k", b"v", "", ttl_ms=KEEP_TTL),
+        Mutate(request_id(1), "", 5000, "exact", b"k", "expire", ttl_ms=1_000),
+        Mutate(request_id(1), "", 5000, "exact", b"k", "bounded_increment", minimum=0),
+    ],
+)
+def test_ttl_changes_and_bounds_are_refused_until_level_3(request_) -> None:
+    node = LoneNode(replace(view(), level=FeatureLevel(2, 2)), buckets=(Bucket("set", conflict="set"),))
+
+    [refusal] = responses(node.submit(request_))
+
+    assert "requires feature level 3" in refusal.reason

@@ -126,14 +126,15 @@ class PlainWrites(Service):
         if attempt := records.written_by(record, entry.request):
             entry.context = context_after(record, attempt, seen, entry.request)
             return self._write_back(entry, record, read.reaping_round, placement, now)
-        wall_ms, is_gone = self._clock.wall_ms, False
+        wall_ms, condition = self._clock.wall_ms, message.condition
+        is_met = not condition or is_satisfied(condition, record, seen, entry.draft, wall_ms, entry.bucket_type)
         if message.ttl_ms == KEEP_TTL:
             expiries = [value.expires_ms for value in entry.bucket_type.visible(record, wall_ms)]
             entry.draft = replace(entry.draft, expires_ms=max(expiries, key=end_of, default=entry.draft.expires_ms))
-            is_gone = bool(message.context) and not expiries
-            if message.context and expiries and not message.condition:
-                return self._write(entry, seen, placement, now)
-        if not is_gone and is_satisfied(message.condition, record, seen, entry.draft, wall_ms, entry.bucket_type):
+            is_met &= bool(expiries) or not message.context
+        if is_met and message.context and not condition:  # The values outside the context remain as siblings.
+            return self._write(entry, seen, placement, now)
+        if is_met:
             entry.draft = records.carrying(entry.draft, record.siblings)
             return self._write(entry, records.join(seen, record.clock), placement, now)
         self._counters["conditions.failed"] += 1
@@ -266,13 +267,13 @@ def is_satisfied(
     """Return True if a put's condition holds for the record merged from R replicas.
 
     *absent* requires that no value is visible. *unchanged* requires that `seen` covers every sibling, and fails if the
-    record that the writer saw has been purged. A delayed attempt fails if its client has written again since.
+    record that the writer saw has been purged. Both fail for a delayed attempt whose client has written again since.
     The check is optimistic: two concurrent puts may both pass.
     """
     if any(records.is_later(old, draft) for old in record.siblings):
         return False
-    if condition != "unchanged":
-        return not condition or bucket_type.is_dead(record, wall_ms)
+    if condition == "absent":
+        return bucket_type.is_dead(record, wall_ms)
     if record == EMPTY:
         return seen == NOTHING_SEEN
     return all(covers(seen, old.dot) for old in record.siblings)
