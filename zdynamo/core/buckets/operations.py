@@ -39,8 +39,8 @@ def bucket_refusal(message: DataRequest, kind: BucketKind, buckets: Buckets) -> 
     if type(message) not in ACCEPTED[kind] or (type(message) is Modify and message.kind != kind):
         reason = _kind_error(message, kind, buckets)
     elif kind in DATA_TYPES and isinstance(message, Delete | Touch) and message.context:
-        verb = REQUEST_TYPES[type(message)].name
-        reason = f"bucket {name!r} is a {kind} bucket: {verb} without a context or condition"
+        operation = REQUEST_TYPES[type(message)].name
+        reason = f"bucket {name!r} is a {kind} bucket: {operation} without a context or condition"
     else:
         return None
     is_old_client = isinstance(message, Put | Delete | Touch) and not message.issued_ms  # It cannot decode `WrongType`.
