@@ -7,7 +7,7 @@ from msgspec import Struct
 from zdynamo import errors
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.update import Pause, Steps
-from zdynamo.client.api.validation import UNSENT, check_bucket
+from zdynamo.client.api.validation import UNSENT, Duration, check_bucket
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of, raw_outcome
@@ -36,7 +36,7 @@ def drop_bucket(
     force: bool = False,
     *,
     progress: Progress | None = None,
-    deadline_ms: int | None = None,
+    deadline_ms: Duration | None = None,
 ) -> Steps:
     """Remove a bucket's keys and settings from all nodes, and wait until its name can be used again.
 
