@@ -631,5 +631,5 @@ def test_a_reopened_store_uses_the_configured_cache_and_bloom_filters(tmp_path: 
     cache_bytes = database.property_int_value("rocksdb.block-cache-capacity")
     database.close()
 
-    assert cache_bytes == 72 * MIB, "24 MiB are for writes"
+    assert cache_bytes == 70 * MIB, "24 MiB are for writes, and 2 MiB enlarge the row cache"
     assert "filter_policy: bloomfilter" in (folder / "LOG").read_text()

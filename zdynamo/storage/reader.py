@@ -14,7 +14,7 @@ from typing import cast
 from rocksdict import Rdict
 
 from zdynamo.errors import StoreDamaged
-from zdynamo.storage.row_cache import RowCache
+from zdynamo.storage.row_cache import CAPACITY_BYTES, RowCache
 
 THREADS = 16  # Concurrent disk reads. The threads start when they are first needed.
 HANDOVER_S = 0.000_03  # The cost of reading one key on another thread.
@@ -28,13 +28,18 @@ class Reader:
     """Reads committed values for one thread, from the row cache or from RocksDB."""
 
     def __init__(
-        self, database: Rdict, *, damaged: Callable[[Exception], StoreDamaged], clock: Callable[[], float]
+        self,
+        database: Rdict,
+        *,
+        damaged: Callable[[Exception], StoreDamaged],
+        clock: Callable[[], float],
+        cache_bytes: int = CAPACITY_BYTES,
     ) -> None:
         """Create a reader. `damaged` converts an error of RocksDB, and `clock` returns seconds."""
         self._database = database
         self._damaged = damaged
         self._clock = clock
-        self._cache = RowCache()
+        self._cache = RowCache(cache_bytes)
         self._threads = ThreadPoolExecutor(THREADS, "read")
         self.announced: list[Iterable[bytes]] = []  # Keys that will be read before the next commit.
         self._fetched: dict[bytes, bytes | None] = {}

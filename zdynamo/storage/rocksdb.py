@@ -20,6 +20,7 @@ from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
 from zdynamo.storage.reader import Reader
 from zdynamo.storage.rocksdb_directory import open_database, remedy
+from zdynamo.storage.row_cache import row_cache_bytes
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
 from zdynamo.storage.summary import save_summary, take_summary
@@ -59,7 +60,9 @@ class RocksStore(StagingStore):
         self._checkpoint = folder.with_name("checkpoint")
         self._disk_free_min = disk_free_min
         self._database = open_database(folder, memory_bytes)
-        self._reader = Reader(self._database, damaged=self._damaged, clock=clock)
+        self._reader = Reader(
+            self._database, damaged=self._damaged, clock=clock, cache_bytes=row_cache_bytes(memory_bytes)
+        )
         self._get = self._reader.get
         self.prefetch = self._reader.announced.append  # type: ignore[assignment]  # This saves a call in each turn.
         self._space = space or FreeSpace(partial(free_bytes, folder))

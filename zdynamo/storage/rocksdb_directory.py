@@ -8,6 +8,7 @@ from rocksdict import AccessType, BlockBasedIndexType, BlockBasedOptions, Cache,
 
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.errors import ConfigError, StoreDamaged
+from zdynamo.storage.row_cache import CAPACITY_BYTES, row_cache_bytes
 from zdynamo.system.machine import machine_boot
 from zdynamo.system.processes import store_files_max
 
@@ -113,7 +114,8 @@ def table_options(memory_bytes: int = MEMORY_BYTES_MIN) -> BlockBasedOptions:
     """Return the options with which table files are written and read."""
     blocks = BlockBasedOptions()
     blocks.set_format_version(TABLE_FORMAT)
-    blocks.set_block_cache(_block_cache(memory_bytes - WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES))
+    other_bytes = WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES + row_cache_bytes(memory_bytes) - CAPACITY_BYTES
+    blocks.set_block_cache(_block_cache(memory_bytes - other_bytes))
     blocks.set_cache_index_and_filter_blocks(True)
     blocks.set_bloom_filter(BLOOM_BITS, False)
     blocks.set_index_type(BlockBasedIndexType.two_level_index_search())

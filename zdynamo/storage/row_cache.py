@@ -4,9 +4,16 @@ RocksDB's own row cache covers only table files, but a frequently used key is us
 is slow to search.
 """
 
-CAPACITY_BYTES = 4 * 2**20  # A full cache is emptied, which costs less than tracking the use of each entry.
+CAPACITY_BYTES = 4 * 2**20  # The minimum. A full cache is emptied, which costs less than tracking each entry's use.
+CAPACITY_BYTES_MAX = 16 * 2**20  # Emptying a larger cache would delay a turn noticeably.
+BUDGET_SHARE = 1 / 16
 VALUE_BYTES_MAX = 2**10  # Larger values are not cached, because they would displace many small ones.
 ENTRY_BYTES = 128  # Approximate memory overhead of an entry.
+
+
+def row_cache_bytes(memory_bytes: int) -> int:
+    """Return the capacity of the row cache in a store with this memory budget."""
+    return max(CAPACITY_BYTES, min(CAPACITY_BYTES_MAX, int(memory_bytes * BUDGET_SHARE)))
 
 
 class RowCache:
