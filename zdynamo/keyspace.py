@@ -29,7 +29,7 @@ def storage_key(bucket: bytes, key: bytes, partitions: int) -> bytes:
 
     Each partition is a contiguous key range, as is each bucket within a partition.
     """
-    named = bytes((len(bucket),)) + bucket + key
+    named = len(bucket).to_bytes() + bucket + key
     return (xxhash.xxh3_64_intdigest(named) * partitions >> 64).to_bytes(PREFIX_BYTES, "big") + named
 
 
@@ -70,10 +70,9 @@ def split_storage_key(key: bytes) -> tuple[int, bytes, bytes]:
 
 def is_storage_key(key: bytes, partitions: int) -> bool:
     """Return True if `key` is a well-formed storage key whose partition prefix matches its hash."""
-    return (
-        looks_like_storage_key(key, partitions)
-        and xxhash.xxh3_64_intdigest(key[PREFIX_BYTES:]) * partitions >> 64 == key[0] << 8 | key[1]
-    )
+    named = key[PREFIX_BYTES:]
+    is_complete = len(named) > 1 and len(named) > 1 + named[0]
+    return is_complete and xxhash.xxh3_64_intdigest(named) * partitions >> 64 == key[0] << 8 | key[1]
 
 
 def looks_like_storage_key(key: bytes, partitions: int) -> bool:

@@ -111,6 +111,7 @@ from zdynamo.protocol.cluster import (
     LayoutMember,
     MemberRecord,
     MemberView,
+    Succession,
 )
 from zdynamo.protocol.gossip import Gossip, Heartbeat, Rumor
 from zdynamo.protocol.internal import LayoutOutdated, PathLost, PrepareLevel
@@ -360,8 +361,8 @@ PEER: dict[PeerMessage, str] = {
     ),
     Forwarded(77, Absent(REQUEST, b"ctx")): "93074d9401c410000102030405060708090a0b0c0d0e0fc40363747800",
     StoreReplica(
-        78, 4000, 300, 3, b"\x00\x01\x07defaultkey", b"record"
-    ): "97084ecd0fa0cd012c03c40d00010764656661756c746b6579c4067265636f7264",
+        78, 4000, 300, 3, b"\x00\x01\x07defaultkey", b"record", Succession(1, 2, 3, 4, 5)
+    ): "98084ecd0fa0cd012c03c40d00010764656661756c746b6579c4067265636f7264950102030405",
     ReplicaStored(78, ((1, 2, 300),), False, (SiblingSummary((1, 2, 3), 4, b"r", (b"g",)),)): (
         "95094e91930102cd012cc291949301020304c4017291c40167"
     ),
@@ -370,7 +371,7 @@ PEER: dict[PeerMessage, str] = {
     ReplicaRefused(79, "stale layout", 5, 300): "950c4fac7374616c65206c61796f757405cd012c",
     StoreReplicas(
         90, 4000, 300, (BatchedRecord(3, b"\x00\x01\x07defaultkey", b"record"),)
-    ): "952f5acd0fa0cd012c919303c40d00010764656661756c746b6579c4067265636f7264",
+    ): "952f5acd0fa0cd012c919403c40d00010764656661756c746b6579c4067265636f7264c0",
     FetchReplicas(
         90, 4000, 300, (BatchedKey(3, b"\x00\x01\x07defaultkey", 5),)
     ): "95305acd0fa0cd012c919303c40d00010764656661756c746b657905",
@@ -447,7 +448,7 @@ PEER: dict[PeerMessage, str] = {
     BucketStatusRequest(REQUEST, 5, "b"): "9439c410000102030405060708090a0b0c0d0e0f05a162",
     BucketStatusResponse(REQUEST, 5, 300, "none"): "9538c410000102030405060708090a0b0c0d0e0f05cd012ca46e6f6e65",
     Prepare(9, 5, 2, b"\x00\x01\x01bk", 300, True, 2**30): "9832090502c405000101626bcd012cc3ce40000000",
-    Accept(9, 5, 2, b"\x00\x01\x01bk", 300, b"record"): "9733090502c405000101626bcd012cc4067265636f7264",
+    Accept(9, 5, 2, b"\x00\x01\x01bk", 300, b"record"): "9833090502c405000101626bcd012cc4067265636f7264c0",
     RegisterVote(
         9, "granted", 300, 2**30, 1000, b"record", 1
     ): "983409a76772616e746564cd012cce40000000cd03e8c4067265636f726401",
@@ -456,7 +457,7 @@ PEER: dict[PeerMessage, str] = {
     ): "9835090501c4056166746572c29192c4046c61737407cd1000",
     Ballots(
         9, (Prepare(0, 5, 2, b"k", 300, True, 7), Accept(0, 5, 2, b"l", 300, b"record"))
-    ): "933a09929832000502c4016bcd012cc3079733000502c4016ccd012cc4067265636f7264",
+    ): "933a09929832000502c4016bcd012cc3079833000502c4016ccd012cc4067265636f7264c0",
     BallotVotes(9, (None, RegisterVote(0, "outbid", 301))): "933b0992c0983400a66f7574626964cd012d0000c40000",
     NotVoting((3, 17)): "9237920311",
     RegisterPage(
@@ -532,6 +533,20 @@ def test_the_response_encoding_is_frozen(answer: ClientAnswer, frozen: str) -> N
 def test_the_peer_message_encoding_is_frozen(message: PeerMessage, frozen: str) -> None:
     assert codec.encode(message).hex() == frozen
     assert msgspec.msgpack.decode(bytes.fromhex(frozen), type=PeerMessage) == message
+
+
+@pytest.mark.parametrize(
+    "released",
+    [
+        "97084ecd0fa0cd012c03c40d00010764656661756c746b6579c4067265636f7264",
+        "952f5acd0fa0cd012c919303c40d00010764656661756c746b6579c4067265636f7264",
+        "9733090502c405000101626bcd012cc4067265636f7264",
+    ],
+)
+def test_a_record_without_a_succession_is_decoded(released):
+    message = msgspec.msgpack.decode(bytes.fromhex(released), type=PeerMessage)
+    (carrier,) = getattr(message, "group", [message])
+    assert (carrier.record, carrier.succession) == (b"record", None)
 
 
 @pytest.mark.parametrize(("message", "frozen"), named(GOSSIP))  # type: ignore[arg-type]

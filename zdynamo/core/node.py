@@ -237,9 +237,13 @@ class Node:
         self.replica.trees.save(self.replica.partitions.trees, self._reindexing.indexed)
 
     @property
+    def unanswered(self) -> int:
+        """The number of requests that are waiting for a response."""
+        return self._pending.unanswered
+
+    @property
     def idle(self) -> bool:
-        """True if no client is waiting for a response."""
-        return self._dispatcher.idle
+        return not self._pending.unanswered
 
     def in_progress(self) -> dict[str, int]:
         """Return the current usage of each bounded resource. All values are zero on a quiescent node."""
@@ -366,10 +370,14 @@ class Node:
         if placement is None or self.stopping:
             return [Reply(to, self._unavailable(each)) for to, batch in frames for each in batch]
         effects: list[Effect] = []
-        self._dispatcher.start_batching(sum([len(batch) for _, batch in frames]), event.waited_ms)
+        count, lane = sum([len(batch) for _, batch in frames]), self._dispatcher.lane
+        self._dispatcher.start_batching(count, event.waited_ms)
         for client, batch in frames:
             for request in batch:
-                effects += self._from_client(client, request, event.waited_ms, placement, now)
+                if not (lane.leaders and lane.take(client, request, placement, now)):
+                    effects += self._from_client(client, request, event.waited_ms, placement, now)
+                    if count > 1:
+                        lane.follow(request)
         return effects + self._dispatcher.flush_batches(placement, now)
 
     def _unavailable(self, request: ClientRequest) -> Refused:

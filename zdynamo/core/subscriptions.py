@@ -11,12 +11,12 @@ from heapq import heappop, heappush
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply
-from zdynamo.core.records.record import Record
+from zdynamo.core.records.record import EMPTY, Record
 from zdynamo.core.records.register import register_in, stamp_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
-from zdynamo.keyspace import BUCKET_BYTES_MAX, partition_of, split_storage_key
+from zdynamo.keyspace import BUCKET_BYTES_MAX, PREFIX_BYTES, partition_of
 from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused
 
 DIRTY_KEYS_MAX = 1_000  # Per subscription. A subscription that exceeds a limit drops its keys and reports a gap.
@@ -73,8 +73,11 @@ class SubscriptionIndex:
             del self._buckets[bucket]
 
     def matching(self, bucket: bytes, key: bytes) -> list[Subscription]:
-        tables = self._buckets.get(bucket, {})
-        return [subscription for length, table in tables.items() for subscription in table.get(key[:length], ())]
+        found: list[Subscription] = []
+        if bucket in self._buckets:
+            for length, table in self._buckets[bucket].items():
+                found += table.get(key[:length], ())
+        return found
 
 
 class Subscriptions(Service):
@@ -129,10 +132,11 @@ class Subscriptions(Service):
             self._answer_soon(subscription)
         return []
 
-    def on_changed(self, storage_key: bytes, before: Record, after: Record) -> None:
+    def on_changed(self, storage_key: bytes, before: Record = EMPTY, after: Record = EMPTY) -> None:
         """Mark a key whose local record was replaced or dropped."""
-        _, bucket, key = split_storage_key(storage_key)
-        subscriptions = self._index.matching(bucket, key)
+        key_at = PREFIX_BYTES + 1 + storage_key[PREFIX_BYTES]
+        key = storage_key[key_at:]
+        subscriptions = self._index.matching(storage_key[PREFIX_BYTES + 1 : key_at], key)
         if not subscriptions or _is_rewrite(before, after):
             return
         size = len(key) + KEY_OVERHEAD_BYTES

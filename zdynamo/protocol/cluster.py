@@ -5,9 +5,9 @@ compatibility, tags and fields may only be appended.
 """
 
 from collections.abc import Collection, Set
-from typing import Literal, get_args
+from typing import Annotated, Literal, get_args
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 NodeId = str  # 16 hex digits, generated once and stored in the data directory
 Dot = tuple[int, int, int]  # (node actor, birth, counter), which identifies one write
@@ -18,6 +18,20 @@ Dot = tuple[int, int, int]  # (node actor, birth, counter), which identifies one
 # zero require feature level 2, because release 0.2 rejects such generations.
 GENERATIONS_PER_EPOCH = 2**32
 PRIORITY_MAX = 100
+
+
+class Succession(Struct, array_like=True, frozen=True, gc=False):
+    """States that a record has one value, and supersedes a *predecessor* that has one value or does not exist.
+
+    A replica whose copy is the predecessor stores the record as it is, because a merge would have the same result.
+    Any other replica merges it. Releases before 0.4 ignore this field.
+    """
+
+    old_hash: int  # The Merkle hash of the predecessor, or 0 if there is none.
+    new_hash: int  # The Merkle hash of the record, which the replica verifies.
+    time: int  # The hybrid time of the new value.
+    old_expires_ms: Annotated[int, Meta(ge=0)]  # Zero if the value does not expire.
+    new_expires_ms: Annotated[int, Meta(ge=0)]
 
 
 class Addresses(Struct, array_like=True, frozen=True):

@@ -9,6 +9,7 @@ import xxhash
 from msgspec import Meta, Struct
 
 from zdynamo.protocol.background import RangeDigests
+from zdynamo.protocol.cluster import Succession
 
 VALUE_BYTES_MAX = 8 * 2**20  # Each round sends the whole value. A lower `limits.value_bytes_max` also applies.
 INTEGER_MAX = 2**63 - 1  # Counters are signed 64-bit integers.
@@ -47,6 +48,7 @@ class Accept(Struct, array_like=True, tag=51, frozen=True):
     key: bytes
     term: TermNumber
     record: bytes
+    succession: Succession | None = None
 
 
 class RegisterVote(Struct, array_like=True, tag=52, frozen=True):

@@ -3,6 +3,7 @@
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
 from zdynamo.protocol.background import BackgroundMessage
 from zdynamo.protocol.client import (
@@ -21,7 +22,7 @@ from zdynamo.protocol.client import (
     Stale,
     WrongType,
 )
-from zdynamo.protocol.cluster import Constants, Dot, Layout, MemberRecord, NodeId
+from zdynamo.protocol.cluster import Constants, Dot, Layout, MemberRecord, NodeId, Succession
 from zdynamo.protocol.layouts import LayoutMessage
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.protocol.linearizable import LinearizableMessage
@@ -119,6 +120,7 @@ class StoreReplica(Struct, array_like=True, tag=8, frozen=True):
     round: int  # the partition's reaping round that the record was read or minted under
     key: bytes  # a storage key: partition, bucket, key
     record: bytes
+    succession: Succession | None = None
 
 
 class SiblingSummary(Struct, array_like=True, frozen=True):
@@ -175,12 +177,13 @@ class ReplicaRefused(Struct, array_like=True, tag=12, frozen=True):
 BatchNumber = Annotated[int, Meta(ge=0, le=2**62)]  # The batch's items use the request numbers that follow.
 
 
-class BatchedRecord(Struct, array_like=True, frozen=True):
+class BatchedRecord(Struct, array_like=True, frozen=True, gc=False):
     """One record in a `StoreReplicas` batch."""
 
     round: int
     key: bytes
     record: bytes
+    succession: Succession | None = None
 
 
 class StoreReplicas(Struct, array_like=True, tag=47, frozen=True):
@@ -193,8 +196,7 @@ class StoreReplicas(Struct, array_like=True, tag=47, frozen=True):
 
     def alone(self, place: int) -> StoreReplica:
         """Return the item at index `place` as an individual request. Items are numbered from `request + 1`."""
-        one = self.group[place]
-        return StoreReplica(self.request + 1 + place, self.deadline_ms, self.layout, one.round, one.key, one.record)
+        return StoreReplica(self.request + 1 + place, self.deadline_ms, self.layout, *astuple(self.group[place]))
 
 
 class BatchedKey(Struct, array_like=True, frozen=True):

@@ -38,10 +38,10 @@ class SenderHarness:
         self.thread.start()
 
     def connect(self, *peers: PeerAddress) -> None:
-        self.outbox.send_multipart([send.PEERS, send.encode_peers(list(peers))])
+        self.outbox.send(send.pack([send.PEERS, send.encode_peers(list(peers))]))
 
     def send(self, *peers_and_frames: bytes) -> None:
-        self.outbox.send_multipart([send.FRAMES, *peers_and_frames])
+        self.outbox.send(send.pack([send.FRAMES, *peers_and_frames]))
 
     def stop(self) -> None:
         offer(self.outbox, [b""])
@@ -193,7 +193,7 @@ def test_a_replaced_connection_may_have_a_monitor_event_in_the_same_turn() -> No
         sending = Sender(channels, process_id=b"a", resolver=resolver)
         with peer(context, "tcp://127.0.0.2:*") as b:
             address = f"b.test:{port_of(b)}"
-            orders.send_multipart([send.PEERS, send.encode_peers([PeerAddress("b", 1, address)])])
+            orders.send(send.pack([send.PEERS, send.encode_peers([PeerAddress("b", 1, address)])]))
             sending.turn()
             select([resolver.fd], [], [], WITHIN_S)
             with b.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED) as handshakes:
@@ -223,10 +223,10 @@ def test_a_frame_that_waited_too_long_for_a_connection_is_never_delivered(kind: 
         channels = Channels(context, "a")
         orders, told = channels.sink("outbox"), channels.source("failures")
         sender = Sender(channels, process_id=b"a", resolver=NameResolver(FakeDns({})), clock=lambda: now_ms)
-        orders.send_multipart([send.PEERS, send.encode_peers([PeerAddress("b", 1, address)])])
+        orders.send(send.pack([send.PEERS, send.encode_peers([PeerAddress("b", 1, address)])]))
         sender.turn()
         for frame in (b"stale", b"recent"):
-            orders.send_multipart([kind, b"b", frame])
+            orders.send(send.pack([kind, b"b", frame]))
             sender.turn()
             now_ms += send.HELD_MS_MAX // 2
 
@@ -310,7 +310,7 @@ def test_the_thread_survives_descriptor_exhaustion_and_connects_later() -> None:
             taken = all_that_there_are(context)
             node.connect(PeerAddress("c", 1, "inproc://c"), PeerAddress("b", 1, "inproc://b"))
             told = eventually(lambda: list(waiting(node.evidence, 10)))
-            node.outbox.send_multipart([send.NON_MEMBER, b"inproc://b", b"refused"])
+            node.outbox.send(send.pack([send.NON_MEMBER, b"inproc://b", b"refused"]))
             node.send(b"c", b"second")
             second = c.recv_multipart()[1]
             for each in taken:
@@ -347,7 +347,7 @@ def test_an_invalid_non_member_address_is_tolerated(address: str) -> None:
     with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("b", 1, "inproc://b"))
         for _ in range(20):
-            node.outbox.send_multipart([send.NON_MEMBER, address.encode(), b"refused"])
+            node.outbox.send(send.pack([send.NON_MEMBER, address.encode(), b"refused"]))
         node.send(b"b", b"for b")
 
         assert b.recv_multipart()[1] == b"for b"
@@ -355,7 +355,7 @@ def test_an_invalid_non_member_address_is_tolerated(address: str) -> None:
 
 def test_sending_to_a_non_member_does_not_block() -> None:
     with leak_checked_context() as context, peer(context, "inproc://stranger") as stranger, sending(context) as node:
-        node.outbox.send_multipart([send.NON_MEMBER, b"inproc://stranger", b"refused"])
+        node.outbox.send(send.pack([send.NON_MEMBER, b"inproc://stranger", b"refused"]))
 
         assert stranger.recv_multipart()[1] == b"refused"
 

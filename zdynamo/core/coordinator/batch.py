@@ -105,14 +105,15 @@ class Batcher(Generic[B]):
         self._limits = limits
         self._lost = timeouts.lost
         self.is_collecting = False  # This step has several requests, and ends with a call to `flush`.
-        self._open: dict[Nodes, B] = {}  # Only the newest batch for a set of peers grows, so writes stay in order.
+        self.open: dict[Nodes, B] = {}  # Only the newest batch for a set of peers grows, so writes stay in order.
+        self.newest: Entry | None = None  # The last entry that was collected.
         self._unsent: list[B] = []
 
     def batch_for(self, entry: Entry, placement: Placement) -> B:
         """Return the open batch that an entry can join, or else a new batch."""
         can_share = entry.is_batchable and self.is_collecting and not self._lost
         peers = placement.peers[entry.partition] if can_share else ()
-        batch = self._open.get(peers)
+        batch = self.open.get(peers)
         if batch is not None and batch.entry.quorum == entry.quorum:
             return batch
         batch = self._kind(entry)
@@ -129,15 +130,16 @@ class Batcher(Generic[B]):
         batch.size += entry.size
         if not batch.peers:
             return self._coordinator.send(batch, placement, now)
+        self.newest = entry
         if not index:
-            self._open[batch.peers] = batch
+            self.open[batch.peers] = batch
             self._unsent.append(batch)
         elif entry.deadline_at_ms < batch.deadline_at_ms:
             batch.deadline_at_ms = entry.deadline_at_ms
         elif entry.deadline_at_ms > batch.last_deadline_at_ms:
             batch.last_deadline_at_ms = entry.deadline_at_ms
         if batch.size >= batch.size_max or index + 1 >= BATCH_ENTRIES_MAX:
-            del self._open[batch.peers]
+            del self.open[batch.peers]
         self._pending.unanswered += 1  # Unsent requests count against the admission limits.
         self._pending.bytes_in_flight += entry.size
         return []
@@ -145,7 +147,7 @@ class Batcher(Generic[B]):
     def flush(self, placement: Placement, now: Now) -> list[Effect]:
         """Send the collected batches."""
         effects: list[Effect] = []
-        unsent, self._unsent, self._open = self._unsent, [], {}
+        unsent, self._unsent, self.open, self.newest = self._unsent, [], {}, None
         for batch in unsent:
             self._pending.unanswered -= len(batch.entries)
             self._pending.bytes_in_flight -= batch.size

@@ -16,6 +16,7 @@ from zdynamo.core.coordinator.convergent import ConvergentWrites
 from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
 from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
+from zdynamo.core.coordinator.plain_lane import PlainLane
 from zdynamo.core.coordinator.plain_writes import PlainWrites
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.put import NEWLY_LINEARIZABLE, Write, Writes
@@ -54,6 +55,7 @@ class Dispatcher(Service):
         self.on_peer_stopped, self.on_peer_restarted = self._writes.on_peer_stopped, self._writes.on_peer_restarted
         self.heal = self._reads.heal
         plain = PlainWrites(context, self._reads, self._writes)
+        self.lane = PlainLane(context, self._reads, self._writes, plain.overwrites, dots)
         self._convergent = ConvergentWrites(context, self._reads, self._writes, dots)
         self._begin_write: dict[str, Callable[..., list[Effect]]] = {"plain": plain.begin}  # By kind of bucket.
         self._begin_write |= dict.fromkeys(DATA_TYPES, self._convergent.begin)
@@ -105,6 +107,7 @@ class Dispatcher(Service):
         effects = writes.flush(placement, now) + reads.flush(placement, now) if writes.is_collecting else []
         writes.is_collecting = reads.is_collecting = False
         self._pending.waited_ms = 0
+        self.lane.leaders.clear()
         return effects
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
@@ -153,11 +156,6 @@ class Dispatcher(Service):
         for operation in self._pending.waiting_for(replica):
             effects += operation.handler.on_failure(replica, operation, placement, now, unavailable=unavailable)
         return effects + self.on_peer_restarted(replica, placement, now) if unavailable else effects
-
-    @property
-    def idle(self) -> bool:
-        """True if no request is waiting for a response."""
-        return not self._pending.unanswered
 
     def in_progress(self) -> dict[str, int]:
         """Return the current usage of each bounded resource."""

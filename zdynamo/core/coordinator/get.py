@@ -32,7 +32,16 @@ from zdynamo.core.pending import answer, drop_stale_replicas
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.convergent import encode_value
 from zdynamo.core.records.hybrid_clock import wall_ms_of
-from zdynamo.core.records.record import EMPTY, Record, Sibling, decode_record, decode_stored, digest_of, merge
+from zdynamo.core.records.record import (
+    EMPTY,
+    Record,
+    Sibling,
+    decode_record,
+    decode_stored,
+    digest_of,
+    has_ended,
+    merge,
+)
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
@@ -464,12 +473,12 @@ def _request(read: Read, placement: Placement, now: Now) -> FetchReplica | Fetch
 
 def response_for(request: bytes, key: bytes, record: Record, bucket_type: BucketType, wall_ms: int) -> Found | Absent:
     """Return the client response for a record: its visible values, oldest first, and its context."""
+    if len(record.siblings) == 1 and not bucket_type.data_type and not has_ended(record.siblings[0], wall_ms):
+        return Found(request, encode_context(record.clock, key), (_value_of(record.siblings[0]),))
     values = bucket_type.visible(record, wall_ms)
     if bucket_type.data_type and values:
         return _computed(request, key, record, bucket_type.data_type, values, wall_ms)
     context = encode_context(record.clock, key)
-    if len(values) == 1:
-        return Found(request, context, (_value_of(values[0]),))
     if not values:
         return Absent(request, context)
     return Found(request, context, tuple(map(_value_of, sorted(values, key=attrgetter("time")))))
@@ -486,4 +495,4 @@ def _computed(request: bytes, key: bytes, record: Record, kind: DataType, live: 
 
 
 def _value_of(sibling: Sibling) -> SiblingValue:
-    return SiblingValue(sibling.content_type, sibling.value, wall_ms_of(sibling.time), sibling.expires_ms)
+    return SiblingValue(sibling.content_type, sibling.value, sibling.time >> 16, sibling.expires_ms)

@@ -45,6 +45,8 @@ class Overwrites(Service):
     def __init__(self, context: NodeContext, writes: Writes) -> None:
         super().__init__(context)
         self._writes = writes
+        # Values of `WriteEntry.on_concurrent` for a first attempt that has replaced the local copy, by `is_blind`.
+        self.on_first_report = partial(self._on_first_report, False), partial(self._on_first_report, True)
 
     def begin(
         self, entry: WriteEntry, seen: VersionVector | None, placement: Placement, now: Now, started_at_ms: int = 0
@@ -88,6 +90,10 @@ class Overwrites(Service):
             self._plan_rewrite(overwrite, entry, report.siblings, VersionVector(report.beyond), is_hidden=is_hidden)
         elif entry.bucket_type.discards_conflicts:
             self._count_conflict(overwrite)
+
+    def _on_first_report(self, is_blind: bool, entry: WriteEntry, report: ReplicaStored) -> None:
+        entry.on_concurrent = partial(self.on_concurrent, Overwrite(is_blind=is_blind))
+        entry.on_concurrent(entry, report)
 
     def _plan_rewrite(
         self,

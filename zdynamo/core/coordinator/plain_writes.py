@@ -52,7 +52,7 @@ class PlainWrites(Service):
         super().__init__(context)
         self._reads = reads
         self._writes = writes
-        self._overwrites = Overwrites(context, writes)
+        self.overwrites = Overwrites(context, writes)
 
     def begin(
         self,
@@ -108,11 +108,11 @@ class PlainWrites(Service):
         if seen is not None:
             return self._write(entry, seen, placement, now)
         started_at_ms = call_start_ms(message, self._clock.wall_ms) if entry.is_retry else 0
-        return self._overwrites.begin(entry, None, placement, now, started_at_ms)
+        return self.overwrites.begin(entry, None, placement, now, started_at_ms)
 
     def _write(self, entry: WriteEntry, seen: VersionVector, placement: Placement, now: Now) -> list[Effect]:
         """Write the entry's value or tombstone with the context `seen`."""
-        writes = self._overwrites if entry.bucket_type.discards_conflicts else self._writes
+        writes = self.overwrites if entry.bucket_type.discards_conflicts else self._writes
         return writes.begin(entry, seen, placement, now)
 
     def _put_if(
@@ -239,7 +239,7 @@ class PlainWrites(Service):
         """Replicate a record that was read to W replicas, unless a tombstone may have been purged since the read."""
         if self._partitions[entry.partition].is_stale_round(reaping_round):
             return entry.reject(Refused(entry.request, STALE_READ, retry=True))
-        entry.on_concurrent = entry.on_concurrent or partial(self._overwrites.on_concurrent, Overwrite())
+        entry.on_concurrent = entry.on_concurrent or partial(self.overwrites.on_concurrent, Overwrite())
         return self._writes.replicate(entry, partial(self._merge, entry, record), placement, now, reaping_round)
 
     def _merge(self, entry: WriteEntry, record: Record) -> bytes:

@@ -30,7 +30,7 @@ from zdynamo.core.replica.replica import StoredRecord
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Done, Modified, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
-from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.cluster import NodeId, Succession
 from zdynamo.protocol.peer import BatchedRecord, DataAnswer, ReplicaStored, StoreHint, StoreReplica, StoreReplicas
 
 ENTRY_BYTES = 512  # Approximate memory use of an entry, excluding its record.
@@ -50,6 +50,7 @@ class WriteEntry(Entry):
     draft: Sibling = NO_DRAFT  # The new version, without its dot and timestamp.
     version_vector: VersionVector = NOTHING_SEEN  # Of the staged record.
     sibling_count: int = 0  # Of the staged record, or 0 if the write created no version.
+    succession: Succession | None = None  # Describes the staged record, until it is submitted.
     unsent: BatchedRecord | None = None  # The staged record, until it is sent.
     context: VersionVector = NOTHING_SEEN  # This and the next field are returned to the client.
     changed: bool = True
@@ -180,9 +181,12 @@ class Writes(Service):
         )
         record = records.write(local.record, seen, sibling)
         entry.version_vector, entry.sibling_count = record.clock, len(record.siblings)
-        is_alone = entry.sibling_count == 1
-        entry.context = record.clock if is_alone else context_after(record, sibling, seen, entry.request)
-        return self._replica.stage(entry.key, dot[1], record, local)
+        if entry.sibling_count > 1:
+            entry.context = context_after(record, sibling, seen, entry.request)
+            return self._replica.stage(entry.key, dot[1], record, local)
+        entry.context = record.clock
+        encoded, entry.succession = self._replica.stage_successor(entry.key, dot[1], record, local)
+        return encoded
 
     # Step 3: replicate.
 
@@ -201,7 +205,8 @@ class Writes(Service):
         """
         if reaping_round is None:
             reaping_round = self._partitions[entry.partition].round
-        entry.unsent, entry.size = BatchedRecord(reaping_round, entry.key, encoded), len(encoded) + ENTRY_BYTES
+        entry.unsent = BatchedRecord(reaping_round, entry.key, encoded, entry.succession)
+        entry.size, entry.succession = len(encoded) + ENTRY_BYTES, None
         return self.batcher.submit(write, entry, placement, now)
 
     def send(self, write: Write, placement: Placement, now: Now) -> list[Effect]:
@@ -215,7 +220,7 @@ class Writes(Service):
             entry.unsent = None
         header, first = (write.number, write.last_deadline_at_ms - now.monotonic_ms, placement.layout), items[0]
         single = (*header, first.round, first.key, first.record)
-        message = StoreReplicas(*header, tuple(items)) if len(items) > 1 else StoreReplica(*single)
+        message = StoreReplicas(*header, tuple(items)) if len(items) > 1 else StoreReplica(*single, first.succession)
         effects: list[Effect] = [Send(owner, message) for owner in write.other_owners]
         for node, targets in write.quorum.hints.items():
             if node != placement.me:

@@ -10,11 +10,10 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.fencing import outdated
-from zdynamo.core.records.record import decode_record, decode_stored
+from zdynamo.core.records.record import decode_stored
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
-from zdynamo.errors import Malformed
 from zdynamo.keyspace import looks_like_storage_key
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import (
@@ -85,7 +84,7 @@ class Acceptor(Service):
                 self._votes.promise(number, ballot.term)
             if type(ballot) is Prepare:
                 return self._report(ballot, number)
-            if self._store_register(ballot):
+            if not self._replica.accept(ballot):
                 return None
             result = "unavailable"
         return RegisterVote(ballot.request, result, self._votes.promised(number), partition=number)
@@ -108,9 +107,3 @@ class Acceptor(Service):
             return None
         record = encoded if stamp > message.known_stamp else b""
         return RegisterVote(message.request, "granted", message.term, stamp, self._votes.horizon_ms(number), record)
-
-    def _store_register(self, message: Accept) -> bool:
-        try:
-            return not self._replica.accept(message.key, decode_record(message.record), message.record, message.round)
-        except Malformed:
-            return False

@@ -63,6 +63,7 @@ class Proposal:
     phase: Literal["waiting", "preparing", "accepting"]
     index: int  # Its place in `bundle`.
     register: Register  # The highest stamp reported so far, or the proposed register.
+    encoded: bytes  # The record of `register` before the commands were applied, or b"" if there is none.
     votes: Nodes
     holders: Nodes  # The voters that have reported the stamp of `register`.
     has_writes: bool  # The batch has a command other than a read.

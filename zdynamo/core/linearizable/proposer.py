@@ -28,9 +28,9 @@ from zdynamo.core.linearizable.bundles import Bundles
 from zdynamo.core.linearizable.commands import Command, Executor, read
 from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Bundle, Nodes, Proposal, ReplicaSets, Term, VoterSet
 from zdynamo.core.pending import answer
-from zdynamo.core.records.record import encode_record
-from zdynamo.core.records.register import decode_register, record_of
+from zdynamo.core.records.register import decode_register, encode_register
 from zdynamo.core.records.terms import clock_term
+from zdynamo.core.replica.merkle import succession_of
 from zdynamo.core.ring.majorities import majority_of, voting_sets
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
@@ -159,7 +159,7 @@ class Proposer(Service):
             return self._fail(proposal, placement, now, DROPPED)
         if not term.voters.has_quorum:
             return self._fail(proposal, placement, now)
-        encoded = self._replica.fetch(proposal.key)
+        encoded = proposal.encoded = self._replica.fetch(proposal.key)
         proposal.register = decode_register(encoded)
         if not self._clock.is_trusted and _needs_clock(proposal):
             return self._fail(proposal, placement, now, UNTRUSTED_CLOCK)
@@ -286,11 +286,14 @@ class Proposer(Service):
             return self._back_off(term, placement, now)
         if not register.stamp:  # The key may have been reaped together with its receipts.
             register.horizon_ms = proposal.horizon_ms
-        self._executor.execute(proposal.batch, register, proposal.key, term.draw)
+        key, old_version, old_expires_ms = proposal.key, register.version, register.expires_ms
+        self._executor.execute(proposal.batch, register, key, term.draw)
         register.stamp = term.draw()
-        record = record_of(register)
-        encoded = encode_record(record)
-        refusal = self._replica.accept(proposal.key, record, encoded, proposal.reaping_round, register)
+        encoded, succession = encode_register(register), None
+        if register.version not in (0, old_version) and (old_version or not proposal.encoded):
+            succession = succession_of(key, proposal.encoded, encoded, 0, old_expires_ms, register.expires_ms)
+        ballot = Accept(0, placement.layout, proposal.reaping_round, key, term.number, encoded, succession)
+        refusal = self._replica.accept(ballot)
         if refusal == "disk":
             return self._fail(proposal, placement, now, NO_SPACE)
         if refusal:  # Tombstone GC has outdated the reports.
@@ -298,7 +301,6 @@ class Proposer(Service):
             return self._start(proposal, placement, now)
         self._counters["linearizable.proposals"] += 1
         proposal.phase, proposal.votes = "accepting", term.voters.me
-        ballot = Accept(0, placement.layout, proposal.reaping_round, proposal.key, term.number, encoded)
         return self._broadcast(proposal, ballot, len(encoded), placement, now, may_share=True)
 
     def _commit(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
@@ -443,7 +445,7 @@ def _merge_report(proposal: Proposal, voter: Nodes, vote: RegisterVote) -> bool:
             return False
         if register.stamp != vote.stamp:
             return False
-        proposal.register, proposal.holders = register, frozenset()
+        proposal.register, proposal.encoded, proposal.holders = register, vote.record, frozenset()
     if vote.stamp == proposal.register.stamp:
         proposal.holders |= voter
     proposal.horizon_ms = max(proposal.horizon_ms, vote.horizon_ms)

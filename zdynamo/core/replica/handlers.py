@@ -49,6 +49,9 @@ class ReplicaHandlers(Component):
         }
 
     def store(self, sender: NodeId, message: StoreReplica | ReplayHint, placement: Placement, now: Now) -> list[Effect]:
+        # Under the same layout, the coordinator has applied the same rules of the key's bucket.
+        if type(message) is StoreReplica and message.layout == placement.layout and self._replica.succeed(message):
+            return [Send(sender, ReplicaStored(message.request))]
         effects: list[Effect] = []
         response = self._store_entry(sender, message.request, message, placement, effects)
         return [*effects, Send(sender, response)]
@@ -57,7 +60,10 @@ class ReplicaHandlers(Component):
         """Store a batch of records. Any result other than a plain acknowledgement gets an individual response."""
         apart: list[int] = []
         effects: list[Effect] = []
+        succeed = self._replica.succeed  # `Node` has split a batch of another layout.
         for index, entry in enumerate(message.group):
+            if succeed(entry):
+                continue
             response = self._store_entry(sender, message.request + 1 + index, entry, placement, effects)
             if type(response) is not ReplicaStored or response.beyond:
                 apart.append(index)
@@ -68,9 +74,9 @@ class ReplicaHandlers(Component):
         """Confirm the records that match the coordinator's, and respond to the others individually, as `fetch` does."""
         apart: list[int] = []
         effects: list[Effect] = []
-        matches, partitions = self._replica.matches, placement.partitions
+        matches = self._replica.matches
         for index, entry in enumerate(message.group):
-            if not (looks_like_storage_key(entry.key, partitions) and matches(entry.key, entry.known, entry.round)):
+            if not matches(entry.key, entry.known, entry.round):
                 apart.append(index)
                 effects += self.fetch(sender, message.alone(index), placement, now)
         return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *effects]

@@ -24,6 +24,7 @@ from zdynamo.core.records.record import Record, current, decode_record
 from zdynamo.core.store import Store
 from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.keyspace import partition_range
+from zdynamo.protocol.cluster import Succession
 
 LEAVES = 2**18  # Total over all partitions: 2 MiB on a node that owns them all.
 LEAVES_MIN = 16  # Per partition: 4 MiB in total with the maximum number of partitions.
@@ -93,6 +94,15 @@ class MerkleTree:
             index = seed & self._mask
             self._leaves[index] = (self._leaves[index] + change) & MASK
             self._root = 0
+
+    def succeed(self, key: bytes, succession: Succession) -> None:
+        """Replace a record like `replace`, given only the hashes."""
+        if self.scanned_to is None or key <= self.scanned_to:
+            index = xxh3_64_intdigest(key) & self._mask
+            self._leaves[index] = (self._leaves[index] + succession.new_hash - succession.old_hash) & MASK
+            self._root = 0
+            if not succession.old_hash:
+                self.records += 1
 
     @property
     def root(self) -> int:
@@ -206,6 +216,22 @@ def is_included(record: Record) -> bool:
     if len(siblings) == 1:
         return not siblings[0].tombstone
     return any(not sibling.tombstone for sibling in current(record))
+
+
+def succession_of(
+    key: bytes, old_encoded: bytes, encoded: bytes, time: int, old_expires_ms: int, new_expires_ms: int
+) -> Succession:
+    """Describe a record that supersedes `old_encoded`. The caller has checked the conditions of `Succession`."""
+    seed = xxh3_64_intdigest(key)
+    old_hash = xxh3_64_intdigest(old_encoded, seed) if old_encoded else 0
+    return Succession(old_hash, xxh3_64_intdigest(encoded, seed), time, old_expires_ms, new_expires_ms)
+
+
+def is_succession(key: bytes, old_encoded: bytes, encoded: bytes, succession: Succession) -> bool:
+    """Return True if two records are the ones that `succession` describes."""
+    seed = xxh3_64_intdigest(key)
+    old_hash = xxh3_64_intdigest(old_encoded, seed) if old_encoded else 0
+    return old_hash == succession.old_hash and xxh3_64_intdigest(encoded, seed) == succession.new_hash
 
 
 def digest(key: bytes, record: Record, encoded: bytes) -> int:

@@ -16,6 +16,7 @@ from zdynamo.core.records.hybrid_clock import TIME_MAX, HybridClock
 from zdynamo.core.records.record import (
     EMPTY,
     Record,
+    Sibling,
     any_is_later,
     decode_record,
     decode_stored,
@@ -25,9 +26,9 @@ from zdynamo.core.records.record import (
     merge,
     uncovered,
 )
-from zdynamo.core.records.register import RECEIPT_BYTES, SEQUENCE_BITS, Header, header_in, register_in, stamp_of
+from zdynamo.core.records.register import RECEIPT_BYTES, SEQUENCE_BITS, header_in, register_in, stamp_of
 from zdynamo.core.replica.hints import Hints
-from zdynamo.core.replica.merkle import TreeBuilder
+from zdynamo.core.replica.merkle import MerkleTree, TreeBuilder, is_succession, succession_of
 from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.replica.quarantine import Quarantine
 from zdynamo.core.replica.startup_check import POWER_CUT
@@ -38,14 +39,26 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
 from zdynamo.core.timers import Timer
 from zdynamo.errors import Malformed
-from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored, SiblingSummary
+from zdynamo.keyspace import PREFIX_BYTES
+from zdynamo.protocol.cluster import Succession
+from zdynamo.protocol.linearizable import Accept
+from zdynamo.protocol.peer import (
+    BatchedRecord,
+    ReplicaFetched,
+    ReplicaRefused,
+    ReplicaStored,
+    SiblingSummary,
+    StoreReplica,
+)
 
 NO_BIRTH = bytes(BIRTH_BYTES)
+NO_VALUE = Sibling((1, 1, 1), 0, 0, False, "", b"", b"")  # Stands for the predecessor of a new key.
 
+Successor = StoreReplica | BatchedRecord | Accept
 RegisterRefusal = Literal["", "stale round", "malformed", "disk"]  # Empty if the register is stored or superseded.
 
 
-class StoredRecord(Struct, frozen=True):
+class StoredRecord(Struct, frozen=True, gc=False):
     """The local copy of a record."""
 
     birth: int  # Zero if this node has generated no dot for the copy.
@@ -59,7 +72,8 @@ NO_COPY = StoredRecord(0, EMPTY, b"")
 class Observer(Protocol):
     """Is notified of every event that can change the result of a read, except expiry."""
 
-    def on_changed(self, storage_key: bytes, before: Record, after: Record) -> None: ...
+    def on_changed(self, storage_key: bytes, before: Record = EMPTY, after: Record = EMPTY) -> None:
+        """Report a change of a record. Without the two records, the key has a new value."""
 
     def on_recovered(self, partition: int) -> None: ...
 
@@ -92,6 +106,7 @@ class Replica:
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.observer: Observer | None = None  # Set only while a watch is subscribed.
+        self.successors = 0  # The number of records that `succeed` has staged.
         self.clock = clock
         self.buckets = buckets
 
@@ -115,7 +130,7 @@ class Replica:
         if stored is None:
             return NO_COPY
         encoded = stored[BIRTH_BYTES:]
-        return StoredRecord(int.from_bytes(stored[:BIRTH_BYTES], "big"), decode_stored(encoded), encoded)
+        return StoredRecord(int.from_bytes(stored[:BIRTH_BYTES]), decode_stored(encoded), encoded)
 
     def fetch(self, key: bytes) -> bytes:
         """Return the encoded record, or b"" if there is none."""
@@ -124,8 +139,8 @@ class Replica:
 
     def matches(self, key: bytes, digest: int, round: int) -> bool:
         """Return True if the key's partition is settled and in this tombstone GC round, and its record has `digest`."""
-        partition = self.partitions[key[0] << 8 | key[1]]
-        if partition.state != "settled" or not partition.owned or partition.round != round:
+        partition = self.partitions.get(int.from_bytes(key[:PREFIX_BYTES]))
+        if partition is None or partition.state != "settled" or not partition.owned or partition.round != round:
             return False
         return digest_of((self.store.get(key) or b"")[BIRTH_BYTES:]) == digest
 
@@ -145,7 +160,11 @@ class Replica:
 
     def read_as_coordinator(self, key: bytes, placement: Placement) -> ReplicaFetched | None:
         """Return the local response to a read, or None if this node neither serves the key nor has a hint for it."""
-        if key[0] << 8 | key[1] in placement.read_here:
+        number = key[0] << 8 | key[1]
+        if number in placement.read_here:
+            partition = self.partitions[number]
+            if partition.owned and partition.state == "settled":  # The common case of `read_for_peer`.
+                return ReplicaFetched(0, True, partition.round, (self.store.get(key) or b"")[BIRTH_BYTES:])
             return self.read_for_peer(0, key)
         if self.hints.backlogs and self.hints.targets_of(key):
             return ReplicaFetched(0, False, self.partitions.of(key).round, self.fetch(key))
@@ -170,6 +189,41 @@ class Replica:
         encoded = encode_record(record)
         self._put(key, birth.to_bytes(BIRTH_BYTES, "big"), local.record, local.encoded, record, encoded)
         return encoded
+
+    def stage_successor(
+        self, key: bytes, birth: int, record: Record, local: StoredRecord
+    ) -> tuple[bytes, Succession | None]:
+        """Stage a record with one sibling like `stage`. Also return its `Succession`, if the two records have one."""
+        new, olds = record.siblings[0], local.record.siblings
+        old = olds[0] if olds else NO_VALUE
+        if new.tombstone or old.tombstone or len(olds) > 1 or not old.dot[1] or old.expires_ms < 0:
+            return self.stage(key, birth, record, local), None
+        encoded, tree = encode_record(record), self.partitions[key[0] << 8 | key[1]].tree
+        succession = succession_of(key, local.encoded, encoded, new.time, old.expires_ms, new.expires_ms)
+        self._write_successor(key, birth.to_bytes(BIRTH_BYTES) + encoded, len(local.encoded), tree, succession)
+        return encoded, succession
+
+    def succeed(self, successor: Successor) -> bool:
+        """Stage a record without decoding it if the local copy is its predecessor. Otherwise return False.
+
+        Every case in which `merge` may refuse or discard a record is left to it.
+        """
+        key, succession, store = successor.key, successor.succession, self.store
+        partition = self.partitions.get(int.from_bytes(key[:PREFIX_BYTES]))
+        if succession is None or partition is None or partition.tree is None or store.disk_space != "enough":
+            return False
+        if partition.state != "settled" or partition.round != successor.round:
+            return False
+        if self.buckets.dropping:
+            return False
+        stored = store.get(key) or NO_BIRTH
+        if not is_succession(key, stored[BIRTH_BYTES:], successor.record, succession):
+            return False
+        size = len(stored) - BIRTH_BYTES
+        self._write_successor(key, stored[:BIRTH_BYTES] + successor.record, size, partition.tree, succession)
+        self.clock.observe(succession.time)
+        self.successors += 1
+        return True
 
     def drop(self, key: bytes) -> None:
         """Stage the removal of a record from the store, the Merkle tree and the tombstone index. Hints remain."""
@@ -237,24 +291,28 @@ class Replica:
             self._put(key, NO_BIRTH if stored is None else stored[:BIRTH_BYTES], local, local_encoded, merged, new)
         return ReplicaStored(request) if merged is record else self._acknowledge(request, record, merged)
 
-    def accept(
-        self, key: bytes, record: Record, encoded: bytes, round: int, header: Header | None = None
-    ) -> RegisterRefusal:
-        """Stage a proposed register like `merge`, in a partition that votes. The proposer passes its own `header`."""
-        if self.partitions[key[0] << 8 | key[1]].is_stale_round(round):
+    def accept(self, ballot: Accept) -> RegisterRefusal:
+        """Stage a proposed register like `merge`, in a partition that has promised the ballot's term."""
+        key = ballot.key
+        if self.succeed(ballot):
+            self.store.want_sync(may_overlap=True)  # As for any register.
+            return ""
+        if self.partitions.of(key).is_stale_round(ballot.round):
             return "stale round"
-        return self._merge_register(key, record, encoded, (self.store.get(key) or b"")[BIRTH_BYTES:], header)
+        try:
+            record = decode_record(ballot.record)
+        except Malformed:
+            return "malformed"
+        return self._merge_register(key, record, ballot.record, (self.store.get(key) or b"")[BIRTH_BYTES:])
 
-    def _merge_register(
-        self, key: bytes, record: Record, encoded: bytes, local_encoded: bytes, new: Header | None = None
-    ) -> RegisterRefusal:
+    def _merge_register(self, key: bytes, record: Record, encoded: bytes, local_encoded: bytes) -> RegisterRefusal:
         """Keep the register with the higher stamp.
 
         A copy is stored like an accepted proposal, because a later vote reports it: the copy is fsynced, and raises the
         promise so that no proposer of an earlier term builds on it.
         """
         try:
-            new = new or register_in(record)
+            new = register_in(record)
         except Malformed:
             return "malformed"
         local = decode_stored(local_encoded) if local_encoded else EMPTY
@@ -320,3 +378,16 @@ class Replica:
             tree.replace(key, local, local_encoded, record, encoded)
         if self.observer:
             self.observer.on_changed(key, local, record)
+
+    def _write_successor(
+        self, key: bytes, stored: bytes, old_size: int, tree: MerkleTree | None, succession: Succession
+    ) -> None:
+        """Stage a copy, given in its stored form, in place of its predecessor. This has the effect of `_put`."""
+        self.store.put(key, stored)
+        self.store.garbage[key[:2]] += old_size
+        if tree is not None:
+            tree.succeed(key, succession)
+        if succession.old_expires_ms != succession.new_expires_ms:
+            self.tombstones.move(key, succession.old_expires_ms or None, succession.new_expires_ms or None)
+        if self.observer:
+            self.observer.on_changed(key)

@@ -75,10 +75,10 @@ class Tombstones:
         self._change(key, possible, new, is_certain=len(before.siblings) <= 1 and len(after.siblings) <= 1)
 
     def move(self, key: bytes, before_ms: int | None, after_ms: int | None) -> None:
-        """Stage the change of entry for a register, given its old and new `reap_at_ms`."""
+        """Stage the change of entry for a register or a single value, given its old and new due times."""
         if before_ms == after_ms:
             return
-        partition = partition_of_storage_key(key)
+        partition = key[0] << 8 | key[1]
         if before_ms and after_ms and self.is_by_time and partition not in self.by_key:  # The count stays the same.
             self._store.delete(self._expiring.entry(key, before_ms))
             self._expiring.add(partition, self._expiring.entry(key, after_ms))

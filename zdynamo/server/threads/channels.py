@@ -120,12 +120,11 @@ class Readiness:
     therefore drains the socket or records it in `unread`.
     """
 
-    def __init__(self, *sockets: Socket, duplex: Socket | None = None) -> None:
-        """Watch `sockets`. `duplex` is a socket that the thread also sends on, which can consume its signal."""
+    def __init__(self, *sockets: Socket) -> None:
         self._poll = select.poll()
         self._by_descriptor: dict[int, Socket | int] = {}
         self.unread: set[Socket | int] = set()
-        self._duplex = duplex
+        self._muted: Socket | None = None
         for socket in sockets:
             self.watch(socket)
 
@@ -143,12 +142,25 @@ class Readiness:
         del self._by_descriptor[descriptor]
         self.unread.discard(socket)
 
-    def wait(self, timeout_ms: int | None) -> set[Socket | int]:
-        """Wait up to `timeout_ms` (indefinitely if None), and return the sources that may be readable."""
+    def doubt(self, socket: Socket) -> None:
+        """Check a socket whose signal may have been consumed, which sending on it can do."""
+        if is_readable(socket):
+            self.unread.add(socket)
+
+    def wait(self, timeout_ms: int | None, muted: Socket | None = None) -> set[Socket | int]:
+        """Wait up to `timeout_ms` (indefinitely if None), and return the sources that may be readable.
+
+        The `muted` socket is ignored, and keeps its messages for a later call.
+        """
+        if muted is not self._muted:
+            for descriptor, source in self._by_descriptor.items():
+                if source is muted or source is self._muted:
+                    self._poll.modify(descriptor, 0 if source is muted else select.POLLIN)
+            self._muted = muted
         ready, self.unread = self.unread, set()
-        duplex = self._duplex
-        if duplex is not None and is_readable(duplex):
-            ready.add(duplex)
+        if muted in ready:
+            ready.remove(muted)
+            self.unread.add(muted)
         for descriptor, _ in self._poll.poll(0 if ready else timeout_ms):
             ready.add(self._by_descriptor[descriptor])
         return ready

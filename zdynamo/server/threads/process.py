@@ -28,6 +28,7 @@ from zdynamo.server.auth import Authorizer
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
 from zdynamo.server.net.client_links import ClientLinks, charge_age
+from zdynamo.server.net.hold import Hold
 from zdynamo.server.net.intake import Intake
 from zdynamo.server.threads import router, send
 from zdynamo.server.threads.channels import (
@@ -38,7 +39,6 @@ from zdynamo.server.threads.channels import (
     Socket,
     frames_of,
     offer,
-    send_parts,
 )
 from zdynamo.system import monotonic
 from zdynamo.system.backlog import Backlog
@@ -90,12 +90,13 @@ class Processor:
         self._tracer = tracer
         self._flush_due_ms = now().monotonic_ms + flush_interval_ms
         self._backlog = Backlog()
+        self._hold = Hold()
         self._polled_at_ms = now().monotonic_ms  # When the sockets were last polled.
         self._woken_us = 0  # When the current iteration began.
         self._stop_at_ms: int | None = None
         self._ended = False
         self._readiness = Readiness(
-            clients, self._inbox, self._views, self._from_router, self._failures, self._commands, duplex=clients
+            clients, self._inbox, self._views, self._from_router, self._failures, self._commands
         )
 
     def run(self) -> None:
@@ -127,17 +128,28 @@ class Processor:
             self._stop_at_ms = None
             offer(self._drained, [b""])
 
-    def _run_turn(self) -> None:
-        before_ms = monotonic.now_ms()
+    def _wait(self) -> tuple[set[Socket | int], Incoming]:
+        """Sleep until the next message or deadline. Return the readable sockets, and the turn's empty input."""
+        before_ms, held_since_ms = monotonic.now_ms(), self._hold.since_ms
         due_ms = min(self._node.timers.next_due_ms, self._flush_due_ms, self._stop_at_ms or self._flush_due_ms)
-        wait_ms = (
-            0 if self._from_peers.queues or self._from_clients.queues else max(0, min(POLL_MS_MAX, due_ms - before_ms))
-        )
-        ready = self._readiness.wait(wait_ms)
+        has_queues = self._from_peers.queues or self._from_clients.queues
+        hold_ms = 0 if held_since_ms is None else self._hold.remaining_ms(self._node.unanswered, before_ms)
+        wait_ms = 0 if has_queues else max(0, min(hold_ms or POLL_MS_MAX, due_ms - before_ms))
+        if self._client_links.has_sent:  # Sending can consume the signal on the socket's descriptor.
+            self._client_links.has_sent = False
+            self._readiness.doubt(self._clients)
+        ready = self._readiness.wait(wait_ms, self._clients if hold_ms else None)
         woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000
         fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # The poll blocked, so its messages have just arrived.
-        incoming = Incoming(self._backlog.waited_ms(self._polled_at_ms, woken_ms, fresh=fresh))
+        waited_ms = self._backlog.waited_ms(self._polled_at_ms, woken_ms, fresh=fresh)
+        if held_since_ms is not None and not hold_ms and not fresh:
+            waited_ms = max(waited_ms, woken_ms - held_since_ms)
         self._polled_at_ms = woken_ms
+        return ready, Incoming(waited_ms)
+
+    def _run_turn(self) -> None:
+        ready, incoming = self._wait()
+        woken_ms = self._polled_at_ms
         if self._commands in ready:
             self._read_commands()
         # A view must precede messages to the members that it adds.
@@ -163,6 +175,8 @@ class Processor:
         if early := self._turn.before_commit():
             self._execute(early)
         self._execute(self._turn.end())
+        if incoming.requests and not self._from_clients.queues:
+            self._hold.on_read(incoming.requests, self._node.unanswered, woken_ms)
         if woken_ms >= self._flush_due_ms:
             self._flush(woken_ms)
         self._node.turns.add(time.monotonic_ns() // 1_000 - self._woken_us)
@@ -170,7 +184,7 @@ class Processor:
     def _read_view(self, incoming: Incoming) -> None:
         for parts in self._readiness.take(self._views, 1):
             view = incoming.view = codec.decode_view(parts[0])
-            send_parts(self._outbox, [send.PEERS, send.encode_peers(_peers(view))])
+            self._outbox.send(send.pack([send.PEERS, send.encode_peers(_peers(view))]))
 
     def _read_router(self, incoming: Incoming) -> None:
         for parts in self._readiness.take(self._from_router, FRAMES_MAX):
@@ -296,17 +310,17 @@ class Processor:
             self._log.change(event.level, event.name, event.fields)
         for outbound in outgoing.to_addresses:
             frame = codec.encode(self._node.frame("", (outbound.message,)))
-            send_parts(self._outbox, [send.NON_MEMBER, outbound.address.encode(), frame])
+            self._outbox.send(send.pack([send.NON_MEMBER, outbound.address.encode(), frame]))
         if outgoing.to_peers:
             parts = [send.FRAMES]
             for peer, messages in outgoing.to_peers.items():
                 encode = partial(self._frame, peer, traces)
                 for frame in self._peer_links.send(peer, messages, encode, self._polled_at_ms):
                     parts += (peer.encode(), frame)
-            send_parts(self._outbox, parts)
+            self._outbox.send(send.pack(parts))
         if self._peer_links.is_active:
             for peer, data, is_bulk in self._peer_links.flush(self._polled_at_ms):
-                send_parts(self._outbox, [send.PIECES if is_bulk else send.FRAMES, peer.encode(), data])
+                self._outbox.send(send.pack([send.PIECES if is_bulk else send.FRAMES, peer.encode(), data]))
         if outgoing.to_clients:
             self._respond(outgoing.to_clients)
 

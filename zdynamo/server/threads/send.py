@@ -18,7 +18,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.security.curve import HANDSHAKE_FAILED as FAILED
 from zdynamo.security.curve import KeyChoice, is_key_rejected, set_curve_client
 from zdynamo.server.net.sockets import KEY_RETRY_MS, SEND_HWM, connect, external_socket
-from zdynamo.server.threads.channels import LINGER_MS, NOW, Channels, Readiness, Socket, frames_of, offer
+from zdynamo.server.threads.channels import LINGER_MS, NOW, Channels, Readiness, Socket, offer
 from zdynamo.system import monotonic
 from zdynamo.system.connections import HEARTBEAT_TIMEOUT_MS, HEARTBEATS, set_options
 from zdynamo.system.resolver import NameResolver
@@ -44,12 +44,21 @@ class PeerAddress(msgspec.Struct, array_like=True, frozen=True):
 
 _peers = msgspec.msgpack.Decoder(list[PeerAddress])
 encode_peers = msgspec.msgpack.Encoder().encode
+# A message on the outbox is one encoded list. Each part of a multipart message would pass the GIL between the threads.
+pack = msgspec.msgpack.Encoder().encode
+_unpack = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+def _parts_of(outbox: Socket) -> list[bytes]:
+    """Receive a message from the outbox. Raises zmq.Again if none is queued."""
+    packed = outbox.recv(NOW)
+    return _unpack(packed) if packed else [b""]
 
 
 class HeldFrame(NamedTuple):
     """A frame or piece that waits for a connection."""
 
-    frame: zmq.Frame
+    frame: bytes
     is_piece: bool
     expires_at_ms: int
 
@@ -126,8 +135,8 @@ class Sender:
                 self._connect()
             elif ready is not self._outbox:
                 self._on_monitor_event(ready)
-        for parts in self._readiness.take(self._outbox, MESSAGES_MAX, frames_of):
-            if not parts[0].bytes:
+        for parts in self._readiness.take(self._outbox, MESSAGES_MAX, _parts_of):
+            if not parts[0]:
                 return False
             self._handle(parts)
         now_ms = self._now_ms()
@@ -135,25 +144,26 @@ class Sender:
             self._connect()
         while self._non_members and self._non_members[0][1] <= now_ms:
             self._non_members.pop(0)[0].close(0)
-        self._report_failures()
+        if self._full or self._lost:
+            self._report_failures()
         return True
 
-    def _handle(self, parts: list[zmq.Frame]) -> None:
+    def _handle(self, parts: list[bytes]) -> None:
         """Handle one message from the outbox."""
-        kind = parts[0].bytes
+        kind = parts[0]
         if kind == FRAMES:
             for peer, frame in zip(parts[1::2], parts[2::2], strict=True):
-                self._send(peer.bytes, frame, is_piece=False)
+                self._send(peer, frame, is_piece=False)
         elif kind == PIECES:
-            self._send(parts[1].bytes, parts[2], is_piece=True)
+            self._send(parts[1], parts[2], is_piece=True)
         elif kind == PEERS:
-            self._peers = {peer.id.encode(): peer for peer in _peers.decode(parts[1].bytes)}
+            self._peers = {peer.id.encode(): peer for peer in _peers.decode(parts[1])}
             self._connect()
         else:
             for port_key in self._port_keys:
-                self._send_to_non_member(port_key, parts[1].bytes.decode(), parts[2].bytes)
+                self._send_to_non_member(port_key, parts[1].decode(), parts[2])
 
-    def _send(self, peer: bytes, frame: zmq.Frame, *, is_piece: bool) -> None:
+    def _send(self, peer: bytes, frame: bytes, *, is_piece: bool) -> None:
         connection = self._connections.get(peer)
         if connection is None:
             if peer in self._peers:
@@ -179,23 +189,23 @@ class Sender:
             held = connection.held.popleft()
             self._send(peer, held.frame, is_piece=held.is_piece)
 
-    def _send_frame(self, peer: bytes, connection: Connection, frame: zmq.Frame) -> None:
+    def _send_frame(self, peer: bytes, connection: Connection, frame: bytes) -> None:
         try:
-            connection.dealer.send(frame, NOW, copy=False)
+            connection.dealer.send(frame, NOW)
         except zmq.Again:
             if connection.target.address.startswith("inproc:"):  # An inproc pipe closes without a monitor event.
                 self._lost.add(peer)
             else:
                 self._full[peer] += 1
 
-    def _send_piece(self, peer: bytes, connection: Connection, piece: zmq.Frame) -> None:
+    def _send_piece(self, peer: bytes, connection: Connection, piece: bytes) -> None:
         try:
             if connection.bulk is None:
                 connection.bulk = external_socket(self._context, zmq.DEALER)
                 set_options(connection.bulk, HEARTBEATS)  # Pings do not test this connection.
                 set_curve_client(connection.bulk, self._port_keys[self._choices[peer].place])
                 connect(connection.bulk, connection.endpoint)
-            connection.bulk.send(piece, NOW, copy=False)
+            connection.bulk.send(piece, NOW)
         except zmq.ZMQError:  # The process has no descriptor left, or the queue is full of abandoned pieces.
             connection.close_bulk()
             self._full[peer] += 1

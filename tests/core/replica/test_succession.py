@@ -1,0 +1,92 @@
+"""A replica that stores a record without decoding it has the same state as one that merges the record."""
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+from support.nodes import LoneNode, delete, put, sent, view
+from support.owners import Owners
+
+from zdynamo.protocol.client import Mutated
+from zdynamo.protocol.linearizable import Accept
+from zdynamo.protocol.peer import ReplicaRefused, ReplicaStored, StoreReplica
+
+
+def replica_b():
+    return LoneNode(view(me="b", others="ac"))
+
+
+def state_of(node, store):
+    """Return everything that a write changes."""
+    trees = {number: (each.tree.root, each.tree.records) for number, each in node.replica.partitions.items()}
+    return list(store.scan(b"", b"\xff")), trees, dict(store.garbage), node.replica.clock.next()
+
+
+def message_for(coordinator, request):
+    return next((message for _, message in sent(coordinator.submit(request), StoreReplica)), None)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_successor_has_the_same_effect_as_a_merge(seed):
+    random, direct, merging = Random(seed), replica_b(), replica_b()
+    coordinators = {"a": LoneNode(), "c": LoneNode(view(me="c", others="ab"))}
+    for number in range(1, 150):
+        name, key = random.choice("aaaaac"), b"%d" % random.randrange(12)
+        coordinator, other = coordinators[name], coordinators["c" if name == "a" else "a"]
+        coordinator.wall_ms += 1
+        message = message_for(coordinator, put(number, key, b"%d" % number, ttl_ms=random.choice((0, 0, 5_000))))
+        if random.random() < 0.1:
+            (done,) = [each.answer for each in coordinator.receive("b", ReplicaStored(message.request))]
+            message = message_for(coordinator, delete(number + 1_000, key, context=done.context))
+        if random.random() < 0.8:
+            other.receive(name, message)
+        if random.random() < 0.9:
+            assert direct.receive(name, message) == merging.receive(name, replace(message, succession=None))
+            assert state_of(direct.node, direct.store) == state_of(merging.node, merging.store)
+    assert direct.node.replica.successors > 40
+    assert merging.node.replica.successors == 0
+
+
+def test_a_register_successor_has_the_same_effect_as_a_merge():
+    random, direct, merging = Random(1), Owners(), Owners()
+    for number in range(60):
+        operation = random.choice(("put", "put", "put", "append", "touch", "delete"))
+        fields = {"value": b"v", "ttl_ms": random.choice((0, 5_000 + number))}
+        key = b"%d" % random.randrange(3)
+        for owners in (direct, merging):
+            request = owners.mutate("a", operation, key, **fields)
+            for _ in range(4):  # A claim and a proposal, each with its votes.
+                if owners is merging:
+                    owners.in_flight = [
+                        (sender, to, replace(message, succession=None) if type(message) is Accept else message)
+                        for sender, to, message in owners.in_flight
+                    ]
+                owners.deliver(owners.take("abc"))
+            assert type(owners.response(request)) is Mutated
+        assert state_of(direct.nodes["b"], direct.stores["b"]) == state_of(merging.nodes["b"], merging.stores["b"])
+    assert direct.nodes["b"].replica.successors > 20
+    assert merging.nodes["b"].replica.successors == 0
+
+
+def test_a_register_successor_survives_a_power_cut():
+    owners = Owners()
+    for value in (b"first", b"second"):
+        owners.put("a", value)
+        owners.flow("abc")
+    assert owners.nodes["b"].replica.successors == 2
+    owners.cut_power("b")
+    assert owners.register("b").value == b"second"
+
+
+def test_a_damaged_successor_is_refused():
+    message, replica = message_for(LoneNode(), put()), replica_b()
+    ((_, response),) = sent(replica.receive("a", replace(message, record=message.record[:-3])), object)
+    assert response == ReplicaRefused(message.request, "malformed")
+    assert not replica.record(message.key)
+
+
+def test_a_successor_of_a_stale_round_is_refused():
+    message, replica = message_for(LoneNode(), put()), replica_b()
+    replica.node.replica.partitions.of(message.key).round = 2
+    ((_, response),) = sent(replica.receive("a", message), object)
+    assert response == ReplicaRefused(message.request, "stale round", 2)
