@@ -166,3 +166,10 @@ def test_every_kind_of_fault_happens(kind: str) -> None:
     done = run_workload(RunPlan(seed=1, nodes=4, faults=(kind,), seconds=2))
 
     assert {fault.name for fault in done.faults.log} == {kind}
+
+
+def test_most_requests_of_a_run_with_bursts_take_the_shortcuts() -> None:
+    coverage = run_workload(RunPlan(seed=5, nodes=3, seconds=4, faults=())).coverage
+
+    assert 2 * coverage["bursts, gets and puts in the plain lane"] > coverage["bursts, gets and puts"]
+    assert 2 * coverage["bursts, records stored without decoding"] > coverage["bursts, gets and puts"]

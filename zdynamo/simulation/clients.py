@@ -78,9 +78,12 @@ def connect(simulation: Simulation, random: Random, cluster: str, *, is_faulty: 
 class SimulatedClient(UnreliableDriver):
     """A client that makes concurrent calls and records each as an operation of the history."""
 
-    def __init__(self, simulation: Simulation, name: str, names: tuple[str, ...], random: Random) -> None:
+    def __init__(
+        self, simulation: Simulation, name: str, names: tuple[str, ...], random: Random, *, routes_randomly: bool = True
+    ) -> None:
         """Create a client that initially knows the nodes in `names`."""
-        super().__init__(simulation, names, random=random, routes=partial(RandomRoutes, random=random))
+        routes = partial(RandomRoutes, random=random) if routes_randomly else Routes
+        super().__init__(simulation, names, random=random, routes=routes)
         self.name = name
         self._in_flight: dict[bytes, Operation] = {}
         self._sent: set[bytes] = set()  # Requests in progress that have been sent at least once.

@@ -18,7 +18,7 @@ from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry
 from zdynamo.simulation.checks.history import History, Key
 from zdynamo.simulation.checks.trace import Versions, format_trace
 from zdynamo.simulation.disk import Disk
-from zdynamo.simulation.eventual.workload import LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
+from zdynamo.simulation.eventual.workload import BURST, LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
 from zdynamo.simulation.faults.clocks import undetectable_errors
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.schedule import FaultSchedule
@@ -32,6 +32,8 @@ QUORUMS = ((3, 2, 2),) * 8 + ((3, 1, 3), (3, 3, 1), (5, 3, 3))  # N, R, W
 TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4, "full_reads_per_s": 0}
 TIGHT_RATIO = 0.3  # The probability that each `TIGHT` limit applies.
 BOUNDED_MONITORING = 0.4  # The probability that clusters of four or more nodes monitor only two neighbours.
+BURSTS_EVERY = 3  # One in this many seeds sends most of its requests in bursts.
+BURSTS_NODES = (3, 3, 4)  # In a larger cluster, few keys of a burst have the same owners.
 QUIET_MS = 10_000
 IDLE_MESSAGES = frozenset({Ping, Pong, Table, Hello, CompareHashes, Hashes})  # The messages of an idle cluster.
 
@@ -45,9 +47,14 @@ class RandomRun(Run):
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         """Derive the run from the plan's seed. Record every stored version of the key `versions_of`, if given."""
         random = Random(plan.seed)
+        has_bursts = plan.seed % BURSTS_EVERY == BURSTS_EVERY - 1
         count = plan.nodes or random.randint(*NODES)
+        if has_bursts and not plan.nodes:
+            count = random.choice(BURSTS_NODES)
         n, r, w = random.choice([quorum for quorum in QUORUMS if quorum[0] <= count])
         tight = {name: limit for name, limit in TIGHT.items() if random.random() < TIGHT_RATIO}
+        if has_bursts and "requests_max" in tight:
+            tight["requests_max"] = BURST - 4
         limits = replace(NodeLimits(r=r, w=w, reap_interval_ms=random.choice((1_000, 3_000))), **tight)
         simulation = Simulation(random.getrandbits(64), n=n, min_members=random.choice((1, count)), limits=limits)
         simulation.buckets = bucket_table(limits)
@@ -56,6 +63,8 @@ class RandomRun(Run):
         self._commits = CommitLog()
         simulation.on_answer = self._commits.on_answer
         load = WorkloadPlan(think_ms=random.choice((300, 600, 1_200)), keys=random.choice((1, 3)))
+        if has_bursts:
+            load = replace(load, think_ms=2_400, bursts=100)
         self.workload = Workload(simulation, Random(random.getrandbits(64)), load)
         kinds = {name: KINDS[name] for name in plan.faults if name in KINDS}
         faults = FaultSchedule(simulation, Random(random.getrandbits(64)), kinds, losses=w - 1)
@@ -89,6 +98,8 @@ class RandomRun(Run):
         self._begin_faults(for_ms)
         self._run_for(for_ms)
         self.faults.end_all()
+        if self.workload.plan.bursts:
+            self._count_shortcuts()
         deadline_ms = max(self.workload.plan.deadlines_ms)
         self.simulation.run(3 * deadline_ms + POLL_MS)
         if self.workload.running and not self.violations:  # A violation ends the phase before the sessions finish.
@@ -144,6 +155,13 @@ class RandomRun(Run):
             clock_errors=undetectable_errors(self.faults),
             answers_late_ms=0,  # Simulated client timers are exact.
         )
+
+    def _count_shortcuts(self) -> None:
+        """Count how often the running nodes have taken a shortcut."""
+        for node in (each.node for each in self.simulation.nodes.values()):
+            self.coverage["bursts, gets and puts"] += node.counters["gets"] + node.counters["puts"]
+            self.coverage["bursts, gets and puts in the plain lane"] += node.counters["requests.plain_lane"]
+            self.coverage["bursts, records stored without decoding"] += node.replica.successors
 
     def _make_disk(self, name: str) -> Disk:
         disk = super()._make_disk(name)

@@ -22,6 +22,7 @@ from zdynamo.simulation.simulator import Simulation
 STRICT, LATEST, SHORT, OPEN = "strict", "latest", "short", "default"
 SHORT_TTL_MS = 4_000
 MANY = 6  # A batch has up to this many registers, plus this many other keys.
+BURST = 16  # The number of keys in a burst.
 TTLS_MS = (1_000, 5_000, 20_000)  # For individual puts and touches.
 LONG_TTL_MS = 3_000_000  # Longer than a run, and shorter than the largest clock step.
 
@@ -55,6 +56,7 @@ class WorkloadPlan(Struct, kw_only=True):
     keys: int = 3  # of each kind
     deadlines_ms: tuple[int, ...] = (500, 1_000, 2_000, 5_000)
     known: int = 2  # Nodes that a client knows initially.
+    bursts: int = 0  # The weight of bursts among the other actions, whose weights add up to 133.
 
 
 class Workload:
@@ -75,7 +77,9 @@ class Workload:
         names = sorted(simulation.nodes)
         for number in range(self.plan.clients):
             known = tuple(random.sample(names, self.plan.known))
-            client = SimulatedClient(simulation, f"c{number}", known, Random(random.getrandbits(64)))
+            client = SimulatedClient(  # Random routes would scatter a burst.
+                simulation, f"c{number}", known, Random(random.getrandbits(64)), routes_randomly=not self.plan.bursts
+            )
             for _ in range(self.plan.sessions):
                 self.running += 1
                 Session(self, client, Random(random.getrandbits(64))).pause()
@@ -109,6 +113,7 @@ class Session:
             self._keep_ttl: 4,
             self._put_many: 6,
             self._read_many: 6,
+            self._burst: workload.plan.bursts,
         }
         self._session_key: Key | None = None  # The key that `_keep_alive` maintains.
 
@@ -159,6 +164,19 @@ class Session:
     def _read_many(self) -> Steps:
         keys = {self._register() for _ in range(MANY)} | {(OPEN, b"many-%d" % number) for number in range(MANY)}
         yield [self._read_call(key) for key in sorted(keys)]
+
+    def _burst(self) -> Steps:
+        """Write and then read many keys with the same options, so that most requests take the plain lane."""
+        bucket = self._random.choice((OPEN, OPEN, STRICT, LATEST, SHORT))
+        owner = self._random.choice((b"all", self._client.name.encode()))
+        keys = [(bucket, b"burst-%s-%d" % (owner, number)) for number in range(BURST)]
+        contexts = self._written if self._random.random() < 0.5 else {}
+        deadline_ms = self._random.choice(self._workload.plan.deadlines_ms)
+        for make in (lambda key: self._put(key, contexts.get(key)), self._read_call):
+            calls = [make(key) for key in keys]
+            for operation, _ in calls:
+                operation.deadline_ms = deadline_ms
+            yield calls
 
     def _read(self) -> Steps:
         yield from self._get(self._register())
