@@ -49,10 +49,11 @@ class PlainLane(Service):
     def follow(self, request: Any) -> None:
         """Make a request the leader of its options if the general path has just added it to a batch."""
         kind = type(request)
-        if kind in OPTIONS_OF and (entry := self._batchers[kind].newest) and entry.request is request.request:
-            is_plain = not (request.layout or request.follows_vote) if kind is Get else request.ttl_ms >= -1
-            if is_plain:
-                self.leaders[OPTIONS_OF[kind](request)] = entry
+        if kind not in OPTIONS_OF or (kind is Get and (request.layout or request.follows_vote)):  # A direct read.
+            return
+        entry = self._batchers[kind].newest
+        if entry is not None and entry.request is request.request:
+            self.leaders[OPTIONS_OF[kind](request)] = entry
 
     def take(self, client: bytes, request: Any, placement: Placement, now: Now) -> bool:
         """Add a request to an open batch, or return False if it must take the general path."""
