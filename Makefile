@@ -15,7 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which mus
 
 .PHONY: run test test-slow test-all lint bench docs options metrics protocol learn clean
 
-# Up to release 0.3, this target kept its cluster in data/. It continues to use such a cluster.
+# The cluster is in zdynamo-data/, unless data/ already has one.
 run: $(RUNTIME_INSTALLED)
 	$(BIN)/zdynamo local --nodes 3 $(if $(wildcard data/*/membership.json),--data data)
 

@@ -6,7 +6,7 @@ from contextlib import ExitStack, asynccontextmanager
 import pytest
 from support.clusters import eventually
 from support.redis_gateway import code_of, redis_cluster, redis_gateway, tls_contexts
-from support.redis_peers import Peer, in_event_loop, unbound_server, until
+from support.redis_peers import Peer, in_event_loop, unbound_server
 from support.secured import secured_node, token
 
 from zdynamo.redis.isolation import MISSED_CHECKS_MAX
@@ -231,8 +231,7 @@ async def test_an_isolated_gateway_also_closes_a_client_that_arrives_late(node):
 
         server._close_slow()
 
-        await until(lambda: late.is_closed)
-        assert not subscriber.is_closed
+        assert (late.is_closed, subscriber.is_closed) == (True, False)
 
 
 @in_event_loop

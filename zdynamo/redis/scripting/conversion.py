@@ -10,6 +10,7 @@ from zdynamo.redis.commands.integers import INTEGER_MIN
 from zdynamo.redis.replies import (
     Error,
     NullArray,
+    Pushes,
     Refusal,
     Reply,
     Scored,
@@ -53,6 +54,7 @@ def lua_form(reply: Reply) -> object:
         case dict():
             return [lua_form(each) for pair in reply.items() for each in pair]
         case _:
+            assert not isinstance(reply, Pushes)  # Scripts cannot subscribe.
             return [lua_form(each) for each in reply]
 
 

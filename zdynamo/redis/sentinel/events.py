@@ -3,6 +3,7 @@
 import re
 from dataclasses import dataclass, field
 
+from zdynamo.redis.commands import Arguments
 from zdynamo.redis.commands.patterns import matches
 from zdynamo.redis.replies import Pushes, Refusal, Reply
 from zdynamo.system.addresses import split
@@ -36,7 +37,7 @@ class Subscriptions:
     def __len__(self) -> int:
         return len(self.channels) + len(self.patterns)
 
-    def add(self, command: bytes, names: list[bytes]) -> Pushes:
+    def add(self, command: bytes, names: Arguments) -> Pushes:
         """Run `subscribe` or `psubscribe`. Raises: Refusal."""
         subscribed = self._subscribed_by(command)
         if len(self) + len(set(names) - subscribed) > SUBSCRIPTIONS_MAX:
@@ -47,7 +48,7 @@ class Subscriptions:
             confirmations.append([command, name, len(self)])
         return Pushes(confirmations)
 
-    def remove(self, command: bytes, names: list[bytes]) -> Pushes:
+    def remove(self, command: bytes, names: Arguments) -> Pushes:
         """Run `unsubscribe` or `punsubscribe`. Without names, remove all channels or all patterns."""
         subscribed = self._subscribed_by(command)
         confirmations: list[list[Reply]] = []
