@@ -130,10 +130,12 @@ class DropWorkload:
 
 
 def _update(bucket: str, kind: str, key: bytes, label: bytes) -> DataRequest:
+    """Return a write. It is strict if the run checks that it survives, because recovery cannot rebuild a lost hint."""
+    pw = None if key == SHARED_KEY or kind == LINEARIZABLE else 2
     if kind == "counter":
-        return make_counter_add(key, bucket, amount=1)
+        return make_counter_add(key, bucket, amount=1, pw=pw)
     if kind == "set":
-        return make_set_update(key, bucket, add=[label.decode()])
+        return make_set_update(key, bucket, add=[label.decode()], pw=pw)
     if kind == "map":
-        return make_map_update(key, bucket, fields={label.decode(): 1})
-    return make_put(key, ("", label), bucket)
+        return make_map_update(key, bucket, fields={label.decode(): 1}, pw=pw)
+    return make_put(key, ("", label), bucket, pw=pw)
