@@ -138,7 +138,7 @@ def test_a_drop_waits_for_a_member_that_is_down_and_then_completes_without_its_c
 
 
 def test_a_drop_ends_only_after_every_member_has_removed_its_records():
-    sim, db = cluster()
+    sim, db = cluster(priorities={"a": 1})  # Node c seals no partition itself.
     db.put("key", "old", bucket="shop", w=3)
     stall_drop(sim)
     core(sim, "c").store.disk_space = "enough"

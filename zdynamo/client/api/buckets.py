@@ -156,7 +156,9 @@ def buckets_of(topology: Topology) -> list[BucketInfo]:
     by_name = {settings.name: BucketInfo(source="file", **asdict(settings)) for settings in topology.buckets}
     by_name |= {bucket.settings.name: _describe(bucket) for bucket in topology.layout.buckets}
     for drop in topology.layout.drops:
-        by_name[drop.name] = replace(by_name.get(drop.name) or BucketInfo(drop.name), state="dropping")
+        by_name[drop.name] = replace(
+            by_name.get(drop.name) or BucketInfo(drop.name, source="defaults"), state="dropping"
+        )
     return [by_name[name] for name in sorted(by_name)]
 
 
