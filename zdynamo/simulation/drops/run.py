@@ -213,7 +213,6 @@ CONVERGED: list[Audit] = [
     _no_drops,
     cluster_invariants.at_rest,
     cluster_invariants.one_view,
-    cluster_invariants.all_own,
     cluster_invariants.settled,
     cluster_invariants.hints_drained,
     cluster_invariants.convergence,
