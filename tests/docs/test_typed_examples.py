@@ -10,14 +10,14 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("docs/guide/*.md"))]
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-PRELUDE = "from zdynamo import Client; db: Client"  # Some pages continue with the client of another page.
+PRELUDE = "from zdynamo import Client; db = Client()"  # Some pages continue with the client of another page.
 FLAGS = ["--strict", "--allow-untyped-defs", "--allow-untyped-calls", "--follow-imports=silent"]
 FLAGS += ["--disable-error-code=import-untyped"]  # Some examples use third-party packages without annotations.
 
 
 def as_module(page: str) -> str:
     """Return the code of a page, with each line at its position in the page."""
-    lines = ["" if "db = " in page else PRELUDE]
+    lines = [PRELUDE]
     for block in BLOCK.finditer(page):
         lines += [""] * (page.count("\n", 0, block.start(1)) - len(lines)) + block[1].splitlines()
     return "\n".join(lines)

@@ -205,6 +205,18 @@ def test_an_expired_member_is_dropped_only_by_a_clock_that_peers_have_confirmed(
     assert [each.content_type for each in decode_record(node.record(node.key(b"k", "set"))).siblings] == siblings
 
 
+def test_an_addition_without_a_read_keeps_an_expired_member_that_a_missed_touch_may_have_renewed() -> None:
+    node = node_with()
+    node.submit(add(ttl_ms=1_000, w=1))
+    node.wall_ms += 5_000
+    after(node, 5_000)
+    node.confirm_clock()
+
+    node.submit(modify(2, "set", value=encode([["y"], []]), w=1))
+
+    assert [each.content_type for each in decode_record(node.record(node.key(b"k", "set"))).siblings] == ["entry"] * 2
+
+
 def test_a_key_that_cannot_remember_another_retry_refuses_only_retries() -> None:
     node = node_with(down="bc")
     store_marker(node, RETRIED_MAX + 1)
