@@ -11,7 +11,7 @@ import pytest
 from zdynamo import testkit
 from zdynamo.config.loading import load
 from zdynamo.config.options import Config, kinds
-from zdynamo.errors import ConfigError, Unreachable
+from zdynamo.errors import ConfigError, QuorumNotMet, Unreachable
 from zdynamo.server.settings import limits_of
 from zdynamo.testkit import SimulatedCluster, StoredCopy, simulate
 from zdynamo.testkit.mechanisms import Mechanism
@@ -105,6 +105,48 @@ def test_a_purge_erases_only_tombstones() -> None:
     assert (list(sim.replicas("deleted")), list(sim.replicas("kept"))) == ([], ["a"])
 
 
+def test_a_client_with_via_does_not_retry_a_missed_quorum_on_another_node() -> None:
+    sim = simulate()
+    sim.kill("c")
+    sim.wait_until_down("c")
+
+    with sim.trace("requests") as messages, pytest.raises(QuorumNotMet):
+        sim.client(via="a").put("key", "value", pw=3)
+
+    assert {each.target for each in messages if each.sender == "client"} == {"a"}
+
+
+def test_a_paused_node_stores_a_write_only_after_it_resumes() -> None:
+    sim = simulate()
+    sim.pause("c")
+    sim.client(via="a").put("key", "value")
+    sim.kill("b")
+    sim.wait_until_down("b")  # The paused node has no say.
+    assert sim.processes == {"a": "running", "b": "stopped", "c": "paused"}
+    assert "c" not in sim.replicas("key")
+
+    sim.resume("c")
+    sim.run(100)
+
+    assert sim.replicas("key")["c"].values == ["value"]
+
+
+def test_faulty_links_and_the_ring_follow_the_cluster() -> None:
+    sim = simulate(nodes=2, n=1)
+    sim.delay("a", "b", 30)
+    sim.cut("b", "a", one_way=True)
+    assert sim.faulty_links == {("a", "b"): 30, ("b", "a"): None}
+    sim.heal()
+    assert sim.faulty_links == {}
+
+    sim.join("c")
+    sim.run_until(lambda: sim.ring().step == "taking")
+    assert set(sim.ring().owners) == {("a",), ("b",)}
+    sim.wait_until_ready()
+
+    assert (set(sim.ring().owners), sim.ring().step) == ({("a",), ("b",), ("c",)}, "rest")
+
+
 def test_a_trace_shows_one_request_on_a_delayed_link() -> None:
     sim = simulate(nodes=2)
     db = sim.client(via="b")
@@ -180,6 +222,8 @@ def test_invalid_settings_are_refused(arguments: dict[str, Any], error: type[Exc
         (lambda sim: sim.run(0.5), "for_ms is 0.5: pass a duration of 0 or more whole milliseconds"),
         (lambda sim: sim.run_until(False), "condition is False: pass a function"),
         (lambda sim: sim.wait_until_ready("1s"), "at_most_ms is '1s': pass a number of milliseconds"),
+        (lambda sim: sim.resume("a"), "the node a is not paused"),
+        (lambda sim: sim.pause("z"), "there is no node z"),
         (lambda sim: sim.isolate("z"), "there is no node z"),
         (lambda sim: sim.cut("a", "z"), "there is no node z"),
         (lambda sim: sim.skew_clock("a", "1s"), "ms is '1s': pass a whole number of milliseconds"),

@@ -15,7 +15,7 @@ from zdynamo.keyspace import BUCKET_BYTES_MAX, storage_key
 from zdynamo.protocol import codec, peer
 from zdynamo.protocol.background import AntiEntropyMessage, BackgroundMessage
 from zdynamo.protocol.client import DescribeCluster, Topology
-from zdynamo.protocol.cluster import DataType, Layout, NodeId
+from zdynamo.protocol.cluster import DataType, Layout, LayoutStep, NodeId
 from zdynamo.protocol.gossip import Heartbeat, Rumor
 from zdynamo.protocol.layouts import LayoutMessage
 from zdynamo.simulation.node import SimulatedNode
@@ -49,6 +49,20 @@ class StoredCopy:
 
 
 @dataclass(frozen=True)
+class Ring:
+    """The assignment of partitions to nodes.
+
+    Attributes:
+        owners: For each partition, the names of the owners that serve its reads, in order of preference.
+        step: The stage of rebalancing. During `taking`, new owners copy their partitions. During `leaving`, they serve
+            reads while the former owners still receive writes. Otherwise it is `rest`.
+    """
+
+    owners: tuple[tuple[str, ...], ...]
+    step: LayoutStep
+
+
+@dataclass(frozen=True)
 class Message:
     """A message in a trace.
 
@@ -78,6 +92,7 @@ class Inspector:
         self._processes: dict[str, Node] = {}
         self._actors: dict[int, str] = {}
         self._traces: dict[object, tuple[Sequence[Topic], list[Message]]] = {}
+        self._ring: tuple[Layout, Ring] | None = None  # The newest layout, and its translation.
         simulation.on_start = self._on_start
 
     def _on_start(self, started: SimulatedNode) -> None:
@@ -96,9 +111,17 @@ class Inspector:
         return storage_key(bucket.encode(), key.encode() if isinstance(key, str) else key, self._simulation.partitions)
 
     def owners(self, partition: int) -> list[str]:
+        return [name for owners in self.ring().owners[partition : partition + 1] for name in owners]
+
+    def ring(self) -> Ring:
         layouts: list[Layout] = [disk.kept.layout for disk in self._simulation.disks.values() if disk.kept.layout]
-        owners = max(layouts, key=lambda layout: layout.number).owners[partition] if layouts else ()
-        return [self._name_of(owner) for owner in owners]
+        if not layouts:
+            return Ring((), "rest")
+        layout = max(layouts, key=lambda layout: layout.number)
+        if self._ring is None or self._ring[0] is not layout:
+            names = {member.id: self._name_of(member.id) for member in layout.members}
+            self._ring = layout, Ring(tuple(tuple(map(names.__getitem__, ids)) for ids in layout.owners), layout.step)
+        return self._ring[1]
 
     def copies(self, key: bytes) -> dict[str, StoredCopy]:
         copies = {}

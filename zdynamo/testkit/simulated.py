@@ -20,7 +20,7 @@ from zdynamo.simulation.checks.cluster_invariants import all_own
 from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.simulator import CLIENT, Simulation
 from zdynamo.testkit import mechanisms
-from zdynamo.testkit.inspection import Inspector, Message, StoredCopy, Topic
+from zdynamo.testkit.inspection import Inspector, Message, Ring, StoredCopy, Topic
 from zdynamo.testkit.mechanisms import Mechanism
 from zdynamo.testkit.shape import Shape
 from zdynamo.testkit.virtual_client import VirtualClient
@@ -73,6 +73,22 @@ class SimulatedCluster:
         return tuple(sorted(self.simulation.disks))
 
     @property
+    def processes(self) -> dict[str, Literal["running", "paused", "stopped"]]:
+        """The true state of each node's process, by name. `state` returns the opinions of other nodes."""
+        nodes = self.simulation.nodes
+        return {
+            name: "stopped" if name not in nodes else "paused" if nodes[name].paused else "running"
+            for name in self.names
+        }
+
+    @property
+    def faulty_links(self) -> dict[tuple[str, str], int | None]:
+        """The links that are cut or delayed, by sender and target. A value is the delay in ms, or None if cut."""
+        network = self.simulation.network
+        delays: dict[tuple[str, str], int | None] = {link: ms for link, (ms, _) in network.slow.items()}
+        return dict(sorted((delays | dict.fromkeys(network.cut)).items()))
+
+    @property
     def time_ms(self) -> int:
         return self.simulation.time_ms
 
@@ -114,7 +130,7 @@ class SimulatedCluster:
         """Run until the nodes in `seen_by`, or all other running nodes, mark `name` down. Raises: AssertionError."""
         self._known(name)
         observers = [self._running(other) for other in seen_by]
-        observers = observers or [other for other in self.simulation.nodes if other != name]
+        observers = observers or [other for other in self._unpaused() if other != name]
 
         def unmet_conditions() -> list[str]:
             seen = {other: self.state(other, name) for other in observers}
@@ -190,6 +206,20 @@ class SimulatedCluster:
         self._record_fault(f"cut power of {self._running(name)}")
         self.simulation.cut_power(name)
 
+    def pause(self, name: str) -> None:
+        """Freeze a node, like SIGSTOP. Its connections stay open, and its messages wait until `resume`."""
+        if self.processes[self._running(name)] == "paused":
+            raise ValueError(f"the node {name} is already paused: resume it first")
+        self._record_fault(f"pause {name}")
+        self.simulation.pause(name)
+
+    def resume(self, name: str) -> None:
+        """Let a paused node continue, like SIGCONT."""
+        if self.processes[self._known(name)] != "paused":
+            raise ValueError(f"the node {name} is not paused")
+        self._record_fault(f"resume {name}")
+        self.simulation.resume(name)
+
     def start(self, name: str, *, empty: bool = False) -> None:
         """Restart a stopped node. If `empty` is True, erase its data first."""
         self._known(name)
@@ -260,6 +290,10 @@ class SimulatedCluster:
     def owners(self, key: str | bytes, *, bucket: str = DEFAULT_BUCKET) -> list[str]:
         """Return the names of a key's owners in order of preference, according to the newest layout."""
         return self._inspector.owners(self.partition(key, bucket=bucket))
+
+    def ring(self) -> Ring:
+        """Return the owners of every partition, according to the newest layout."""
+        return self._inspector.ring()
 
     def replicas(self, key: str | bytes, *, bucket: str = DEFAULT_BUCKET) -> dict[str, StoredCopy]:
         """Return the stored copies of a key by node name, including those of stopped nodes and fallbacks.
@@ -355,6 +389,9 @@ class SimulatedCluster:
             raise ValueError(f"the node {name} is not running")
         return name
 
+    def _unpaused(self) -> list[str]:
+        return [name for name, node in self.simulation.nodes.items() if not node.paused]
+
     def _require_unused(self, name: str) -> None:
         if not isinstance(name, str) or name in ("", CLIENT):
             raise ValueError(f"{name!r} cannot be the name of a node: use a name such as 'd'")
@@ -365,9 +402,9 @@ class SimulatedCluster:
         """Run until one running node marks `name` down, and return that node's name."""
         if self._known(name) in self.simulation.nodes:
             raise ValueError(f"the node {name} is running: use leave(), or call kill() first")
-        if not self.simulation.nodes:
+        if not self._unpaused():
             raise ValueError("no node is running: start one first")
-        noticing = min(self.simulation.nodes)
+        noticing = min(self._unpaused())
         self.wait_until_down(name, [noticing])
         return noticing
 

@@ -68,6 +68,9 @@ class PinnedRoutes(Routes):
         link = self.at(self._address)
         return link if link.up else None
 
+    def candidates(self, request: ClientRequest) -> list[Link]:
+        return [self.at(self._address)]
+
     def owners(self, request: ClientRequest) -> tuple[Link, ...]:
         return ()
 
