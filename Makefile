@@ -13,7 +13,7 @@ NODE_INSTALLED := $(VENV)/node/.installed
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run test test-slow test-all lint bench docs options metrics protocol learn clean
+.PHONY: run test test-slow test-all lint bench docs options metrics protocol learn picture clean
 
 # The cluster is in zdynamo-data/, unless data/ already has one.
 run: $(RUNTIME_INSTALLED)
@@ -58,6 +58,10 @@ protocol: $(INSTALLED)
 # Run the scripts of docs/learn, and rewrite their output in the chapters and the diagrams in docs/learn/diagrams.
 learn: $(INSTALLED)
 	PYTHONPATH=tools $(BIN)/python -m generate.learn
+
+# Draw docs/images/playground.png, which needs Chromium.
+picture: $(INSTALLED)
+	PYTHONPATH=tools $(BIN)/python -m generate.playground
 
 clean:
 	rm -rf $(VENV) site .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -68,6 +68,7 @@ nav:
   - consistency.md
   - Learn:
       - Overview: learn/index.md
+      - learn/playground.md
       - learn/01-gossip.md
       - learn/02-consistent-hashing.md
       - learn/03-replication.md

@@ -46,8 +46,9 @@ ALLOWED = name_sets({
     "http": "admin client compat errors gateway keyspace parsing protocol security system tracing",
     "compat": "admin client config core errors keyspace protocol system",
     "testkit": "client compat config core errors gateway keyspace protocol redis server simulation storage",
+    "playground": "errors http testkit",
     "cli": "admin backup client compat config console devtools errors gateway keyspace merge parsing protocol "
-        "redis security server simulation system tracing",
+        "playground redis security server simulation system tracing",
     "released": "merge protocol simulation testkit",
     "__main__": "cli",
 })  # fmt: skip

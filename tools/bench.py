@@ -11,6 +11,7 @@ Run a benchmark. Use an otherwise idle machine.
   large-values  large values on real nodes
   encryption    CPU overhead of encryption
   dashboard     throughput lost to an open dashboard
+  playground    time from an action in the playground to its effect on the page
   calls         function calls per request
   bookkeeping   CPU cost of versioning
   memory        memory and disk use per key
@@ -43,12 +44,12 @@ import sys
 from harness.runner import dispatch
 
 MODULES = [
-    "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",
-    "bookkeeping", "memory", "volume.volume", "reclaim", "balance", "scale", "failures.availability",
+    "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "browser.playground",
+    "calls", "bookkeeping", "memory", "volume.volume", "reclaim", "balance", "scale", "failures.availability",
     "wide_area.sites", "consensus.linearizable", "consensus.locks", "watches.watch", "rebalance.grow",
-    "rebalance.refill", "rebalance.drain", "rebalance.throttle", "rebalance.backup",
-    "redis_gateway.failover", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
-    "redis_gateway.redis_import", "redis_gateway.sentinel_clients",
+    "rebalance.refill", "rebalance.drain", "rebalance.throttle", "rebalance.backup", "redis_gateway.failover",
+    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "redis_gateway.redis_import",
+    "redis_gateway.sentinel_clients",
 ]  # fmt: skip
 
 if __name__ == "__main__":

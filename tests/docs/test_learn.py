@@ -32,7 +32,7 @@ def test_each_of_the_twelve_chapters_shows_its_script_and_solution() -> None:
 
     assert len(CHAPTERS) == 12
     assert sorted(shown) == SCRIPTS
-    assert sum(len(page.read_text().split()) for page in FOLDER.glob("*.md")) <= WORDS_MAX
+    assert sum(len(page.read_text().split()) for page in FOLDER.glob("*.md") if page.stem != "playground") <= WORDS_MAX
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: str(path.relative_to(FOLDER)))

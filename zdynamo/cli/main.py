@@ -34,6 +34,7 @@ SECTIONS = {
         "backup": "backup", "restore": "backup", "repair": "repair", "compact": "compact", "upgrade": "upgrade",
     },
     "Security": {"keygen": "auth", "token": "auth"},
+    "Learn": {"playground": "playground"},
     "Test and measure": {"check-merge": "check_merge", "bench": "bench", "simulate": "simulate"},
 }  # fmt: skip
 COMMANDS = {command: module for commands in SECTIONS.values() for command, module in commands.items()}
@@ -53,7 +54,14 @@ SUGGESTIONS = {
 # them to recognize a user who means `put`, and `import` to refuse them without quoting them.
 VARIADIC_COMMANDS = {"join", "leave", "remove", "plan", "safe", "set", "import"}
 DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
-LONG_RUNNING = {"start", "local", "gateway", "top", "watch"}  # Commands for which Ctrl-C is a normal exit.
+LONG_RUNNING = {
+    "start",
+    "local",
+    "gateway",
+    "playground",
+    "top",
+    "watch",
+}  # Commands for which Ctrl-C is a normal exit.
 
 NO_ROCKSDB = (
     "storing data on disk needs the package rocksdict, which supports Python 3.11 to 3.14: "

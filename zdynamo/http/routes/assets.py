@@ -33,10 +33,10 @@ class File(NamedTuple):
 
 
 @functools.cache
-def page_files() -> dict[str, File]:
-    """Load the static files, by name."""
+def page_files(package: str = "zdynamo.http") -> dict[str, File]:
+    """Load the static files in the `page` directory of a package, by name."""
     found = {}
-    for file in files("zdynamo.http").joinpath("page").iterdir():
+    for file in files(package).joinpath("page").iterdir():
         kind = TYPES.get(file.name.rpartition(".")[2])
         if kind is not None:
             content = file.read_bytes()

@@ -1,0 +1,253 @@
+"""The playground in Chromium. The page is compared with a cluster that the tests simulate separately."""
+
+import base64
+import http.client
+import json
+import subprocess
+import sys
+from contextlib import closing
+from urllib.parse import urlsplit
+
+import pytest
+from benchmarks.browser.session import IDLE, running_playground
+from playwright.sync_api import expect
+from support.browsers import WITHIN_MS, chromium, open_page
+
+from zdynamo.playground.player import BUCKET, Player
+from zdynamo.playground.presets import presets
+
+# Step through the whole run, and return what the page shows at each step.
+WALK = """() => {
+  const one = selector => document.querySelector(selector);
+  const all = (selector, root = document) => [...root.querySelectorAll(selector)];
+  const texts = (selector, root) => all(selector, root).map(each => each.textContent);
+  return all("#steps li").map(() => {
+    const shown = {
+      clock: one("#clock").textContent, key: one("#key").value, isAction: one("#sentence").className === "action",
+      processes: Object.fromEntries(all("#stage .node").map(node => [node.dataset.node, node.classList[1]])),
+      links: all(".link.cut, .link.slow").map(line => `${line.parentNode.dataset.link} ${line.classList[1]}`),
+      ring: one("#partition").textContent,
+      rows: all("#copies tbody tr").map(({ cells }) => [
+        cells[0].textContent.includes("owner"), texts("code, i", cells[1]), cells[2].textContent, cells[3].textContent,
+        texts(".state", cells[4])
+          .flatMap(text => text.match(/\\b[a-f]\\b/g).map(name => `${name} ${text.split(" ").at(-1)}`)).sort(),
+      ]),
+    };
+    one("#next").click();
+    return shown;
+  });
+}"""
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+@pytest.fixture(scope="module")
+def url():
+    with running_playground() as url:
+        yield url
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def desktop(browser, url):
+    with open_page(browser, url) as opened:
+        yield opened
+
+
+@pytest.fixture
+def page(desktop, url):
+    """Provide a page that shows free play. It must log no error, and load nothing from elsewhere."""
+    desktop.page.wait_for_selector(IDLE)
+    choose(desktop.page, "")
+    yield desktop.page
+    assert desktop.problems == []
+    assert [each for each in desktop.requested if not each.removeprefix("blob:").startswith(url)] == []
+
+
+def choose(page, preset):
+    page.select_option("#preset", preset)
+    page.wait_for_selector(IDLE)
+
+
+def press(page, *names):
+    """Press each button, and skip to the end of its effects."""
+    for name in names:
+        page.get_by_role("button", name=name, exact=True).click()
+        page.wait_for_selector(IDLE)
+        page.keyboard.press("End")
+
+
+def story(page):
+    return "\n".join(page.locator("#steps li > :last-child").all_text_contents())
+
+
+def row_of(sim, name, key):
+    copy = sim.replicas(key, bucket=BUCKET).get(name) if key else None
+    values = (
+        [repr(set(each) if isinstance(each, list) else each) for each in copy.values] or ["tombstone"] if copy else []
+    )
+    others = [other for other in sim.names if other != name and sim.processes[name] != "stopped"]
+    return [
+        bool(key) and name in sim.owners(key, bucket=BUCKET),
+        [sorted(value) for value in values],  # The members of a set are in any order.
+        " ".join(f"{node}:{counter}" for node, counter in copy.vector.items()) if copy else "",
+        ", ".join(copy.hints) if copy else "",
+        [f"{other} {state}" for other in others if (state := sim.state(name, other)) != "alive"],
+    ]
+
+
+@pytest.mark.parametrize("name", presets())
+def test_every_step_of_a_preset_shows_the_state_of_the_simulator(page, name):
+    choose(page, name)
+    for variant in presets()[name].variants:
+        page.get_by_role("button", name=variant.label, exact=True).click()
+        page.wait_for_selector(IDLE)
+        player, actions = Player(variant.run.setup), list(variant.run.actions)
+        sim = player.sim
+
+        for shown in page.evaluate(WALK):
+            player.run(int(shown["clock"].removesuffix(" ms").replace(",", "")) - player.time_ms)
+            if shown["isAction"]:
+                player.perform(actions.pop(0))
+            key, links = shown["key"], sim.faulty_links.items()
+            rows = [[owner, [sorted(value) for value in values], *rest] for owner, values, *rest in shown["rows"]]
+            assert rows == [row_of(sim, node, key) for node in sim.names]
+            assert shown["processes"] == sim.processes
+            assert shown["links"] == [
+                f"{one}-{other} {'slow' if ms else 'cut'}" for (one, other), ms in links if one < other
+            ]
+            if key:
+                partition, owner = sim.partition(key, bucket=BUCKET), sim.owners(key, bucket=BUCKET)[0]
+                assert shown["ring"].startswith(f"Partition {partition}: {owner}")
+
+        assert actions == []
+        assert page.inner_text("#lesson").startswith(variant.lesson)
+
+
+def test_playing_moves_messages_and_ends_with_the_lesson(page):
+    choose(page, "sloppy-quorums")
+    press(page, "Sloppy quorum")
+    page.locator("#steps li", has_text="sends the write").click()
+    assert page.locator("#stage .flight").all_text_contents() == ["write + hint"] * 2
+    assert page.inner_text("#lesson") == ""
+
+    page.select_option("#speed", "3")
+    page.click("#play")
+
+    expect(page.locator("#lesson")).to_contain_text("as fallbacks", timeout=WITHIN_MS)
+
+
+def test_every_control_acts_and_an_action_after_rewinding_replaces_the_later_ones(page):
+    press(page, "Put", "Slow down", "Cut", "Heal all", "Pause", "Resume", "Delete", "Erase tombstones", "Add a node")
+    press(page, "Kill", "Wait 1 s", "Get", "Restart")
+    phrases = [
+        "slows down",
+        "is cut",
+        "normally",
+        "is paused",
+        "resumes",
+        "deletes",
+        "erase",
+        "new node, f",
+        "restarts",
+    ]
+    assert [each for each in [*phrases, "mark a as down", "a is not running"] if each not in story(page)] == []
+
+    page.locator("#steps li", has_text="succeeds").first.click()
+    press(page, "Get")
+
+    assert "returns 'milk'" in page.inner_text("#sentence")
+    assert "slows down" not in story(page)
+
+
+def test_a_changed_setting_replays_the_same_actions(page):
+    choose(page, "sloppy-quorums")
+    assert "fails" in story(page)
+
+    page.check("[name=sloppy]")
+    page.wait_for_selector(IDLE)
+    assert "succeeds" in story(page)
+    page.click("input[value=gossip]")
+
+    expect(page.locator("#error")).to_contain_text("start with 1 node")
+    expect(page.locator("input[value=gossip]")).to_be_checked()
+
+
+def test_markup_stays_text_in_the_page_the_link_and_the_exported_test(page, tmp_path):
+    page.fill("[name=key]", "__proto__")
+    page.fill("[name=value]", MARKUP + "é😀")
+    press(page, "Put")
+    page.fill("[name=key]", MARKUP)
+    press(page, "Put", "Get")
+    before = story(page)
+
+    page.reload()
+    page.wait_for_selector(IDLE)
+    page.keyboard.press("End")
+    page.select_option("#key", "__proto__")
+    with page.expect_download() as download:
+        page.click("#export")
+    download.value.save_as(tmp_path / download.value.suggested_filename)
+
+    assert story(page) == before
+    assert page.locator("#copies code").all_text_contents() == [repr(MARKUP + "é😀")] * 3
+    assert page.locator("main img").count() == 0
+    assert "1 passed" in subprocess.check_output([sys.executable, "-m", "pytest"], cwd=tmp_path, text=True)
+
+
+@pytest.mark.parametrize(
+    ("fragment", "message"),
+    [
+        ("run=%%%", "This link is damaged"),
+        ("run=" + base64.b64encode(b'{"setup": {').decode(), "This is not a valid run"),
+        ("run=" + "A" * 400_000, "The run is larger than 32,768 bytes"),
+        ("preset=constructor", "unknown experiment"),
+    ],
+    ids=["damaged", "truncated", "oversized", "unknown"],
+)
+def test_an_invalid_link_shows_a_message_over_an_empty_run(page, url, fragment, message):
+    page.goto("about:blank")
+    page.goto(f"{url}#{fragment}")
+    page.wait_for_selector(IDLE)
+
+    assert message in page.inner_text("#error")
+    assert "5 nodes are ready" in page.inner_text("#sentence")
+
+
+def test_the_keyboard_suffices_and_the_page_fits_a_phone(browser, url):
+    with open_page(browser, url, width=360) as opened:
+        page = opened.page
+        page.wait_for_selector(IDLE)
+        for _ in range(20):
+            page.keyboard.press("Tab")
+            if page.evaluate("document.activeElement.name") == "value":
+                break
+
+        page.keyboard.type("w" * 32 + "\n")
+        page.wait_for_selector(IDLE)
+        for key in ("Tab", "End", "ArrowLeft", "ArrowRight"):
+            page.keyboard.press(key)
+
+        assert "succeeds" in page.inner_text("#sentence")
+        assert page.evaluate("document.documentElement.scrollWidth") == 360
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "headers", "code"),
+    [
+        ("GET", "/", {"Host": "other.example"}, "unknown_host"),
+        ("POST", "/run", {"Host": "other.example"}, "unknown_host"),
+        ("POST", "/run", {"Origin": "http://other.example"}, "cross_origin"),
+        ("POST", "/run", {"Content-Length": "-1"}, "malformed"),
+        ("GET", "/../server.py", {}, "unknown_path"),
+    ],
+)
+def test_the_server_refuses_other_hosts_origins_and_files(url, method, path, headers, code):
+    with closing(http.client.HTTPConnection(urlsplit(url).netloc)) as connection:
+        connection.request(method, path, headers=headers)
+
+        assert json.load(connection.getresponse())["error"]["code"] == code

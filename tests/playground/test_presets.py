@@ -1,0 +1,85 @@
+"""Each preset ends as its lesson says, and the test that it exports passes."""
+
+import re
+from pathlib import Path
+
+import pytest
+from msgspec import json
+
+from zdynamo.playground.presets import presets
+from zdynamo.playground.recorder import record
+from zdynamo.playground.runs import decode_run
+
+pytestmark = pytest.mark.slow
+
+CHAPTERS = Path(__file__).parents[2] / "docs" / "learn"
+NEW, OLD, MILK = ["'new'"], ["'old'"], ["'milk'"]
+CARTS = ["'tea, milk'", "'tea, eggs'"]
+# For each variant: phrases that its steps contain in this order, and the final copies of the key that was used last.
+ENDINGS = {
+    "gossip": [(["b, c and d learn about a", "Nothing changes"], None), (["b learns about c and d"], None)],
+    "consistent-hashing": [(["d stores 'milk'", "4 of 16 partitions move to d", "b drops the copy"], {"a": ["'ada'"]})],
+    "replication": [(["get through a fails"], {"d": MILK}), (["returns 'milk'"], dict.fromkeys("acd", MILK))],
+    "quorums": [
+        (["puts 'new'", "succeeds after 10 ms", "returns 'old'"], dict.fromkeys("abc", NEW)),
+        (["puts 'new'", "succeeds after 20 ms", "returns 'new'"], dict.fromkeys("abc", NEW)),
+    ],
+    "version-vectors": [
+        (["returns 'tea, eggs' after"], dict.fromkeys("ab", CARTS)),
+        (["returns the siblings 'tea, milk' and 'tea, eggs'"], dict.fromkeys("ab", CARTS)),
+    ],
+    "sloppy-quorums": [
+        (["it needs 2 of the key's replicas, and reaches 1"], {}),
+        (["c is down, so a stores 'milk' under 'cart' with a hint for c.", "succeeds"], dict.fromkeys("abe", MILK)),
+    ],
+    "hinted-handoff": [
+        (["a refuses", "succeeds"], dict.fromkeys("de", MILK)),
+        (["c stores 'milk' under 'cart', from a hint", "a drops the copy"], dict.fromkeys("cde", MILK)),
+    ],
+    "read-repair": [
+        (["returns 'new'"], {"a": NEW, "b": NEW, "c": OLD}),
+        (["c stores 'new' under 'price', by read repair"], dict.fromkeys("abc", NEW)),
+    ],
+    "merkle-trees": [
+        (["b restarts", "Nothing changes"], {"a": NEW, "b": OLD}),
+        (["Merkle tree differs", "b stores 'new' under 'price', by anti-entropy"], dict.fromkeys("ab", NEW)),
+    ],
+    "failure-detection": [(["a marks c as down"], None), (["to ping the silent node", "only unreachable"], None)],
+    "tombstones": [
+        (["erase", "by anti-entropy", "returns '1234'"], {name: ["'1234'"] for name in "abc"}),
+        (["c stores a tombstone", "returns no value"], {name: [] for name in "abc"}),
+    ],
+    "consensus": [
+        (["through a returns 'new'", "beside c gets", "through c returns 'old'"], dict.fromkeys("abc", NEW)),
+        (["b and c store 'new'", "through a returns 'new'", "through c returns 'new'"], dict.fromkeys("abc", NEW)),
+    ],
+    "data-types": [
+        (["returns the siblings '11' and '11'"], {name: ["'11'", "'11'"] for name in "ab"}),
+        (["returns 12 "], {name: ["12"] for name in "ab"}),
+        (["returns {'eggs'}"], {name: ["{'eggs'}"] for name in "ab"}),
+    ],
+    "adding-a-node": [
+        (["Rebalancing begins", "d is paused", "returns 'v2'", "returns 'v2'"], {name: ["'v2'"] for name in "abc"}),
+        (["d stores 'v1'", "b, c and d store 'v2'", "ring changes", "b drops"], {name: ["'v2'"] for name in "acd"}),
+    ],
+}
+
+
+@pytest.mark.parametrize("name", presets())
+def test_a_preset_ends_as_its_lesson_says_and_exports_a_passing_test(name):
+    for variant, (phrases, copies) in zip(presets()[name].variants, ENDINGS[name], strict=True):
+        recording = record(decode_run(json.encode(variant.run)))
+
+        story = "\n".join(step.text for step in recording.steps)
+        assert re.search(".*".join(map(re.escape, phrases)), story, re.DOTALL), story
+        if copies is not None:
+            stored = recording.frames[-1].copies[variant.run.keys[-1]]
+            assert {node: copy.values for node, copy in stored.items()} == copies
+        exec(f"{recording.test}\ntest_playground_run()", {})
+
+
+def test_the_presets_follow_the_chapters():
+    chapters = [page.stem[3:] for page in sorted(CHAPTERS.glob("[0-9]*.md"))]
+
+    assert chapters
+    assert [name for name in presets() if name in chapters] == chapters

@@ -1,0 +1,105 @@
+"""Limits, replay and export of the playground's runs."""
+
+from random import Random
+from typing import get_args
+
+import pytest
+from msgspec import json
+
+from zdynamo.playground.recorder import record
+from zdynamo.playground.runs import ActionKind, BucketKind, InvalidRun, decode_run
+
+PAIR = {"nodes": 2, "n": 2}
+
+
+def replay(*actions, end_ms=0, **setup):
+    return record(decode_run(json.encode({"setup": PAIR | setup, "actions": actions, "end_ms": end_ms})))
+
+
+def action(at_ms, kind, node="", key="", value="", other=""):
+    return {"at_ms": at_ms, "kind": kind, "node": node, "key": key, "value": value, "other": other}
+
+
+def run_test(source):
+    exec(f"{source}\ntest_playground_run()", {})
+
+
+@pytest.mark.parametrize(
+    ("run", "message"),
+    [
+        ([], "not a valid run .Expected `object`"),
+        ({"setup": {"nodes": 7}}, r"<= 6 - at `\$.setup.nodes`"),
+        ({"setup": {"nodes": 2}}, "N is 3, which is more than the number of nodes"),
+        ({"setup": {"w": 4}}, "R and W cannot exceed N"),
+        ({"setup": {"without": ["gossip"]}}, "start with 1 node"),
+        ({"end_ms": 10**15}, "a run with 5 nodes can last at most"),
+        ({"actions": [action(10**15, "heal")]}, "can last at most"),
+        ({"actions": [action(0, "heal")] * 31}, "at most 30 actions"),
+        ({"actions": [action(0, "join")] * 2}, "at most 6 nodes"),
+        ({"actions": [action(0, "get", "a", key) for key in "1234567"]}, "at most 6 keys"),
+        ({"actions": [action(0, "get", "a", "k" * 33)]}, "length <= 32"),
+        ({"actions": [action(5, "heal"), action(0, "heal")]}, "not in order"),
+    ],
+)
+def test_a_run_beyond_the_limits_is_refused_before_it_starts(run, message):
+    with pytest.raises(InvalidRun, match=message):
+        decode_run(json.encode(run))
+
+
+@pytest.mark.parametrize(
+    ("bad", "bucket", "message"),
+    [
+        (action(0, "kill", "f"), "lww", "cannot kill at 0 ms: there is no node f"),
+        (action(0, "cut", "a", other="a"), "lww", "two different ends"),
+        (action(0, "add", "a", "key", "1"), "lww", "has no such request"),
+        (action(0, "add", "a", "key", "milk"), "counter", "the amount is 'milk': enter a whole number"),
+    ],
+)
+def test_an_impossible_action_is_explained(bad, bucket, message):
+    with pytest.raises(InvalidRun, match=message):
+        replay(bad, bucket=bucket)
+
+
+def test_a_put_is_described_and_its_messages_are_recorded():
+    recording = replay(action(0, "put", "a", "cart", "milk"))
+
+    assert [(step.at_ms, step.text) for step in recording.steps[1:]] == [
+        (0, "The client beside a puts 'milk' under 'cart'."),
+        (5, "a stores 'milk' under 'cart'."),
+        (5, "a sends the write to b."),
+        (10, "b stores 'milk' under 'cart'."),
+        (20, "The put through a succeeds after 20 ms, confirmed by W=2 of 2 replicas."),
+    ]
+    assert [(each.sent_ms, each.sender, each.target, each.label) for each in recording.flights] == [
+        (0, "client", "a", "put"), (5, "a", "b", "write"), (10, "b", "a", "ok"), (15, "a", "client", "ok"),
+    ]  # fmt: skip
+
+
+def test_an_exported_test_keeps_keys_and_values_as_text_and_checks_the_result():
+    key, value = '\'"""\\\n\0{x}\u202e', "'); raise SystemExit #"
+    source = replay(action(0, "put", "a", key, value), action(50, "get", "b", key), action(100, "put", "b", key)).test
+
+    run_test(source)
+
+    assert "context=get_2.result().context" in source
+    with pytest.raises(AssertionError):
+        run_test(source.replace("raise SystemExit", "another value", 1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bucket", get_args(BucketKind))
+def test_random_actions_are_refused_or_replayed_and_exported(bucket):
+    random, actions, recording = Random(bucket), [], None
+
+    for at_ms in range(0, 1_000, 50):
+        node, other = random.sample("abcd", 2)
+        attempt = action(at_ms, random.choice(get_args(ActionKind)), node, random.choice("xy"), "1", other)
+        try:
+            recording = replay(*actions, attempt, nodes=4, n=3, bucket=bucket)
+        except InvalidRun:
+            continue
+        actions.append(attempt)
+
+    assert len(actions) > 5
+    assert record(recording.run).frames[-1] == recording.frames[-1]
+    run_test(recording.test)

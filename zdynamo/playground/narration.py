@@ -1,0 +1,218 @@
+"""The sentences of a run. Each is derived from an action, a response, a message or a change between two frames."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Literal, NamedTuple
+
+from zdynamo import errors
+from zdynamo.playground.frames import Copy, Flight, Frame, format_value
+from zdynamo.playground.player import SLOW_MS, Request
+from zdynamo.playground.runs import Action, Setup
+
+Tone = Literal["action", "detail", "success", "failure"]
+
+MARK = "\0"  # Surrounds each node's name, which the page highlights. `repr` escapes it in keys and values.
+FAULTS = {
+    "kill": "{node} is killed: it stops responding, but its disk survives.",
+    "pause": "{node} is paused: its messages wait, and nothing tells the other nodes why it is silent.",
+    "resume": "{node} resumes, and handles the messages that have waited.",
+    "restart": "{node} restarts with the data on its disk.",
+    "join": "A new node, {newest}, starts with an empty disk and the address of one member.",
+    "cut": "The link between {node} and {other} is cut, so it loses every message.",
+    "slow": f"The link between {{node}} and {{other}} slows down: a message takes {SLOW_MS} ms.",
+    "heal": "All links work normally again.",
+    "purge": "The running nodes erase their tombstones, and so forget that the keys were deleted.",
+}
+SENDS = {  # By the label of the message.
+    "forward": "{sender} forwards the request to {targets}, which can coordinate this key",
+    "write": "{sender} sends the write to {targets}",
+    "write + hint": "{sender} cannot reach every owner, so it sends the write to {targets} instead",
+    "missed write": "{sender} has a hint for {targets}, so it hands off the missed write",
+    "refused": "{sender} refuses the request from {targets}",
+    "read": "{sender} asks {targets} for the key",
+    "read repair": "{sender} has found a stale copy, so it sends the newest version to {targets} (read repair)",
+    "prepare": "{sender} asks {targets} for the current value, and for a promise to reject older proposals",
+    "accept": "{sender} proposes a value to {targets}, and waits for a majority to accept it",
+    "which keys?": "{sender} finds that its Merkle tree differs from that of {targets}, and asks for the keys under "
+    "the differing leaves",
+}
+ROUTINES = {  # Messages that repeat, by label. Each sender's are described once between two actions.
+    "fetch": "{senders} start{s} to fetch partitions from their other owners.",
+    "ping for me": "Before deciding, {senders} ask{s} other nodes to ping the silent node.",
+}
+SOURCES = {  # Why a node stores a copy, by the label of a message that has just arrived.
+    "missed write": ", from a hint",
+    "read repair": ", by read repair",
+    "repair": ", by anti-entropy",
+    "partition": ", from a partition transfer",
+}
+OPINIONS = {
+    "new": "{observers} learn{s} about {names}.",
+    "alive": "{observers} now see{s} {names} as alive.",
+    "suspect": "{observers} no longer hear{s} from {names}, and suspect{s} a failure.",
+    "unreachable": "{observers} cannot reach {names}, but another node can, so it is only unreachable, not down.",
+    "down": "{observers} mark{s} {names} as down.",
+}
+FAILURES = {
+    errors.OutcomeUnknown: "too few nodes confirmed it, but those that stored it keep it",
+    errors.DeadlineExceeded: "{node} did not respond in time",
+    errors.Unreachable: "{node} is not running",
+}
+
+
+class Sentence(NamedTuple):
+    text: str
+    tone: Tone = "detail"
+    key: str | None = None  # The key that the page selects for this sentence.
+
+
+def joined(words: Iterable[str]) -> str:
+    """Join words as in "a, b and c"."""
+    *others, last = words
+    return f"{', '.join(others)} and {last}" if others else last
+
+
+def listed(names: Iterable[str]) -> str:
+    return joined(map(marked, names))
+
+
+def marked(name: str) -> str:
+    return f"{MARK}{name}{MARK}"
+
+
+def describe_start(setup: Setup) -> Sentence:
+    nodes = "1 node is" if setup.nodes == 1 else f"{setup.nodes} nodes are"
+    return Sentence(
+        f"{nodes} ready: each key is stored on N={setup.n}, a get waits for R={setup.r} and a put for W={setup.w}."
+    )
+
+
+def describe_fault(action: Action, frame: Frame) -> Sentence:
+    return Sentence(
+        FAULTS[action.kind].format(
+            node=marked(action.node), other=marked(action.other), newest=marked(max(frame.processes))
+        ),
+        "action",
+    )
+
+
+def describe_request(request: Request) -> Sentence:
+    action = request.action
+    key, value = repr(action.key), repr(action.value)
+    what = {
+        "put": f"puts {value} under {key}" + ", to replace what it has just read" * request.has_context,
+        "get": f"gets {key}",
+        "delete": f"deletes {key}",
+        "add": f"adds {value} to {key}",
+        "remove": f"removes {value} from {key}",
+    }[action.kind]
+    return Sentence(f"The client beside {marked(action.node)} {what}.", "action", action.key)
+
+
+def describe_outcome(request: Request, now_ms: int, setup: Setup) -> Sentence:
+    action, error = request.action, request.future.exception()
+    subject, after = f"The {action.kind} through {marked(action.node)}", f"after {now_ms - action.at_ms:,} ms"
+    if isinstance(error, errors.QuorumNotMet):
+        reason = f"it needs {error.needed} of the key's replicas, and reaches {error.got}"
+        return Sentence(f"{subject} fails {after}: {reason}.", "failure", action.key)
+    if error:
+        reason = next(
+            (text.format(node=marked(action.node)) for kind, text in FAILURES.items() if isinstance(error, kind)), ""
+        )
+        return Sentence(f"{subject} fails {after}: {reason or error}.", "failure", action.key)
+    quorum = f"R={setup.r}" if action.kind == "get" else f"W={setup.w}"
+    quorum = "a majority of the owners" if setup.bucket == "linearizable" else f"{quorum} of {setup.n} replicas"
+    if action.kind != "get":
+        return Sentence(f"{subject} succeeds {after}, confirmed by {quorum}.", "success", action.key)
+    values = [format_value(value) for value in request.future.result().siblings]
+    found = "the siblings " * (len(values) > 1) + joined(values or ["no value"])
+    return Sentence(f"{subject} returns {found} {after}, read from {quorum}.", "success", action.key)
+
+
+def describe_sends(flights: list[Flight], frame: Frame) -> Iterator[Sentence]:
+    groups = defaultdict[tuple[str, str], dict[str, bool]](dict)
+    for flight in flights:
+        if flight.label in SENDS:
+            groups[flight.sender, flight.label][flight.target] = flight.is_lost
+    for (sender, label), targets in groups.items():
+        text = SENDS[label].format(sender=marked(sender), targets=listed(sorted(targets)))
+        lost = [name for name in sorted(targets) if targets[name]]
+        yield Sentence(f"{text}, but {_absence(lost, frame)}." if lost else f"{text}.")
+
+
+def describe_routines(flights: list[Flight]) -> Iterator[Sentence]:
+    for label, text in ROUTINES.items():
+        if senders := sorted({flight.sender for flight in flights if flight.label == label}):
+            yield Sentence(text.format(senders=listed(senders), s=_ending(senders)))
+
+
+def describe_copies(before: Frame, after: Frame, arrived: list[Flight], setup: Setup) -> Iterator[Sentence]:
+    """Describe the changed copies, with one sentence for the nodes that made the same change."""
+    sources = {flight.target: SOURCES[flight.label] for flight in arrived if flight.label in SOURCES}
+    for key, copies in after.copies.items():
+        changes = defaultdict[tuple[str, str], list[str]](list)
+        for name in after.processes:
+            old, new = before.copies[key].get(name), copies.get(name)
+            if old != new:
+                changes[_change(repr(key), old, new, sources.get(name, ""), setup)].append(name)
+        for (verb, rest), names in changes.items():
+            hints = copies[names[0]].hints if verb == "store" else []
+            cause = f"{_absence(hints, after)}, so " if hints else ""
+            yield Sentence(f"{cause}{listed(names)} {verb}{_ending(names)} {rest}.", key=key)
+
+
+def describe_members(before: Frame, after: Frame) -> Iterator[Sentence]:
+    """Describe changed opinions, with one sentence for the nodes that changed theirs in the same way."""
+    groups = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)
+    for observer, members in after.members.items():
+        known = before.members.get(observer, {})
+        changes = {
+            name: state if name in known else "new" for name, state in members.items() if state != known.get(name)
+        }
+        for state in OPINIONS:
+            if names := tuple(name for name in changes if changes[name] == state and name != observer):
+                groups[state, names].append(observer)
+    for (state, names), observers in groups.items():
+        yield Sentence(OPINIONS[state].format(observers=listed(observers), names=listed(names), s=_ending(observers)))
+
+
+def describe_ring(before: Frame, after: Frame) -> Iterator[Sentence]:
+    old, new = before.ring, after.ring
+    gains = [set(now) - set(then) for then, now in zip(old.owners, new.owners, strict=True)]
+    if moved := sum(map(bool, gains)):
+        receivers = listed(sorted(set().union(*gains)))
+        yield Sentence(f"The ring changes: {moved} of {len(gains)} partitions move to {receivers}, and the rest stay.")
+    elif new.step == "taking" != old.step:
+        yield Sentence("Rebalancing begins: the old owners keep serving, and writes also go to the new owners.")
+    if new.step == "rest" != old.step:
+        yield Sentence("Rebalancing ends, so the former owners can delete their copies.")
+
+
+def _change(key: str, old: Copy | None, new: Copy | None, source: str, setup: Setup) -> tuple[str, str]:
+    """Return the verb and the rest of a sentence about one copy."""
+    if new is None:
+        return "drop", f"the {'copy' if old and old.values else 'tombstone'} of {key}"
+    if old and (old.values, old.vector) == (new.values, new.vector):
+        if added := sorted({*new.hints} - {*old.hints}):
+            return "keep", f"a hint that {listed(added)} missed the write of {key}"
+        return "discard", f"the hint for {listed(sorted({*old.hints} - {*new.hints}))}, which now has {key}"
+    hint = f" with a hint for {listed(new.hints)}" if new.hints else ""
+    if len(new.values) > 1 == len(set(new.values)):
+        return (
+            "store",
+            f"{len(new.values)} versions of {new.values[0]}{hint}{source}: they are concurrent or retried writes",
+        )
+    if len(new.values) > 1:
+        rule = "gets return only the latest" if setup.bucket == "lww" else "they are siblings"
+        return "store", f"{joined(new.values)}{hint}{source}: no writer saw the other's value, so {rule}"
+    return "store", f"{new.values[0] if new.values else 'a tombstone'} under {key}{hint}{source}"
+
+
+def _ending(subjects: list[str]) -> str:
+    """Return the ending of a verb in the present tense."""
+    return "s" if len(subjects) == 1 else ""
+
+
+def _absence(names: list[str], frame: Frame) -> str:
+    state = "down" if all(frame.processes[name] == "stopped" for name in names) else "out of reach"
+    return f"{listed(names)} {'is' if len(names) == 1 else 'are'} {state}"

@@ -1,0 +1,158 @@
+"""Performs the actions of a run on a simulated cluster, and records each call as a line of Python."""
+
+import re
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from zdynamo.playground.runs import HOP_MS, NAMES, REQUESTS, Action, InvalidRun, Setup
+from zdynamo.testkit import SimulatedCluster, simulate
+
+BUCKET = "demo"
+DEADLINE_MS = 1_000
+SLOW_MS = 100  # The delay of a slow link.
+
+
+class Variable(NamedTuple):
+    """An object, and the expression that names it in the exported test."""
+
+    source: str
+    value: Any
+
+    def __repr__(self) -> str:
+        return self.source
+
+
+@dataclass(frozen=True)
+class Request:
+    """A client's request. `name` is its variable in the exported test."""
+
+    name: str
+    action: Action
+    future: Future[Any]
+    has_context: bool
+
+
+class Player:
+    """Every call that changes the cluster passes through `_call`, so `lines` reproduces the run exactly."""
+
+    def __init__(self, setup: Setup) -> None:
+        self.setup = setup
+        self.lines: list[str] = []
+        self.requests: list[Request] = []
+        self._clients: dict[str, Variable] = {}
+        self._unwritten_ms = 0  # Time that has passed since the last line.
+        bucket = {"consistency" if setup.bucket == "linearizable" else "conflict": setup.bucket}
+        quorums = {"pr": setup.r, "pw": setup.w} if setup.strict and setup.bucket != "linearizable" else {}
+        sizes = {name: getattr(setup, name) for name in ("seed", "nodes", "n", "r", "w")}
+        settings = {**sizes, "without": list(setup.without), "buckets": {BUCKET: bucket | quorums}}
+        self.sim: SimulatedCluster = simulate(**settings)
+        self._write(f"sim = simulate({_arguments((), settings)})")
+        self._sim = Variable("sim", self.sim)
+        self._call(self._sim, "disturb", delay_ms=(HOP_MS, HOP_MS))
+        self._start_ms = self.sim.time_ms
+
+    @property
+    def time_ms(self) -> int:
+        return self.sim.time_ms - self._start_ms
+
+    def run(self, for_ms: int) -> None:
+        self.sim.run(for_ms)
+        self._unwritten_ms += for_ms
+
+    def perform(self, action: Action) -> None:
+        """Perform an action now, without waiting for its result. Raises: InvalidRun."""
+        try:
+            if action.kind in REQUESTS:
+                self._submit(action)
+            else:
+                self._inject(action)
+        except ValueError as error:
+            raise InvalidRun(f"cannot {action.kind} at {action.at_ms:,} ms: {error}") from None
+
+    def finish(self) -> list[str]:
+        """Return the lines that reproduce the run up to the present."""
+        self._write()
+        return self.lines
+
+    def _inject(self, action: Action) -> None:
+        sim = self._sim
+        match action.kind:
+            case "kill" | "pause" | "resume":
+                self._call(sim, action.kind, action.node)
+            case "restart":
+                self._call(sim, "start", action.node)
+            case "join":
+                running = [name for name, process in self.sim.processes.items() if process == "running"]
+                if not running:
+                    raise ValueError("no node is running: restart one first")
+                self._call(sim, "join", NAMES[len(self.sim.names)], via=running[0])
+            case "cut" | "slow" if action.node == action.other:
+                raise ValueError("a link has two different ends: choose another node")
+            case "cut":
+                self._call(sim, "cut", action.node, action.other)
+            case "slow":
+                self._call(sim, "delay", action.node, action.other, SLOW_MS)
+            case "heal":
+                self._call(sim, "heal")
+                self._call(sim, "disturb", delay_ms=(HOP_MS, HOP_MS))
+            case "purge":
+                self._call(sim, "purge_tombstones")
+
+    def _submit(self, action: Action) -> None:
+        if not action.key or not action.node:
+            raise ValueError("a request needs a key and a node")
+        method, arguments, options = self._request_of(action)
+        if action.node not in self._clients:
+            self._clients[action.node] = self._call(
+                self._sim, "client", to=f"client_{action.node}", via=action.node, deadline_ms=DEADLINE_MS
+            )
+        name = f"{action.kind}_{len(self.requests) + 1}"
+        future = self._call(
+            self._clients[action.node], method, action.key, *arguments, to=name, bucket=BUCKET, **options
+        )
+        self.requests.append(Request(name, action, future.value, "context" in options))
+
+    def _request_of(self, action: Action) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
+        """Return the client method of a request, its arguments after the key, and its options."""
+        match action.kind, self.setup.bucket:
+            case "get", _:
+                return "submit_get", (), {}
+            case "delete", _:
+                return "submit_delete", (), {}
+            case "put", "siblings" | "lww":
+                return "submit_put", (action.value,), self._context_of(action)
+            case "put", "linearizable":
+                return "submit_put", (action.value,), {}
+            case "add", "counter":
+                if not re.fullmatch(r"[-+]?[0-9]{1,9}", action.value.strip()):
+                    raise ValueError(f"the amount is {action.value!r}: enter a whole number of up to 9 digits")
+                return "submit_counter_add", (int(action.value),), {}
+            case "add" | "remove", "set":
+                return "submit_set_update", (), {action.kind: [action.value]}
+        raise ValueError(f"a bucket of the kind {self.setup.bucket} has no such request")
+
+    def _context_of(self, put: Action) -> dict[str, Variable]:
+        """Return the option that passes a context, if this client's last request for the key was a successful get."""
+        earlier = [each for each in self.requests if (each.action.node, each.action.key) == (put.node, put.key)]
+        if not earlier or (get := earlier[-1]).action.kind != "get" or not get.future.done() or get.future.exception():
+            return {}
+        return {"context": Variable(f"{get.name}.result().context", get.future.result().context)}
+
+    def _call(self, target: Variable, method: str, /, *arguments: Any, to: str = "", **options: Any) -> Variable:
+        """Call a method, and record the call. `to` names the variable for its result."""
+        values = {name: each.value if isinstance(each, Variable) else each for name, each in options.items()}
+        result = getattr(target.value, method)(*arguments, **values)
+        self._write(f"{to and f'{to} = '}{target.source}.{method}({_arguments(arguments, options)})")
+        return Variable(to, result)
+
+    def _write(self, *lines: str) -> None:
+        if self._unwritten_ms:
+            self.lines.append(f"sim.run({self._unwritten_ms})")
+            self._unwritten_ms = 0
+        self.lines += lines
+
+
+def _arguments(arguments: tuple[Any, ...], options: dict[str, Any]) -> str:
+    """Format arguments as Python. `repr` makes each key and value a string literal, whatever it contains."""
+    return ", ".join([*map(repr, arguments), *(f"{name}={value!r}" for name, value in options.items())])

@@ -1,0 +1,167 @@
+"""Replays a run, and records the steps that the page shows."""
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from zdynamo.playground import narration
+from zdynamo.playground.export import export_test
+from zdynamo.playground.frames import LABELS, Flight, Frame, flight_of, frame_of
+from zdynamo.playground.narration import Sentence, Tone
+from zdynamo.playground.player import BUCKET, SLOW_MS, Player, Request
+from zdynamo.playground.runs import HOP_MS, REQUESTS, TIME_MS_MAX, Action, Run
+from zdynamo.testkit import Message
+
+QUIET_MS = 100  # While no drawn message travels, the cluster is inspected at this interval.
+HARMLESS = {"Heartbeat", "Ping", "Pong", "Table", "CompareHashes", "Hashes"}  # These messages change no copy.
+AWAITED = {"write", "write + hint", "read repair", "accept"}  # A run ends after these have arrived.
+
+
+class Step(Struct):
+    """One sentence, and the state of the cluster when it applies."""
+
+    at_ms: int
+    parts: list[str]  # The sentence, split so that every second part is the name of a node.
+    tone: Tone
+    key: str | None
+    frame: int  # An index into `Recording.frames`.
+    actions: int  # The number of actions so far. A new action at this step replaces the later ones.
+
+    @property
+    def text(self) -> str:
+        return "".join(self.parts)
+
+
+class Recording(Struct):
+    """All that the page needs to play a run. `run.end_ms` is the time of the last step."""
+
+    run: Run
+    time_ms_max: int
+    partitions: dict[str, int]  # By key.
+    steps: list[Step]
+    frames: list[Frame]
+    flights: list[Flight]
+    test: str
+
+
+def record(run: Run) -> Recording:
+    """Replay a run that is within the limits. Raises: InvalidRun if an action is impossible."""
+    player = Player(run.setup)
+    with player.sim.trace() as messages:
+        recorder = Recorder(player, run.keys, messages)
+        for action in run.actions:
+            recorder.run_to(action.at_ms)
+            recorder.perform(action)
+        recorder.run_to(run.end_ms)
+        limit_ms = TIME_MS_MAX[run.node_count]
+        recorder.finish(limit_ms)
+    partitions = {key: player.sim.partition(key, bucket=BUCKET) for key in run.keys}
+    ended, test = replace(run, end_ms=player.time_ms), export_test(player, run.keys)
+    return Recording(ended, limit_ms, partitions, recorder.steps, recorder.frames, recorder.flights, test)
+
+
+class Recorder:
+    """Advances a cluster by one message delay at a time, and describes each change."""
+
+    def __init__(self, player: Player, keys: list[str], messages: list[Message]) -> None:
+        """`messages` is a trace of the cluster, which the recorder consumes."""
+        self.steps: list[Step] = []
+        self.frames: list[Frame] = []
+        self.flights: list[Flight] = []
+        self._player = player
+        self._keys = keys
+        self._messages = messages
+        self._frame = frame_of(player.sim, keys)
+        self._actions = 0
+        self._active_at_ms = 0  # When a message that can change a copy was last sent.
+        self._pending: list[Request] = []
+        self._travelling: list[Flight] = []
+        self._described: set[tuple[str, str]] = set()  # The senders and labels of messages since the last action.
+        self._add([narration.describe_start(player.setup)])
+
+    def perform(self, action: Action) -> None:
+        self._observe([], [])  # Describe earlier changes now, so that they are not attributed to the action.
+        self._player.perform(action)
+        self._actions += 1
+        self._described.clear()
+        if action.kind in REQUESTS:
+            self._pending.append(self._player.requests[-1])
+            self._add([narration.describe_request(self._pending[-1])])
+        else:
+            self._frame = frame_of(self._player.sim, self._keys)
+            self._add([narration.describe_fault(action, self._frame)])
+
+    def run_to(self, end_ms: int) -> None:
+        while self._player.time_ms < end_ms:
+            self._advance()
+
+    def finish(self, limit_ms: int) -> None:
+        """Run until every request has ended and its messages have arrived, or until `limit_ms`."""
+        while self._player.time_ms < limit_ms and (
+            self._pending or any(each.label in AWAITED for each in self._travelling)
+        ):
+            self._advance()
+        self._observe([], [])
+        if waited_ms := self._player.time_ms - self.steps[-1].at_ms:
+            self._add([Sentence(f"Nothing changes for {waited_ms:,} ms.")])
+
+    def _advance(self) -> None:
+        player = self._player
+        player.run(HOP_MS)
+        now_ms, sent, landed = player.time_ms, list[Flight](), list[Flight]()
+        if messages := [message for message in self._messages if message.kind not in HARMLESS]:
+            self._active_at_ms, start_ms = now_ms, player.sim.time_ms - now_ms
+            sent = [flight_of(message, start_ms, self._frame) for message in messages if message.kind in LABELS]
+            self.flights += sent
+            self._travelling += sent
+        self._messages.clear()
+        if self._travelling:
+            landed = [flight for flight in self._travelling if flight.arrives_ms <= now_ms]
+            self._travelling = [flight for flight in self._travelling if flight.arrives_ms > now_ms]
+        if sent or landed or (self._pending and any(request.future.done() for request in self._pending)):
+            self._observe(sent, [flight for flight in landed if not flight.is_lost])
+        elif now_ms % QUIET_MS == 0 and self._may_have_changed():
+            self._observe([], [])
+
+    def _may_have_changed(self) -> bool:
+        """Check a quiet cluster without reading the copies, which is the costly part of a frame."""
+        if self._player.time_ms - self._active_at_ms <= QUIET_MS + SLOW_MS:
+            return True
+        return frame_of(self._player.sim, ()) != replace(self._frame, copies={})
+
+    def _observe(self, sent: list[Flight], arrived: list[Flight]) -> None:
+        """Describe all that has happened since the last frame."""
+        player = self._player
+        before, after = self._frame, frame_of(player.sim, self._keys)
+        self._frame = after
+        self._label_read_repairs(sent, arrived)
+        if before != after:
+            self._add(narration.describe_members(before, after))
+            self._add(narration.describe_ring(before, after))
+            self._add(narration.describe_copies(before, after, arrived, player.setup))
+        self._add(narration.describe_sends(sent, after))
+        self._add(
+            narration.describe_routines([each for each in sent if (each.sender, each.label) not in self._described])
+        )
+        self._described.update((flight.sender, flight.label) for flight in sent)
+        ended = [request for request in self._pending if request.future.done()]
+        self._add(narration.describe_outcome(request, player.time_ms, player.setup) for request in ended)
+        self._pending = [request for request in self._pending if not request.future.done()]
+
+    def _label_read_repairs(self, sent: list[Flight], arrived: list[Flight]) -> None:
+        """A repair is the same message as a write. It differs in following the response of a replica to a get."""
+        requests = self._player.requests
+        if requests and requests[-1].action.kind == "get":
+            readers = {flight.target for flight in arrived if flight.label == "copy"}
+            for flight in sent:
+                if flight.label == "write" and flight.sender in readers:
+                    flight.label = "read repair"
+
+    def _add(self, sentences: Iterable[Sentence]) -> None:
+        for text, tone, key in sentences:
+            if not self.frames or self.frames[-1] != self._frame:
+                self.frames.append(self._frame)
+            self.steps.append(
+                Step(self._player.time_ms, text.split(narration.MARK), tone, key, len(self.frames) - 1, self._actions)
+            )

@@ -1,0 +1,106 @@
+"""A run: the settings of a cluster and a list of timed actions. Runs arrive in links, so every field has a limit."""
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta, Struct
+
+from zdynamo.errors import ZdynamoError
+from zdynamo.testkit import Mechanism
+
+HOP_MS = 5  # The delay of every message, and the resolution of a run's times.
+NAMES = "abcdef"
+ACTIONS_MAX = 30
+KEYS_MAX = 6
+TEXT_MAX = 32  # Characters in a key or a value.
+RUN_BYTES_MAX = 32_768  # Above the JSON of any run that is within the other limits.
+# By number of nodes. Each change replays the whole run, and heartbeats cost the square of the number of nodes.
+TIME_MS_MAX = {1: 20_000, 2: 20_000, 3: 20_000, 4: 12_000, 5: 8_000, 6: 5_000}
+
+Count = Annotated[int, Meta(ge=1, le=len(NAMES))]
+Time = Annotated[int, Meta(ge=0, multiple_of=HOP_MS)]
+Text = Annotated[str, Meta(max_length=TEXT_MAX)]
+Name = Literal["", "a", "b", "c", "d", "e", "f"]
+BucketKind = Literal["siblings", "lww", "linearizable", "counter", "set"]
+ActionKind = Literal[
+    "put", "get", "delete", "add", "remove",
+    "kill", "pause", "resume", "restart", "join", "cut", "slow", "heal", "purge",
+]  # fmt: skip
+REQUESTS = ("put", "get", "delete", "add", "remove")
+
+
+class InvalidRun(ZdynamoError):
+    """A run is malformed, exceeds a limit or contains an impossible action."""
+
+
+class Setup(Struct, frozen=True, forbid_unknown_fields=True):
+    """The cluster at the start of a run. With `strict`, only owners count towards a quorum."""
+
+    seed: Annotated[int, Meta(ge=0, le=999_999)] = 0
+    nodes: Count = 5
+    n: Count = 3
+    r: Count = 2
+    w: Count = 2
+    bucket: BucketKind = "siblings"
+    strict: bool = False
+    without: Annotated[tuple[Mechanism, ...], Meta(max_length=5)] = ()
+
+
+class Action(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """One thing that the reader does. `node` is the affected node, or the node beside a request's client."""
+
+    at_ms: Time
+    kind: ActionKind
+    node: Name = ""
+    key: Text = ""
+    value: Text = ""
+    other: Name = ""  # The other end of a link.
+
+
+class Run(Struct, frozen=True, forbid_unknown_fields=True):
+    """Times start when the cluster has formed. A run lasts until `end_ms`, and then until its requests have ended."""
+
+    setup: Setup = Setup()
+    actions: tuple[Action, ...] = ()
+    end_ms: Time = 0
+
+    @property
+    def keys(self) -> list[str]:
+        return list(dict.fromkeys(action.key for action in self.actions if action.kind in REQUESTS))
+
+    @property
+    def node_count(self) -> int:
+        return self.setup.nodes + sum(action.kind == "join" for action in self.actions)
+
+
+def decode_run(encoded: bytes) -> Run:
+    """Decode a run from JSON, and check its limits. Raises: InvalidRun."""
+    try:
+        run = msgspec.json.decode(encoded, type=Run)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise InvalidRun(f"this is not a valid run ({str(error)[:200]}): copy the whole link again") from None
+    _check_setup(run.setup)
+    for count, limit, things in (
+        (len(run.actions), ACTIONS_MAX, "actions"),
+        (len(run.keys), KEYS_MAX, "keys"),
+        (run.node_count, len(NAMES), "nodes"),
+    ):
+        if count > limit:
+            raise InvalidRun(f"a run can have at most {limit} {things}: rewind, or start a new run")
+    times_ms = [action.at_ms for action in run.actions]
+    if times_ms != sorted(times_ms):
+        raise InvalidRun("the actions are not in order of time: copy the link again")
+    if max([run.end_ms, *times_ms]) > (limit_ms := TIME_MS_MAX[run.node_count]):
+        raise InvalidRun(
+            f"a run with {run.node_count} nodes can last at most {limit_ms // 1_000} s: rewind, or start a new run"
+        )
+    return run
+
+
+def _check_setup(setup: Setup) -> None:
+    if setup.n > setup.nodes:
+        raise InvalidRun(f"N is {setup.n}, which is more than the number of nodes: lower N to {setup.nodes}")
+    if max(setup.r, setup.w) > setup.n:
+        raise InvalidRun(f"R and W cannot exceed N: lower them to {setup.n}")
+    if "gossip" in setup.without and setup.nodes > 1:
+        raise InvalidRun("several nodes cannot form a cluster without gossip: start with 1 node, and add the others")

@@ -1,0 +1,96 @@
+"""The playground's HTTP server. It serves the page and the presets, and replays the runs that the page posts."""
+
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+import msgspec
+
+from zdynamo.http.framework.csrf import check_host, check_origin
+from zdynamo.http.framework.problems import Problem
+from zdynamo.http.routes.assets import HEADERS, page_files
+from zdynamo.playground.presets import presets
+from zdynamo.playground.recorder import record
+from zdynamo.playground.runs import RUN_BYTES_MAX, InvalidRun, decode_run
+
+HOST = "127.0.0.1"
+JSON = "application/json"
+DISCARD_BYTES_MAX = 4 * 2**20  # Read of an oversized run, so that the browser receives the error. No URL is longer.
+
+
+class PlaygroundServer(ThreadingHTTPServer):
+    """Listens on loopback as soon as it is created. Port 0 selects a free port. Raises: OSError."""
+
+    request_queue_size = 64  # A browser requests all the page's files at once.
+
+    def __init__(self, port: int) -> None:
+        super().__init__((HOST, port), Handler)
+
+    @property
+    def url(self) -> str:
+        return f"http://{HOST}:{self.server_port}/"
+
+
+class Handler(BaseHTTPRequestHandler):
+    timeout = 10  # A connection that is silent for this many seconds is closed.
+
+    def do_GET(self) -> None:
+        try:
+            self._check_host()
+            self._respond(200, *(self._replay() if self.command == "POST" else self._static()))
+        except Problem as problem:
+            self._respond(problem.status, msgspec.json.encode({"error": problem.error}), JSON)
+
+    do_POST = do_GET
+
+    def handle(self) -> None:
+        with suppress(ConnectionError):  # The reader has closed or reloaded the page.
+            super().handle()
+
+    def log_message(self, format: str, *args: Any) -> None:
+        """Log nothing, so that the terminal shows only the URL."""
+
+    def _static(self) -> tuple[bytes, str]:
+        path = self.path.partition("?")[0]
+        if path == "/presets":
+            return msgspec.json.encode(presets()), JSON
+        folder, _, name = path.rpartition("/")
+        package = {"": "zdynamo.playground", "/page": "zdynamo.http"}.get(folder)
+        if package is None or (file := page_files(package).get(name or "index.html")) is None:
+            raise Problem(404, "unknown_path", "the playground has no such file: open /")
+        return file.content, file.type
+
+    def _replay(self) -> tuple[bytes, str]:
+        length = self.headers.get("content-length", "")
+        if not (length.isascii() and length.isdigit() and len(length) < 20):
+            raise Problem(411, "malformed", "the request has no valid Content-Length: send one")
+        body = self.rfile.read(min(int(length), DISCARD_BYTES_MAX))
+        check_origin(self._header_pairs())
+        if self.path != "/run":
+            raise Problem(404, "unknown_path", "the playground has no such route: post a run to /run")
+        if len(body) > RUN_BYTES_MAX:
+            raise Problem(413, "too_large", f"the run is larger than {RUN_BYTES_MAX:,} bytes: use a shorter link")
+        try:
+            return msgspec.json.encode(record(decode_run(body))), JSON
+        except InvalidRun as error:
+            raise Problem(400, "invalid_run", str(error)) from None
+
+    def _check_host(self) -> None:
+        try:
+            check_host(self._header_pairs(), frozenset())
+        except Problem:  # Its remedy is a setting of nodes.
+            raise Problem(403, "unknown_host", f"the playground does not accept this Host: use {HOST}") from None
+
+    def _header_pairs(self) -> list[tuple[bytes, bytes]]:
+        return [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in self.headers.items()]
+
+    def _respond(self, status: int, body: bytes, content_type: str) -> None:
+        self.send_response(status)
+        for name, value in {
+            **HEADERS,
+            "content-type": f"{content_type}; charset=utf-8",
+            "content-length": len(body),
+        }.items():
+            self.send_header(name, str(value))
+        self.end_headers()
+        self.wfile.write(body)
