@@ -6,7 +6,7 @@ from typing import get_args
 import pytest
 from msgspec import json
 
-from zdynamo.playground.recorder import record
+from zdynamo.playground.recorder import Recorder, record
 from zdynamo.playground.runs import ActionKind, BucketKind, InvalidRun, decode_run
 
 PAIR = {"nodes": 2, "n": 2}
@@ -73,6 +73,18 @@ def test_a_put_is_described_and_its_messages_are_recorded():
     assert [(each.sent_ms, each.sender, each.target, each.label) for each in recording.flights] == [
         (0, "client", "a", "put"), (5, "a", "b", "write"), (10, "b", "a", "ok"), (15, "a", "client", "ok"),
     ]  # fmt: skip
+
+
+def test_continuing_a_run_equals_replaying_it():
+    actions = [action(0, "put", "a", "x", "1"), action(100, "get", "b", "y")]
+    first, whole = (decode_run(json.encode({"setup": PAIR, "actions": actions[:n], "end_ms": 100})) for n in (1, 2))
+    recorder = Recorder(first.setup)
+    recorder.record(first)
+
+    assert recorder.can_continue(whole)
+    assert recorder.record(whole) == record(whole)
+    assert not recorder.can_continue(first)
+    assert not recorder.can_continue(whole)  # Its get has taken the cluster past `end_ms`.
 
 
 def test_an_exported_test_keeps_keys_and_values_as_text_and_checks_the_result():

@@ -51,7 +51,7 @@ class Frame(Struct, frozen=True):
     members: dict[str, dict[str, str]]  # The opinions of each node that is not stopped.
     links: list[tuple[str, str, int | None]]  # Both ends of each faulty link, and its delay or None if it is cut.
     ring: Ring
-    copies: dict[str, dict[str, Copy]]  # By key and node.
+    copies: dict[str, dict[str, Copy]]  # By key and node, for the keys that have been used so far.
 
 
 def frame_of(sim: SimulatedCluster, keys: Iterable[str]) -> Frame:

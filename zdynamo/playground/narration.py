@@ -152,7 +152,7 @@ def describe_copies(before: Frame, after: Frame, arrived: list[Flight], setup: S
     for key, copies in after.copies.items():
         changes = defaultdict[tuple[str, str], list[str]](list)
         for name in after.processes:
-            old, new = before.copies[key].get(name), copies.get(name)
+            old, new = before.copies.get(key, {}).get(name), copies.get(name)
             if old != new:
                 changes[_change(repr(key), old, new, sources.get(name, ""), setup)].append(name)
         for (verb, rest), names in changes.items():

@@ -10,8 +10,7 @@ from zdynamo.playground.export import export_test
 from zdynamo.playground.frames import LABELS, Flight, Frame, flight_of, frame_of
 from zdynamo.playground.narration import Sentence, Tone
 from zdynamo.playground.player import BUCKET, SLOW_MS, Player, Request
-from zdynamo.playground.runs import HOP_MS, REQUESTS, TIME_MS_MAX, Action, Run
-from zdynamo.testkit import Message
+from zdynamo.playground.runs import HOP_MS, REQUESTS, TIME_MS_MAX, Action, Run, Setup
 
 QUIET_MS = 100  # While no drawn message travels, the cluster is inspected at this interval.
 HARMLESS = {"Heartbeat", "Ping", "Pong", "Table", "CompareHashes", "Hashes"}  # These messages change no copy.
@@ -45,45 +44,55 @@ class Recording(Struct):
     test: str
 
 
-def record(run: Run) -> Recording:
-    """Replay a run that is within the limits. Raises: InvalidRun if an action is impossible."""
-    player = Player(run.setup)
-    with player.sim.trace() as messages:
-        recorder = Recorder(player, run.keys, messages)
-        for action in run.actions:
-            recorder.run_to(action.at_ms)
-            recorder.perform(action)
-        recorder.run_to(run.end_ms)
-        limit_ms = TIME_MS_MAX[run.node_count]
-        recorder.finish(limit_ms)
-    partitions = {key: player.sim.partition(key, bucket=BUCKET) for key in run.keys}
-    ended, test = replace(run, end_ms=player.time_ms), export_test(player, run.keys)
-    return Recording(ended, limit_ms, partitions, recorder.steps, recorder.frames, recorder.flights, test)
-
-
 class Recorder:
     """Advances a cluster by one message delay at a time, and describes each change."""
 
-    def __init__(self, player: Player, keys: list[str], messages: list[Message]) -> None:
-        """`messages` is a trace of the cluster, which the recorder consumes."""
+    def __init__(self, setup: Setup) -> None:
         self.steps: list[Step] = []
         self.frames: list[Frame] = []
         self.flights: list[Flight] = []
-        self._player = player
-        self._keys = keys
-        self._messages = messages
-        self._frame = frame_of(player.sim, keys)
-        self._actions = 0
+        self._player = Player(setup)
+        self._trace = self._player.sim.trace()  # Lasts as long as the cluster.
+        self._messages = self._trace.__enter__()
+        self._keys: list[str] = []
+        self._frame = frame_of(self._player.sim, ())
+        self._actions: tuple[Action, ...] = ()
         self._active_at_ms = 0  # When a message that can change a copy was last sent.
         self._pending: list[Request] = []
         self._travelling: list[Flight] = []
         self._described: set[tuple[str, str]] = set()  # The senders and labels of messages since the last action.
-        self._add([narration.describe_start(player.setup)])
+        self._add([narration.describe_start(setup)])
 
-    def perform(self, action: Action) -> None:
+    def can_continue(self, run: Run) -> bool:
+        """Return True if all that has been recorded so far is the beginning of this run."""
+        done = len(self._actions)
+        next_ms = run.actions[done].at_ms if run.actions[done:] else run.end_ms
+        is_same = (run.setup, run.actions[:done]) == (self._player.setup, self._actions)
+        return is_same and next_ms >= self._player.time_ms
+
+    def record(self, run: Run) -> Recording:
+        """Record the rest of a run that is within the limits. Raises: InvalidRun, which spoils the recorder."""
+        player, limit_ms = self._player, TIME_MS_MAX[run.node_count]
+        for action in run.actions[len(self._actions) :]:
+            self._run_to(action.at_ms)
+            self._perform(action)
+        self._run_to(run.end_ms)
+        while player.time_ms < limit_ms and (self._pending or any(each.label in AWAITED for each in self._travelling)):
+            self._advance()
+        self._observe([], [])
+        steps = list(self.steps)
+        if waited_ms := player.time_ms - steps[-1].at_ms:
+            steps.append(self._step_of(Sentence(f"Nothing changes for {waited_ms:,} ms.")))
+        partitions = {key: player.sim.partition(key, bucket=BUCKET) for key in run.keys}
+        ended, test = replace(run, end_ms=player.time_ms), export_test(player, run.keys)
+        return Recording(ended, limit_ms, partitions, steps, list(self.frames), list(self.flights), test)
+
+    def _perform(self, action: Action) -> None:
+        if action.kind in REQUESTS and action.key not in self._keys:
+            self._keys.append(action.key)
         self._observe([], [])  # Describe earlier changes now, so that they are not attributed to the action.
         self._player.perform(action)
-        self._actions += 1
+        self._actions += (action,)
         self._described.clear()
         if action.kind in REQUESTS:
             self._pending.append(self._player.requests[-1])
@@ -92,19 +101,9 @@ class Recorder:
             self._frame = frame_of(self._player.sim, self._keys)
             self._add([narration.describe_fault(action, self._frame)])
 
-    def run_to(self, end_ms: int) -> None:
+    def _run_to(self, end_ms: int) -> None:
         while self._player.time_ms < end_ms:
             self._advance()
-
-    def finish(self, limit_ms: int) -> None:
-        """Run until every request has ended and its messages have arrived, or until `limit_ms`."""
-        while self._player.time_ms < limit_ms and (
-            self._pending or any(each.label in AWAITED for each in self._travelling)
-        ):
-            self._advance()
-        self._observe([], [])
-        if waited_ms := self._player.time_ms - self.steps[-1].at_ms:
-            self._add([Sentence(f"Nothing changes for {waited_ms:,} ms.")])
 
     def _advance(self) -> None:
         player = self._player
@@ -159,9 +158,15 @@ class Recorder:
                     flight.label = "read repair"
 
     def _add(self, sentences: Iterable[Sentence]) -> None:
-        for text, tone, key in sentences:
-            if not self.frames or self.frames[-1] != self._frame:
-                self.frames.append(self._frame)
-            self.steps.append(
-                Step(self._player.time_ms, text.split(narration.MARK), tone, key, len(self.frames) - 1, self._actions)
-            )
+        self.steps += map(self._step_of, sentences)
+
+    def _step_of(self, sentence: Sentence) -> Step:
+        if not self.frames or self.frames[-1] != self._frame:
+            self.frames.append(self._frame)
+        parts, frame = sentence.text.split(narration.MARK), len(self.frames) - 1
+        return Step(self._player.time_ms, parts, sentence.tone, sentence.key, frame, len(self._actions))
+
+
+def record(run: Run) -> Recording:
+    """Replay a run from its start. Raises: InvalidRun."""
+    return Recorder(run.setup).record(run)

@@ -14,7 +14,7 @@ ACTIONS_MAX = 30
 KEYS_MAX = 6
 TEXT_MAX = 32  # Characters in a key or a value.
 RUN_BYTES_MAX = 32_768  # Above the JSON of any run that is within the other limits.
-# By number of nodes. Each change replays the whole run, and heartbeats cost the square of the number of nodes.
+# By number of nodes. A change may replay the whole run, and heartbeats cost the square of the number of nodes.
 TIME_MS_MAX = {1: 20_000, 2: 20_000, 3: 20_000, 4: 12_000, 5: 8_000, 6: 5_000}
 
 Count = Annotated[int, Meta(ge=1, le=len(NAMES))]

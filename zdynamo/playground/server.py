@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Lock
 from typing import Any
 
 import msgspec
@@ -10,8 +11,8 @@ from zdynamo.http.framework.csrf import check_host, check_origin
 from zdynamo.http.framework.problems import Problem
 from zdynamo.http.routes.assets import HEADERS, page_files
 from zdynamo.playground.presets import presets
-from zdynamo.playground.recorder import record
-from zdynamo.playground.runs import RUN_BYTES_MAX, InvalidRun, decode_run
+from zdynamo.playground.recorder import Recorder, Recording
+from zdynamo.playground.runs import RUN_BYTES_MAX, InvalidRun, Run, decode_run
 
 HOST = "127.0.0.1"
 JSON = "application/json"
@@ -25,6 +26,17 @@ class PlaygroundServer(ThreadingHTTPServer):
 
     def __init__(self, port: int) -> None:
         super().__init__((HOST, port), Handler)
+        self._last: Recorder | None = None
+        self._lock = Lock()
+
+    def record(self, run: Run) -> Recording:
+        """Record a run. If it continues the previous one, only its new part is simulated. Raises: InvalidRun."""
+        with self._lock:
+            last, self._last = self._last, None
+            recorder = last if last and last.can_continue(run) else Recorder(run.setup)
+            recording = recorder.record(run)
+            self._last = recorder
+        return recording
 
     @property
     def url(self) -> str:
@@ -32,6 +44,7 @@ class PlaygroundServer(ThreadingHTTPServer):
 
 
 class Handler(BaseHTTPRequestHandler):
+    server: PlaygroundServer
     timeout = 10  # A connection that is silent for this many seconds is closed.
 
     def do_GET(self) -> None:
@@ -71,7 +84,7 @@ class Handler(BaseHTTPRequestHandler):
         if len(body) > RUN_BYTES_MAX:
             raise Problem(413, "too_large", f"the run is larger than {RUN_BYTES_MAX:,} bytes: use a shorter link")
         try:
-            return msgspec.json.encode(record(decode_run(body))), JSON
+            return msgspec.json.encode(self.server.record(decode_run(body))), JSON
         except InvalidRun as error:
             raise Problem(400, "invalid_run", str(error)) from None
 

@@ -1,7 +1,8 @@
 """Measure the time from a click in the playground until Chromium has drawn its effect.
 
-Each click replays the whole run. The benchmark opens an empty run, and then runs of each cluster size that are at every
-limit: the most actions, keys and virtual time, with a node that fails and returns.
+The benchmark opens an empty run, and then runs of each cluster size that are at every limit: the most actions, keys
+and virtual time, with a node that fails and returns. It clicks at the last step, which continues the run, and one step
+earlier, which replays it.
 
     tools/bench.py playground
     tools/bench.py playground --rounds 10 --json
@@ -10,6 +11,7 @@ limit: the most actions, keys and virtual time, with a node that fails and retur
 import base64
 import statistics
 import time
+from itertools import product
 
 from harness.measurement import Rounds
 from harness.output import show_rows
@@ -19,10 +21,11 @@ from benchmarks.browser.session import IDLE, browser_page, running_playground
 from zdynamo.playground.runs import ACTIONS_MAX, KEYS_MAX, NAMES, TEXT_MAX, TIME_MS_MAX, Action, Run, Setup
 
 SETTLE_MS = 300  # Chromium continues to work for a moment after it has loaded a page.
-# Click Put at the last step, and resolve with the milliseconds until the frame after the page has changed.
-CLICK = """() => new Promise((resolve, reject) => {
+# Click Put at or before the last step, and resolve with the milliseconds until the frame after the page has changed.
+CLICK = """rewinds => new Promise((resolve, reject) => {
   const main = document.querySelector("main"), error = document.querySelector("#error");
   document.querySelector("#steps li:last-child").click();
+  if (rewinds) document.querySelector("#back").click();
   document.querySelector("#request-form [name=key]").value = "key-0";
   requestAnimationFrame(() => setTimeout(() => {
     const began = performance.now();
@@ -42,6 +45,7 @@ class Row(Struct):
     nodes: int
     actions: int
     virtual_ms: int
+    rewinds: bool
     median_ms: float
     max_ms: float
     server_cpu_ms: float  # The median CPU time of a replay, which depends less on other work on the machine.
@@ -64,7 +68,7 @@ def longest_run(nodes: int) -> Run:
 def run(options: Options) -> list[Row]:
     rows = []
     with running_playground() as url, browser_page(1280, 800) as page:
-        for each in (Run(), *map(longest_run, range(3, len(NAMES) + 1))):
+        for each, rewinds in [(Run(), False), *product(map(longest_run, range(3, len(NAMES) + 1)), (False, True))]:
             times_ms, cpu_ms = [], []
             for _ in range(options.rounds):
                 page.goto("about:blank")
@@ -72,12 +76,12 @@ def run(options: Options) -> list[Row]:
                 page.wait_for_selector(IDLE)
                 page.wait_for_timeout(SETTLE_MS)
                 began_s = time.process_time()
-                times_ms.append(page.evaluate(CLICK))
+                times_ms.append(page.evaluate(CLICK, rewinds))
                 cpu_ms.append((time.process_time() - began_s) * 1_000)
             figures = round(statistics.median(times_ms)), round(max(times_ms)), round(statistics.median(cpu_ms))
-            rows.append(Row(each.setup.nodes, len(each.actions) + 1, each.end_ms, *figures))
+            rows.append(Row(each.setup.nodes, len(each.actions) + 1, each.end_ms, rewinds, *figures))
     return rows
 
 
 def show(rows: list[Row]) -> None:
-    show_rows(("NODES", "ACTIONS", "VIRTUAL MS", "MEDIAN MS", "MAX MS", "SERVER CPU MS"), rows)
+    show_rows(("NODES", "ACTIONS", "VIRTUAL MS", "REWINDS", "MEDIAN MS", "MAX MS", "SERVER CPU MS"), rows)

@@ -88,10 +88,11 @@ export class Stage {
     };
     const text = isLost ? `${label} ✕` : label, width = 8 * text.length + 14;
     const progress = (timeMs - sentMs) / (arrivesMs - sentMs);
+    const { x, y } = between(start, end, 0.35 + 0.55 * progress);
     // Each direction has its own lane, so that a response does not cover a request.
     return svg("g", { class: `flight${isLost ? " lost" : ""}`, transform: translate({ x: 11 * across.x, y: 11 * across.y }) },
       svg("path", { d: `M${start.x} ${start.y}L${end.x} ${end.y}M${barb(1)}L${end.x} ${end.y}L${barb(-1)}` }),
-      svg("g", { transform: translate(between(start, end, 0.35 + 0.55 * progress)) },
+      svg("g", { transform: translate({ x: x + across.x * (width / 2 - 10), y }) },
         svg("rect", { x: -width / 2, y: -10, width, height: 20, rx: 10 }), svg("text", {}, text)));
   }
 }

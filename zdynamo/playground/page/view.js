@@ -74,7 +74,7 @@ export class View {
   #showState() {
     const { steps, frames, run } = this.#recording, step = steps[this.#index], frame = frames[step.frame];
     const key = byId("key").value, partition = this.#partitions.get(key) ?? null;
-    const copies = partition === null ? {} : frame.copies[key], owners = frame.ring.owners[partition] ?? [];
+    const copies = Object.hasOwn(frame.copies, key) ? frame.copies[key] : {}, owners = frame.ring.owners[partition] ?? [];
     const names = Object.keys(frame.processes);
     const nodes = names.map(name => ({ id: name, name, zone: "", state: RING_STATES[frame.processes[name]] }));
     const colours = coloursOf(nodes);
