@@ -21,6 +21,10 @@ VALUE_TYPES: dict[DataType, tuple[tuple[type, ...], str]] = {
     "set": ((list, set), "a list"),
     "map": ((dict,), "an object"),
 }
+# Each TTL needs an update, which rewrites the whole record. If a key has more TTLs than this, those that differ by less
+# than `TTL_TOLERANCE` are replaced by the longest of them.
+EXACT_TTLS_MAX = 100
+TTL_TOLERANCE = 0.01
 
 
 def has_mixed_expiries(found: Found) -> bool:
@@ -94,7 +98,21 @@ def _by_ttl(names: list[Any], ttls_ms: Sequence[int | None]) -> dict[int | None,
     if len(ttls_ms) not in (1, len(names)):
         raise Refused(f"element_expires_ms has {len(ttls_ms)} times for {len(names)} elements: correct or remove it")
     groups: dict[int | None, list[Any]] = {}
+    extended = _extended(sorted({ttl_ms for ttl_ms in ttls_ms if ttl_ms and ttl_ms > 0}, reverse=True))
     for name, ttl_ms in zip(names, cycle(ttls_ms)):
         if ttl_ms is None or ttl_ms >= 0:
-            groups.setdefault(ttl_ms, []).append(name)
+            groups.setdefault(extended.get(ttl_ms, ttl_ms), []).append(name)
     return groups
+
+
+def _extended(descending_ms: list[int]) -> dict[int | None, int]:
+    """Return the replacement of each TTL, or nothing if there are few enough to load exactly."""
+    if len(descending_ms) <= EXACT_TTLS_MAX:
+        return {}
+    extended: dict[int | None, int] = {}
+    longest_ms = descending_ms[0]
+    for ttl_ms in descending_ms:
+        if longest_ms > ttl_ms * (1 + TTL_TOLERANCE):
+            longest_ms = ttl_ms
+        extended[ttl_ms] = longest_ms
+    return extended

@@ -3,6 +3,7 @@
 import asyncio
 import shlex
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 
@@ -176,7 +177,7 @@ async def _write(client: LoopClient, batch: list[Line], buckets: Mapping[str, Bu
     valid = [(line, line.stored, _kind_of(line.stored.bucket, buckets)) for line in batch if line.stored]
     gets = [make_get(stored.key, stored.bucket) for _, stored, kind in valid if kind != "linearizable"]
     reads = iter(await client.ask_many([*gets]))
-    writes: list[tuple[Line, Write]] = []
+    rounds: defaultdict[int, list[tuple[Line, Write]]] = defaultdict(list)  # Each has at most one write per key.
     puts: Sequence[Write]
     now_ms = time.time_ns() // 1_000_000
     for line, stored, kind in valid:
@@ -194,9 +195,10 @@ async def _write(client: LoopClient, batch: list[Line], buckets: Mapping[str, Bu
             line.error = str(error)
         else:
             line.is_expired = not _unexpired(stored, now_ms)
-            writes += [(line, put) for put in puts]
-    for start in range(0, len(writes), BATCH_LINES):  # A set may need an update for each member.
-        await _send(client, writes[start : start + BATCH_LINES], time.time_ns() // 1_000_000 - now_ms)
+            for index, put in enumerate(puts):
+                rounds[index].append((line, put))
+    for writes in rounds.values():  # Concurrent updates of one large set would stall its owners.
+        await _send(client, [each for each in writes if not each[0].error], time.time_ns() // 1_000_000 - now_ms)
 
 
 async def _send(client: LoopClient, writes: list[tuple[Line, Write]], elapsed_ms: int) -> None:

@@ -8,13 +8,15 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import msgpack
 
-from zdynamo.backup.jsonl import format_bucket_line, format_line, parse_key_line, parse_line
+from zdynamo.backup.convergent import replacing_updates
+from zdynamo.backup.jsonl import Stored, format_bucket_line, format_line, parse_key_line, parse_line
 from zdynamo.backup.loader import load_lines
 from zdynamo.cli.commands.dump import write_keys
 from zdynamo.client import BucketInfo
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.client.values import encode_value
+from zdynamo.client.values import Value, encode_value
 from zdynamo.protocol.client import Found, SiblingValue
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
@@ -119,6 +121,17 @@ def test_ttl_ms_sets_the_expiry_of_a_line(ttl, ttl_ms) -> None:
 def test_an_invalid_line_names_its_field(line, message) -> None:
     with pytest.raises(ValueError, match=message):
         parse_line(line.encode())
+
+
+@pytest.mark.parametrize(("members", "updates", "tolerance"), [(100, 100, 0), (1000, 10, 0.01)])
+def test_only_a_set_with_many_ttls_has_them_extended_to_share_updates(members, updates, tolerance) -> None:
+    ttls_ms = [10_000 + number for number in range(members)]
+
+    made = replacing_updates(Stored("b", b"k", []), "set", list(range(members)), ttls_ms, Value([], b""))
+
+    given = {member: update.ttl_ms for update in made for member in msgpack.decode(update.value)[0]}
+    assert len(made) == updates
+    assert all(ttl_ms <= given[member] <= ttl_ms * (1 + tolerance) for member, ttl_ms in enumerate(ttls_ms))
 
 
 def test_settings_are_read_as_typed() -> None:
