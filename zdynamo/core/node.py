@@ -237,12 +237,8 @@ class Node:
         self.replica.trees.save(self.replica.partitions.trees, self._reindexing.indexed)
 
     @property
-    def unanswered(self) -> int:
-        """The number of requests that are waiting for a response."""
-        return self._pending.unanswered
-
-    @property
     def idle(self) -> bool:
+        """True if no client is waiting for a response."""
         return not self._pending.unanswered
 
     def in_progress(self) -> dict[str, int]:

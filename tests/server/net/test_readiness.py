@@ -81,21 +81,10 @@ def test_sending_on_a_socket_does_not_hide_incoming_messages(channels: Channels)
     for _ in range(100):
         dealer.send(b"more")
         router.send_multipart([name, b"answer"])  # A send sometimes consumes the edge-triggered signal.
-        readiness.doubt(router)
-        assert router in readiness.wait(5_000)
+        assert router in readiness.wait(5_000, sent_on=router)
         assert [parts[1] for parts in readiness.take(router, 9)] == [b"more"]
     router.close(0)
     dealer.close(0)
-
-
-def test_a_muted_socket_keeps_its_messages_for_a_later_wait(channels: Channels) -> None:
-    sink, source = channels.sink("muted"), channels.source("muted")
-    readiness = Readiness(source)
-    for message in (b"before the first wait", b"signalled"):
-        sink.send(message)
-        assert not readiness.wait(0, source)
-        assert source in readiness.wait(5_000)
-        assert list(readiness.take(source, 9)) == [[message]]
 
 
 def test_an_unregistered_socket_can_be_closed(channels: Channels) -> None:

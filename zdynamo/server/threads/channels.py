@@ -124,7 +124,6 @@ class Readiness:
         self._poll = select.poll()
         self._by_descriptor: dict[int, Socket | int] = {}
         self.unread: set[Socket | int] = set()
-        self._muted: Socket | None = None
         for socket in sockets:
             self.watch(socket)
 
@@ -142,25 +141,14 @@ class Readiness:
         del self._by_descriptor[descriptor]
         self.unread.discard(socket)
 
-    def doubt(self, socket: Socket) -> None:
-        """Check a socket whose signal may have been consumed, which sending on it can do."""
-        if is_readable(socket):
-            self.unread.add(socket)
-
-    def wait(self, timeout_ms: int | None, muted: Socket | None = None) -> set[Socket | int]:
+    def wait(self, timeout_ms: int | None, *, sent_on: Socket | None = None) -> set[Socket | int]:
         """Wait up to `timeout_ms` (indefinitely if None), and return the sources that may be readable.
 
-        The `muted` socket is ignored, and keeps its messages for a later call.
+        `sent_on` is a socket that the thread has sent on since the last wait, which can consume its signal.
         """
-        if muted is not self._muted:
-            for descriptor, source in self._by_descriptor.items():
-                if source is muted or source is self._muted:
-                    self._poll.modify(descriptor, 0 if source is muted else select.POLLIN)
-            self._muted = muted
         ready, self.unread = self.unread, set()
-        if muted in ready:
-            ready.remove(muted)
-            self.unread.add(muted)
+        if sent_on is not None and is_readable(sent_on):
+            ready.add(sent_on)
         for descriptor, _ in self._poll.poll(0 if ready else timeout_ms):
             ready.add(self._by_descriptor[descriptor])
         return ready

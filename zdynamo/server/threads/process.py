@@ -28,7 +28,6 @@ from zdynamo.server.auth import Authorizer
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
 from zdynamo.server.net.client_links import ClientLinks, charge_age
-from zdynamo.server.net.hold import Hold
 from zdynamo.server.net.intake import Intake
 from zdynamo.server.threads import router, send
 from zdynamo.server.threads.channels import (
@@ -90,7 +89,6 @@ class Processor:
         self._tracer = tracer
         self._flush_due_ms = now().monotonic_ms + flush_interval_ms
         self._backlog = Backlog()
-        self._hold = Hold()
         self._polled_at_ms = now().monotonic_ms  # When the sockets were last polled.
         self._woken_us = 0  # When the current iteration began.
         self._stop_at_ms: int | None = None
@@ -128,28 +126,17 @@ class Processor:
             self._stop_at_ms = None
             offer(self._drained, [b""])
 
-    def _wait(self) -> tuple[set[Socket | int], Incoming]:
-        """Sleep until the next message or deadline. Return the readable sockets, and the turn's empty input."""
-        before_ms, held_since_ms = monotonic.now_ms(), self._hold.since_ms
+    def _run_turn(self) -> None:
+        before_ms = monotonic.now_ms()
         due_ms = min(self._node.timers.next_due_ms, self._flush_due_ms, self._stop_at_ms or self._flush_due_ms)
         has_queues = self._from_peers.queues or self._from_clients.queues
-        hold_ms = 0 if held_since_ms is None else self._hold.remaining_ms(self._node.unanswered, before_ms)
-        wait_ms = 0 if has_queues else max(0, min(hold_ms or POLL_MS_MAX, due_ms - before_ms))
-        if self._client_links.has_sent:  # Sending can consume the signal on the socket's descriptor.
-            self._client_links.has_sent = False
-            self._readiness.doubt(self._clients)
-        ready = self._readiness.wait(wait_ms, self._clients if hold_ms else None)
+        wait_ms = 0 if has_queues else max(0, min(POLL_MS_MAX, due_ms - before_ms))
+        ready = self._readiness.wait(wait_ms, sent_on=self._clients if self._client_links.has_sent else None)
+        self._client_links.has_sent = False
         woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000
         fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # The poll blocked, so its messages have just arrived.
-        waited_ms = self._backlog.waited_ms(self._polled_at_ms, woken_ms, fresh=fresh)
-        if held_since_ms is not None and not hold_ms and not fresh:
-            waited_ms = max(waited_ms, woken_ms - held_since_ms)
+        incoming = Incoming(self._backlog.waited_ms(self._polled_at_ms, woken_ms, fresh=fresh))
         self._polled_at_ms = woken_ms
-        return ready, Incoming(waited_ms)
-
-    def _run_turn(self) -> None:
-        ready, incoming = self._wait()
-        woken_ms = self._polled_at_ms
         if self._commands in ready:
             self._read_commands()
         # A view must precede messages to the members that it adds.
@@ -175,8 +162,6 @@ class Processor:
         if early := self._turn.before_commit():
             self._execute(early)
         self._execute(self._turn.end())
-        if incoming.requests and not self._from_clients.queues:
-            self._hold.on_read(incoming.requests, self._node.unanswered, woken_ms)
         if woken_ms >= self._flush_due_ms:
             self._flush(woken_ms)
         self._node.turns.add(time.monotonic_ns() // 1_000 - self._woken_us)
