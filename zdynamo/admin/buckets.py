@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from zdynamo.client.api.buckets import BucketInfo
+from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.core.buckets.validation import settings_error
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Consistency
 

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import UNSET, Raw, Struct
 
 from zdynamo.admin.json_values import decode_context, encode_context, json_value
-from zdynamo.client.api.buckets import BucketInfo
+from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.validation import check_bucket, check_key, check_ttl
 from zdynamo.client.values import MSGPACK, check_nesting, decode_value, encode_value
 from zdynamo.console import CONTROL_CHARACTERS

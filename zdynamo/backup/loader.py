@@ -12,7 +12,7 @@ from msgspec.structs import asdict, replace
 
 from zdynamo.backup.convergent import replacing_updates
 from zdynamo.backup.jsonl import SETTINGS_LINE, BucketLine, Stored, parse_line
-from zdynamo.client.api.buckets import BucketInfo
+from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.linearizable import make_compare_and_set
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import answer_of, context_of

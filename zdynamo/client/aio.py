@@ -8,8 +8,8 @@ from typing import Any, Concatenate, Self
 
 from msgspec import UNSET, UnsetType
 
-from zdynamo.client.api import bucket_usage, convergent, drop, linearizable, operations
-from zdynamo.client.api import buckets as bucket_operations
+from zdynamo.client.api import convergent, linearizable, operations
+from zdynamo.client.api.buckets import drop, settings, usage
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
@@ -100,11 +100,11 @@ class AsyncClient(BaseClient):
     submit_counter_add = submitting(convergent.counter_add)
     submit_set_update = submitting(convergent.set_update)
     submit_map_update = submitting(convergent.map_update)
-    create_bucket = stepping(bucket_operations.create_bucket)
-    set_bucket = stepping(bucket_operations.set_bucket)
+    create_bucket = stepping(settings.create_bucket)
+    set_bucket = stepping(settings.set_bucket)
     drop_bucket = stepping(drop.drop_bucket)
-    buckets = awaited(bucket_operations.buckets)
-    all_buckets = stepping(bucket_usage.all_buckets)
+    buckets = awaited(settings.buckets)
+    all_buckets = stepping(usage.all_buckets)
     explain = awaited(operations.explain)
     topology = awaited(operations.topology)
     members = awaited(operations.members)

@@ -10,8 +10,8 @@ from msgspec.structs import asdict
 from starlette.responses import Response
 
 from zdynamo.admin.buckets import are_valid_settings, bucket_document, name_warning
-from zdynamo.client.api.buckets import BucketInfo
-from zdynamo.client.api.drop import USE_FORCE, DropStatus
+from zdynamo.client.api.buckets.drop import USE_FORCE, DropStatus
+from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.errors import NotAllowed, OutcomeUnknown, Refused
 from zdynamo.http.framework.operation import Answer, Body, operation
 from zdynamo.http.framework.parameters import COPIES_MAX, TIMEOUT, Query, R

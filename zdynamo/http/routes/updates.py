@@ -5,7 +5,7 @@ from typing import Annotated, Any
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from zdynamo.admin.json_values import JsonMember, member_of, members_shown_as
-from zdynamo.client.api.buckets import buckets_of
+from zdynamo.client.api.buckets.settings import buckets_of
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
 from zdynamo.client.values import Value
 from zdynamo.http.framework.problems import malformed

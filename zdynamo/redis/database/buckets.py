@@ -2,7 +2,7 @@
 
 import asyncio
 
-from zdynamo.client.api.buckets import buckets_of
+from zdynamo.client.api.buckets.settings import buckets_of
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient

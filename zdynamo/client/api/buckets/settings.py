@@ -6,7 +6,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from zdynamo import errors
-from zdynamo.client.api.drop import has_keys
+from zdynamo.client.api.buckets.drop import has_keys
 from zdynamo.client.api.update import Steps
 from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_copies, check_key, check_ttl
 from zdynamo.client.base import BaseClient

@@ -6,7 +6,7 @@ from collections import Counter
 from msgspec.structs import replace
 
 from zdynamo import errors
-from zdynamo.client.api.buckets import BucketInfo, buckets
+from zdynamo.client.api.buckets.settings import BucketInfo, buckets
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, Duration, check_copies
 from zdynamo.client.base import BaseClient
