@@ -72,7 +72,7 @@ STORED_FIELDS = {
     Register: "stamp version written_ms expires_ms horizon_ms kept_until_ms receipts content_type value revision",
     votes.PartitionVote: "promised horizon_ms majority",
     votes._Voter: "voter_id layout",
-    KeyLine: "key bucket siblings context value type",
+    KeyLine: "key bucket siblings context value type element_expires_ms ttl_ms",
     LineSibling: "value type written_ms expires_ms",
     SavedState: "bucket known key prefix",
     Grant: "name reads writes until_s",

@@ -22,7 +22,11 @@ EXPLAINED_KEYS = 16  # Per batch. The response describes every element on every 
 class BucketDump:
     """The export of one bucket. Invariant: every key before `cursor` is in a batch that the caller has consumed."""
 
-    def __init__(self, client: LoopClient, bucket: str, prefix: bytes, after: str, r: int) -> None:
+    def __init__(
+        self, client: LoopClient, bucket: str, prefix: bytes, after: str, r: int, *, lists_expiries: bool
+    ) -> None:
+        """Start the listing. Lines have `element_expires_ms`, which release 0.3 cannot load, if `lists_expiries`."""
+        self._lists_expiries = lists_expiries
         self.cursor = after
         self._client, self._bucket, self._r = client, bucket, r
         self._keys = client.keys(prefix=prefix, bucket=bucket, after=after or None, r=r)
@@ -47,7 +51,7 @@ class BucketDump:
         client, bucket = self._client, self._bucket
         outcomes = zip(keys, await client.ask_many([make_get(key, bucket, r=self._r) for key in keys]), strict=True)
         found = {key: answer_of(outcome, Found) for key, outcome in outcomes if not isinstance(outcome, Absent)}
-        mixed = [key for key, each in found.items() if has_mixed_expiries(each)]
+        mixed = [key for key, each in found.items() if self._lists_expiries and has_mixed_expiries(each)]
         expiries: dict[bytes, list[int]] = {}
         for start in range(0, len(mixed), EXPLAINED_KEYS):
             part = mixed[start : start + EXPLAINED_KEYS]

@@ -86,7 +86,7 @@ async def write_buckets(client: "LoopClient", prefix: bytes, *, throttle: bool, 
     written = 0
     for index, name in enumerate(remaining):
         try:
-            written += await write_keys(client, name, prefix, "", throttle=throttle, r=r)
+            written += await write_keys(client, name, prefix, "", throttle=throttle, r=r, lists_expiries=True)
         except Unreachable as error:
             failures |= dict.fromkeys(remaining[index:], error)
             break
@@ -100,12 +100,19 @@ async def write_buckets(client: "LoopClient", prefix: bytes, *, throttle: bool, 
 
 
 async def write_keys(
-    client: "LoopClient", bucket: str, prefix: bytes, after: str, *, throttle: bool, r: int = 0
+    client: "LoopClient",
+    bucket: str,
+    prefix: bytes,
+    after: str,
+    *,
+    throttle: bool,
+    r: int = 0,
+    lists_expiries: bool = False,
 ) -> int:
     """Print keys and values as JSON Lines and return the count. On RequestError, print a resume cursor and re-raise."""
     from zdynamo.backup.dumper import BucketDump
 
-    source, written = BucketDump(client, bucket, prefix, after, r), 0
+    source, written = BucketDump(client, bucket, prefix, after, r, lists_expiries=lists_expiries), 0
     try:
         with progress_bar(f"dumping {bucket}", unit="keys", is_shown=not sys.stdout.isatty()) as update:
             async for lines in source.batches(throttle=throttle):
