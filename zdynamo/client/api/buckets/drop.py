@@ -45,7 +45,7 @@ def drop_bucket(
 
     Args:
         name: The bucket name. The bucket need not have been created.
-        force: Drop the bucket even if it has keys. Without it, only a write that races with the call can be lost.
+        force: Drop the bucket even if it has keys. Without it, the call first checks that a listing finds none.
         progress: A function that receives a `DropStatus` several times per second.
         deadline_ms: How long to wait while the drop makes no progress. Defaults to 30 s.
 
