@@ -91,6 +91,31 @@ def test_a_turn_handles_a_bounded_number_of_requests() -> None:
     assert max(node.requests_by_turn.values()) == REQUESTS_MAX
 
 
+def test_a_request_is_read_after_a_turn_that_empties_the_queues_and_sends_nothing() -> None:
+    """Checking the socket consumes its signal, so nothing else would wake the thread for this request."""
+    get = Get(bytes(16), "", 1000, "default", b"key")
+    with leak_checked_context() as context:
+        channels, node, clients = Channels(context, "a"), RequestCountingNode(), external_socket(context, zmq.ROUTER)
+        clients.bind("inproc://clients")
+        sources = [channels.source(name) for name in ("drained", "outbox", "news")]
+        process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=Log("a"))
+        client = external_socket(context, zmq.DEALER)
+        client.connect("inproc://clients")
+        client.send(codec.encode([get] * REQUESTS_MAX))
+        client.send(b"a malformed frame, which is queued and gets no response")
+        process._run_turn()
+
+        client.send(codec.encode([get]))
+        process._run_turn()
+        offer(channels.sink("commands"), [END])
+        process.run()
+        for socket in (*sources, client):
+            socket.close(0)
+        channels.close()
+
+    assert node.requests_by_turn.total() == REQUESTS_MAX + 1
+
+
 def test_downstream_threads_are_notified_of_shutdown_even_if_their_channels_are_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

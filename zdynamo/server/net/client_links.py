@@ -36,7 +36,7 @@ class ClientLinks:
     def __init__(self, socket: Socket, node: Node, incomplete_bytes_max: int = INCOMPLETE_BYTES_MAX) -> None:
         self.unsent: dict[bytes, deque[tuple[zmq.MessageTracker, int]]] = {}  # Frames queued in ZeroMQ, with sizes.
         self.announced_at_ms: dict[bytes, int] = {}  # When each client last announced that it accepts pieces.
-        self.has_sent = False  # Set by each use of the socket, and cleared by its reader.
+        self.is_unchecked = False  # The socket may be readable without a signal, which any send can consume.
         self._socket = socket
         self._counters = node.counters
         self._limits = node.limits
@@ -60,14 +60,14 @@ class ClientLinks:
         self._incomplete_bytes += receiver.buffered_bytes
         while self._incomplete_bytes > self._incomplete_bytes_max:
             self._counters["intake.dropped"] += bool(self._discard(next(iter(self._receivers))))
-        self.has_sent = True
+        self.is_unchecked = True
         with suppress(zmq.ZMQError):  # The client has disconnected or does not read.
             send_parts(self._socket, [client, receiver.ack()], NOW)
         return frame, receiver.age_ms
 
     def send(self, client: bytes, answers: list[Any]) -> None:
         """Send responses without blocking. Responses that the socket does not accept are dropped and counted."""
-        encoded, self.has_sent = codec.encode(answers), True
+        encoded, self.is_unchecked = codec.encode(answers), True
         is_whole = len(encoded) <= codec.FRAME_BYTES_MAX
         for some, frame in [(answers, encoded)] if is_whole else codec.cut(answers, codec.encode, encoded):
             try:

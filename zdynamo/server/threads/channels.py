@@ -144,7 +144,7 @@ class Readiness:
     def wait(self, timeout_ms: int | None, *, sent_on: Socket | None = None) -> set[Socket | int]:
         """Wait up to `timeout_ms` (indefinitely if None), and return the sources that may be readable.
 
-        `sent_on` is a socket that the thread has sent on since the last wait, which can consume its signal.
+        `sent_on` is a socket that the thread has sent on since it last read it, which can consume its signal.
         """
         ready, self.unread = self.unread, set()
         if sent_on is not None and is_readable(sent_on):

@@ -131,8 +131,8 @@ class Processor:
         due_ms = min(self._node.timers.next_due_ms, self._flush_due_ms, self._stop_at_ms or self._flush_due_ms)
         has_queues = self._from_peers.queues or self._from_clients.queues
         wait_ms = 0 if has_queues else max(0, min(POLL_MS_MAX, due_ms - before_ms))
-        ready = self._readiness.wait(wait_ms, sent_on=self._clients if self._client_links.has_sent else None)
-        self._client_links.has_sent = False
+        ready = self._readiness.wait(wait_ms, sent_on=self._clients if self._client_links.is_unchecked else None)
+        self._client_links.is_unchecked = bool(self._from_clients.queues)  # The turn then reads only the queues.
         woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000
         fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # The poll blocked, so its messages have just arrived.
         incoming = Incoming(self._backlog.waited_ms(self._polled_at_ms, woken_ms, fresh=fresh))
