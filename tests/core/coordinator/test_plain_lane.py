@@ -11,6 +11,7 @@ from zdynamo.core.records.record import decode_record
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import FetchReplicas, ReplicasAgreed, StoreReplica, StoreReplicas
+from zdynamo.storage.compaction_plan import END
 
 BUCKETS = (Bucket("latest", conflict="lww"), Bucket("short", expiry_ms=40), Bucket("strict", pr=2, pw=2))
 NAMES = ["default", "default", *(bucket.name for bucket in BUCKETS)]
@@ -66,7 +67,7 @@ class Pair:
     def state(self):
         roots = {number: each.tree.root for number, each in self.node.node.replica.partitions.items()}
         counters = {name: count for name, count in self.node.node.counters.items() if name != "requests.plain_lane"}
-        return list(self.node.store.scan(b"", b"\xff")), roots, counters, self.node.busy
+        return list(self.node.store.scan(b"", END)), roots, counters, self.node.busy
 
 
 @pytest.mark.parametrize("seed", range(len(LIMITS)))

@@ -10,6 +10,7 @@ from support.owners import Owners
 from zdynamo.protocol.client import Mutated
 from zdynamo.protocol.linearizable import Accept
 from zdynamo.protocol.peer import ReplicaRefused, ReplicaStored, StoreReplica
+from zdynamo.storage.compaction_plan import END
 
 
 def replica_b():
@@ -17,18 +18,19 @@ def replica_b():
 
 
 def state_of(node, store):
-    """Return everything that a write changes."""
+    """Return everything that a write changes, including the tombstone index."""
     trees = {number: (each.tree.root, each.tree.records) for number, each in node.replica.partitions.items()}
-    return list(store.scan(b"", b"\xff")), trees, dict(store.garbage), node.replica.clock.next()
+    return list(store.scan(b"", END)), trees, dict(store.garbage), node.replica.clock.next()
 
 
 def message_for(coordinator, request):
     return next((message for _, message in sent(coordinator.submit(request), StoreReplica)), None)
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_a_successor_has_the_same_effect_as_a_merge(seed):
+@pytest.mark.parametrize(("seed", "is_by_time"), [(0, False), (1, True), (2, True)])
+def test_a_successor_has_the_same_effect_as_a_merge(seed, is_by_time):
     random, direct, merging = Random(seed), replica_b(), replica_b()
+    direct.node.replica.tombstones.is_by_time = merging.node.replica.tombstones.is_by_time = is_by_time
     coordinators = {"a": LoneNode(), "c": LoneNode(view(me="c", others="ab"))}
     for number in range(1, 150):
         name, key = random.choice("aaaaac"), b"%d" % random.randrange(12)
@@ -49,6 +51,8 @@ def test_a_successor_has_the_same_effect_as_a_merge(seed):
 
 def test_a_register_successor_has_the_same_effect_as_a_merge():
     random, direct, merging = Random(1), Owners(), Owners()
+    for owners in (direct, merging):
+        owners.nodes["b"].replica.tombstones.is_by_time = True
     for number in range(60):
         operation = random.choice(("put", "put", "put", "append", "touch", "delete"))
         fields = {"value": b"v", "ttl_ms": random.choice((0, 5_000 + number))}
@@ -90,3 +94,17 @@ def test_a_successor_of_a_stale_round_is_refused():
     replica.node.replica.partitions.of(message.key).round = 2
     ((_, response),) = sent(replica.receive("a", message), object)
     assert response == ReplicaRefused(message.request, "stale round", 2)
+
+
+def test_a_successor_is_refused_if_the_disk_is_nearly_full():
+    message, replica = message_for(LoneNode(), put()), replica_b()
+    replica.store.disk_space = "little"
+    ((_, response),) = sent(replica.receive("a", message), object)
+    assert response == ReplicaRefused(message.request, "disk")
+
+
+def test_a_successor_is_discarded_while_its_bucket_is_dropped():
+    message, replica = message_for(LoneNode(), put()), replica_b()
+    replica.node.buckets.dropping = frozenset({"default"})
+    replica.receive("a", message)
+    assert not replica.record(message.key)
