@@ -16,5 +16,6 @@ def test_runs_pass_and_drop_every_type_of_bucket_under_faults() -> None:
     assert {kind for result in results for kind, _ in result.operations} >= {f"drop {kind}" for kind in TYPES}
     reached = sum((result.coverage for result in results), Counter[str]())
     assert reached.keys() >= {
-        "drops completed during a fault", "kept writes verified", "stale partitions quarantined", "versions compared",
+        "drops completed during a fault", "kept writes verified", "kept writes verified, sloppy",
+        "stale partitions quarantined", "versions compared",
     }  # fmt: skip

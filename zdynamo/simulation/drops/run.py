@@ -1,5 +1,6 @@
 """A seeded run in which buckets of every type are dropped and re-created."""
 
+from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
 from random import Random
@@ -21,6 +22,7 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.checks.trace import Line, format_trace
 from zdynamo.simulation.clients import connect
+from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.simulation.drops.workload import DROPPED, KEPT, KEPT_EXACT, LABEL, LINEARIZABLE, SHARED_KEY, DropWorkload
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
@@ -66,6 +68,7 @@ class DropRun(Run):
         self._ended_ms: dict[BucketDrop, int] = {}  # When a node first adopted a layout without each drop, or 0.
         self._stored_ms: dict[bytes, int] = {}  # By label, when a coordinator last executed the write.
         self._versions: set[tuple[bytes, object]] = set()  # Each label with each dot or version that it has had.
+        self._stores: defaultdict[Key, set[SimulatedStore]] = defaultdict(set)  # Those that have stored each key.
         self._lines: list[tuple[Key | None, Line]] = []
         self._final_ms = 0  # When the final reads began.
 
@@ -163,16 +166,23 @@ class DropRun(Run):
                 yield Violation("tokens-rise", f"version {write.version} was issued after {max(earlier)}", write.place)
 
     def _lost_writes(self) -> Iterator[Violation]:
-        """Check the keys that were written once, in a kept bucket or after the last drop."""
+        """Check the keys that were written once, in a kept bucket or after the last drop.
+
+        Recovery does not rebuild hints. Faults can therefore destroy all W copies of a sloppy write one after another.
+        """
+        intact = {disk.store for disk in self.simulation.disks.values()}
         found = {read.place for read in self.workload.reads if read.begin_ms >= self._final_ms}
         for write in self.workload.writes:
             bucket, key = write.place
-            if key != SHARED_KEY and write.begin_ms > max(self._drops_of(bucket), default=0):
+            if key == SHARED_KEY or write.begin_ms <= max(self._drops_of(bucket), default=0):
+                continue
+            if write.place in found:
                 self.coverage["kept writes verified"] += 1
-                if write.place not in found:
-                    yield Violation(
-                        "no-lost-write", f"the write acknowledged at {write.end_ms} ms is lost", write.place
-                    )
+                self.coverage["kept writes verified, sloppy"] += write.is_sloppy
+            elif write.is_sloppy and len(self._stores[write.place] - intact) >= self.simulation.limits.w:
+                self.coverage["sloppy writes lost with W disks"] += 1
+            else:
+                yield Violation("no-lost-write", f"the write acknowledged at {write.end_ms} ms is lost", write.place)
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         """Note the drops that have ended, and the writes that have been executed. A late request counts as new."""
@@ -189,6 +199,8 @@ class DropRun(Run):
                 versions = _versions_in(key, stored[BIRTH_BYTES:]) if stored else []
                 self._stored_ms |= {each[0]: at_ms for each in versions if each not in self._versions}
                 self._versions.update(versions)
+                if node and versions:
+                    self._stores[place_of(key)].add(node.disk.store)
                 labels = b" ".join(label for label, _ in versions).decode() or ("a tombstone" if stored else "nothing")
                 self._lines.append((place_of(key), (at_ms, f"  {name} stores {labels}")))
 

@@ -26,6 +26,7 @@ KEPT, KEPT_EXACT = "a", "d"  # Their records are adjacent to those of the droppe
 UNCREATED, LINEARIZABLE = "uncreated", "linearizable"
 TYPES = (UNCREATED, "siblings", "lww", "counter", "set", "map", *[LINEARIZABLE] * 4)
 SHARED_KEY = b"shared"  # Every life of a bucket writes this key. Each other key is written once.
+SLOPPY_RATIO = 0.7  # Of the eventually consistent writes to those other keys. The rest are strict.
 DEADLINE_MS = 1_000
 THINK_MS = 300
 LIFE_MS = 1_200  # The longest that an operator keeps a bucket.
@@ -40,6 +41,7 @@ class Access(NamedTuple):
     end_ms: int
     labels: tuple[bytes, ...]
     version: int = 0  # Of a write to a linearizable bucket.
+    is_sloppy: bool = False  # Fallbacks could count towards the write's quorum.
 
 
 class DropWorkload:
@@ -114,14 +116,17 @@ class DropWorkload:
         key = SHARED_KEY if is_shared else label
         self.places[bucket, key] = None
         is_delete = is_shared and self._random.random() < 0.15
-        outcome = yield call(make_delete(key, bucket) if is_delete else _update(bucket, kind, key, label), DEADLINE_MS)
+        is_sloppy = kind != LINEARIZABLE and (is_shared or self._random.random() < SLOPPY_RATIO)
+        pw = None if is_sloppy or kind == LINEARIZABLE else self._simulation.limits.w
+        request = make_delete(key, bucket) if is_delete else _update(bucket, kind, key, label, pw)
+        outcome = yield call(request, DEADLINE_MS)
         is_done = isinstance(outcome, Done | Modified)
         self.outcomes.append(
             (f"write to a {'dropped' if bucket in DROPPED else 'kept'} bucket", "ok" if is_done else "unknown")
         )
         if is_done and not is_delete:
             version = version_in(outcome.context) or 0 if isinstance(outcome, Done) else 0
-            self.writes.append(Access((bucket, key), begin_ms, self._simulation.time_ms, (label,), version))
+            self.writes.append(Access((bucket, key), begin_ms, self._simulation.time_ms, (label,), version, is_sloppy))
 
     def _on_read(self, place: Key, begin_ms: int, outcome: Outcome) -> None:
         if isinstance(outcome, Found):
@@ -129,9 +134,7 @@ class DropWorkload:
             self.reads.append(Access(place, begin_ms, self._simulation.time_ms, tuple(labels)))
 
 
-def _update(bucket: str, kind: str, key: bytes, label: bytes) -> DataRequest:
-    """Return a write. It is strict if the run checks that it survives, because recovery cannot rebuild a lost hint."""
-    pw = None if key == SHARED_KEY or kind == LINEARIZABLE else 2
+def _update(bucket: str, kind: str, key: bytes, label: bytes, pw: int | None) -> DataRequest:
     if kind == "counter":
         return make_counter_add(key, bucket, amount=1, pw=pw)
     if kind == "set":
