@@ -1,12 +1,15 @@
 """A retried write replaces the values that precede its call, and no attempt replaces a later value."""
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
 
 from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.admission import LATE, WRITE_WAIT_MS_MAX
 from zdynamo.core.records.record import GONE_MAX, decode_record
-from zdynamo.protocol.client import RETRY_MS_MIN, Absent, Done, OutcomeUnknown, Refused
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.client import KEEP_TTL, RETRY_MS_MIN, Absent, Done, OutcomeUnknown, Refused
+from zdynamo.protocol.levels import NEWEST
 from zdynamo.protocol.peer import ReplicaStored, StoreReplica
 
 OTHER_CLIENT = 1 << 64
@@ -65,6 +68,19 @@ def test_a_retry_keeps_a_later_value_if_its_start_is_uncertain(started_at_ms, el
     node.submit(retry(started_at_ms, elapsed_ms))
 
     assert values(node) == {b"retried", b"later"}
+
+
+@pytest.mark.parametrize(("after_ms", "kept"), [(0, set()), (100, {b"other"})], ids=["earlier", "later"])
+def test_a_retry_that_keeps_the_ttl_replaces_only_earlier_values(after_ms, kept):
+    node = LoneNode(replace(view(), level=NEWEST), limits=NodeLimits(r=1, w=1))
+    advance(after_ms, node)
+    node.submit(put(OTHER_CLIENT, value=b"other", ttl_ms=HOUR_MS))
+
+    node.submit(retry(elapsed_ms=after_ms, ttl_ms=KEEP_TTL))
+
+    (found,) = responses(node.submit(get()))
+    assert values(node) == {b"retried", *kept}
+    assert {sibling.expires_ms for sibling in found.siblings} == {WALL_MS + after_ms + HOUR_MS}
 
 
 def test_a_retry_replaces_an_earlier_value_of_its_own_client_despite_a_slow_clock():

@@ -99,15 +99,15 @@ class PlainWrites(Service):
         gone = (request,) if entry.is_retry else ()  # An earlier attempt may have left an undiscovered twin.
         expires_ms = expiry_of(message, bucket, self._clock)
         entry.draft = Sibling(NO_DOT, 0, expires_ms, False, message.content_type, message.value, request, gone)
+        started_at_ms = call_start_ms(message, self._clock.wall_ms) if entry.is_retry else 0
         if message.condition or message.ttl_ms == KEEP_TTL:
-            continuation = partial(self._put_if, entry, message, seen or NOTHING_SEEN)
+            continuation = partial(self._put_if, entry, message, seen or NOTHING_SEEN, started_at_ms)
             return self._read_first(entry, max(bucket.r, bucket.pr), continuation, placement, now)
         if not entry.is_retry:
             is_traced = message.trace and is_sampled(message.trace)
             entry.is_batchable = len(message.value) <= BATCHED_VALUE_BYTES_MAX and not is_traced
         if seen is not None:
             return self._write(entry, seen, placement, now)
-        started_at_ms = call_start_ms(message, self._clock.wall_ms) if entry.is_retry else 0
         return self.overwrites.begin(entry, None, placement, now, started_at_ms)
 
     def _write(self, entry: WriteEntry, seen: VersionVector, placement: Placement, now: Now) -> list[Effect]:
@@ -116,7 +116,14 @@ class PlainWrites(Service):
         return writes.begin(entry, seen, placement, now)
 
     def _put_if(
-        self, entry: WriteEntry, message: Put, seen: VersionVector, read: ReadResult, placement: Placement, now: Now
+        self,
+        entry: WriteEntry,
+        message: Put,
+        seen: VersionVector,
+        started_at_ms: int,
+        read: ReadResult,
+        placement: Placement,
+        now: Now,
     ) -> list[Effect]:
         """Overwrite the merge of the read result and the current local copy, if it satisfies the condition.
 
@@ -134,6 +141,8 @@ class PlainWrites(Service):
             is_met &= bool(expiries) or not message.context
         if is_met and message.context and not condition:  # The values outside the context remain as siblings.
             return self._write(entry, seen, placement, now)
+        if is_met and entry.is_retry and not condition:  # The read may include values that are later than the call.
+            return self.overwrites.begin(entry, None, placement, now, started_at_ms)
         if is_met:
             entry.draft = records.carrying(entry.draft, record.siblings)
             return self._write(entry, records.join(seen, record.clock), placement, now)
