@@ -140,6 +140,16 @@ def test_a_version_in_a_response_shows_that_the_bucket_is_linearizable():
     assert set(client.targets) == {A}
 
 
+def test_a_dropped_bucket_is_no_longer_treated_as_linearizable():
+    client = Driven()
+    client.step(Answered(A, topology_with(number=3)), Answered(B, topology_with(EXACT, number=2)))
+
+    for _ in range(300):
+        client.submit(EXACT_PUT)
+
+    assert set(client.targets) == {A, B, C}
+
+
 def test_a_lagging_topology_does_not_revert_bucket_settings():
     client = Driven(buckets=())
 

@@ -48,7 +48,7 @@ class Routes:
         self._topology_requests = 0  # Round-robin counter for topology requests.
         self.topology: Topology | None = None
         self.newest_topology: Topology | None = None  # The topology with the highest layout number so far.
-        self.linearizable: set[str] = set()  # The known linearizable buckets. A bucket never changes its consistency.
+        self.linearizable: set[str] = set()  # The linearizable buckets of the newest layout and of later responses.
         self.has_zones = False  # The members are in several zones, which may be distant.
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
         self.suspended_gets = 0  # The number of gets before direct reads resume.
@@ -203,8 +203,11 @@ class Routes:
         newest = self.newest_topology
         if newest and newest.cluster != topology.cluster:
             newest, self.linearizable = None, set()
-        if newest is None or topology.layout.number >= newest.layout.number:
-            self.newest_topology = topology
+        if newest and topology.layout.number < newest.layout.number:
+            return
+        if newest and topology.layout.number > newest.layout.number:  # A bucket may have been dropped.
+            self.linearizable = set()
+        self.newest_topology = topology
         for bucket in topology.layout.buckets:
             if bucket.consistency == "linearizable" and bucket.state == "active":
                 self.linearizable.add(bucket.settings.name)
