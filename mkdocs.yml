@@ -81,6 +81,9 @@ nav:
       - learn/10-failure-detection.md
       - learn/11-tombstones.md
       - learn/12-consensus.md
+      - learn/13-data-types.md
+      - learn/14-adding-a-node.md
+      - learn/threads.md
   - Guide:
       - guide/python.md
       - guide/http.md

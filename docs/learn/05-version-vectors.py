@@ -9,8 +9,10 @@ def add(db, item):
     db.put("cart", [*found.value, item], context=found.context)
 
 
-def merge(carts):
-    return sorted({item for cart in carts for item in cart})
+def stored(node):
+    copy = sim.replicas("cart")[node]
+    vector = " ".join(f"{name}:{n}" for name, n in copy.vector.items())
+    return f"{copy.values[0]} at {vector}"
 
 
 for title, conflict in [("Last write wins", "lww"), ("Siblings", "siblings")]:
@@ -19,14 +21,15 @@ for title, conflict in [("Last write wins", "lww"), ("Siblings", "siblings")]:
     sim = simulate(nodes=2, r=1, w=1, buckets=buckets)
     left, right = sim.client(via="a"), sim.client(via="b")
     left.put("cart", ["tea"], w=2)
-    print("  start:", left.get("cart").value)
+    print("  start:", stored("a"))
 
     sim.split("a", "b")
     add(left, "milk")
     add(right, "eggs")
-    print("  split:", left.get("cart").value, "and", right.get("cart").value)
+    print("  split:", stored("a"), "and", stored("b"))
 
     sim.heal()
     found = left.get("cart", r=2)
-    left.put("cart", merge(found.siblings), context=found.context, w=2)
-    print("  healed:", left.get("cart").value)
+    union = sorted({item for cart in found.siblings for item in cart})
+    left.put("cart", union, context=found.context, w=2)
+    print("  healed:", stored("a"))

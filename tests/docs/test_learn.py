@@ -11,10 +11,11 @@ import pytest
 from generate.learn.chapters import CHAPTERS, FOLDER, OUTPUT, generate
 
 from zdynamo import errors, testkit
+from zdynamo.playground.presets import presets
 
 SCRIPTS = sorted(FOLDER.rglob("*.py"))
 PUBLIC = {"zdynamo.testkit": testkit.__all__, "zdynamo.errors": dir(errors)}
-WORDS_MAX = 6_400
+CHAPTER_WORDS_MAX = 700
 SCRIPT_LINES_MAX = 35
 REMEDY = "run `make learn`, and check that the chapter's text still describes the result"
 
@@ -25,14 +26,22 @@ def test_a_chapter_shows_the_output_and_diagram_of_its_scripts(chapter: str) -> 
         assert path.read_text() == text, f"{path.name} is out of date: {REMEDY}"
 
 
-def test_each_of_the_twelve_chapters_shows_its_script_and_solution() -> None:
+def test_each_chapter_is_short_and_shows_its_script_and_solutions() -> None:
     pages = [(FOLDER / f"{chapter}.md").read_text() for chapter in CHAPTERS]
 
     shown = [FOLDER / match[2] for page in pages for match in OUTPUT.finditer(page)]
 
-    assert len(CHAPTERS) == 12
+    assert len(CHAPTERS) == 14
     assert sorted(shown) == SCRIPTS
-    assert sum(len(page.read_text().split()) for page in FOLDER.glob("*.md") if page.stem != "playground") <= WORDS_MAX
+    assert max(len(page.split()) for page in pages) <= CHAPTER_WORDS_MAX
+
+
+@pytest.mark.parametrize("chapter", CHAPTERS)
+def test_a_chapter_links_to_its_playground_preset(chapter: str) -> None:
+    name = chapter.partition("-")[2]
+
+    assert name in presets()
+    assert f"](http://127.0.0.1:7390/#preset={name})" in (FOLDER / f"{chapter}.md").read_text()
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: str(path.relative_to(FOLDER)))

@@ -52,9 +52,9 @@ def columns(sim: SimulatedCluster, width: int) -> tuple[dict[str, float], float]
     return {name: number * pitch + (pitch - GAP) / 2 for number, name in enumerate(sim.names)}, pitch - GAP
 
 
-def draw_keys(variables: Variables) -> Drawing:
+def draw_keys(variables: Variables, full_width: int = COLUMN) -> Drawing:
     """Draw the nodes in a row, each with one square for each of twelve keys."""
-    sim, drawing = variables["sim"], Drawing(84)
+    sim, drawing = variables["sim"], Drawing(84, full_width)
     centres, width = columns(sim, drawing.width)
     for name, x in centres.items():
         draw_node(drawing, sim, name, (x, 42), (width, 84))
@@ -68,21 +68,24 @@ def draw_keys(variables: Variables) -> Drawing:
     return drawing
 
 
+draw_wide_keys = partial(draw_keys, full_width=FULL_WIDTH)
+
+
 def labels_of(copy: StoredCopy | None) -> list[Label]:
     if copy is None:
         return [("empty", "grey")]
     texts = [", ".join(value) if isinstance(value, list) else value for value in copy.values]
-    labels = [(text, "orange" if text == "old" else "blue") for text in texts] or [("tombstone", "purple")]
+    labels = [(text, "orange" if text == "old" else "blue") for text in sorted(texts)] or [("tombstone", "purple")]
     return labels + [(f"hint for {owner}", "orange") for owner in copy.hints]
 
 
-def draw_copies(key: str, variables: Variables) -> Drawing:
+def draw_copies(key: str, variables: Variables, bucket: str = "default") -> Drawing:
     """Draw the nodes in a row, each with its copy of one key."""
     sim = variables["sim"]
     drawing = Drawing(66, COLUMN if len(sim.names) <= 3 else FULL_WIDTH)
     centres, width = columns(sim, drawing.width)
     for name, x in centres.items():
-        draw_node(drawing, sim, name, (x, 33), (width, 66), labels_of(sim.replicas(key).get(name)))
+        draw_node(drawing, sim, name, (x, 33), (width, 66), labels_of(sim.replicas(key, bucket=bucket).get(name)))
     return drawing
 
 
@@ -114,11 +117,6 @@ def draw_opinions(variables: Variables) -> Drawing:
     sim = variables["sim"]
     states = {observer: sim.state(observer, "c") for observer in "ab"}
     return draw_triangle(sim, {name: [(f"c is {state}", STATE_COLOURS[state])] for name, state in states.items()})
-
-
-def draw_prices(variables: Variables) -> Drawing:
-    sim = variables["sim"]
-    return draw_triangle(sim, {name: labels_of(copy) for name, copy in sim.replicas("tea", bucket="prices").items()})
 
 
 def draw_ring(variables: Variables) -> Drawing:
@@ -166,22 +164,61 @@ def draw_timeline(variables: Variables) -> Drawing:
 
 
 def draw_versions(variables: Variables) -> Drawing:
-    """Draw the distinct versions of the cart that the nodes store, each with its vector."""
-    copies = list({repr(copy): copy for copy in variables["sim"].replicas("cart").values()}.values())
-    drawing, pitch = Drawing(48), COLUMN // len(copies)
-    for number, copy in enumerate(copies):
-        x = pitch * (number + 0.5)
-        drawing.box((x, 24), (140, 48))
-        drawing.text((x, 14), labels_of(copy)[0][0], "blue", style="bold")
-        drawing.text((x, 14 + LINE), " ".join(f"{name}:{counter}" for name, counter in copy.vector.items()))
+    """Draw a row of the cart's distinct versions for each step so far, with arrows from the versions they replace."""
+    rows: list[list[StoredCopy]] = variables.setdefault(f"versions of {variables['title']}", [])
+    rows.append(list({repr(copy): copy for copy in variables["sim"].replicas("cart").values()}.values()))
+    drawing = Drawing(84 * len(rows) - 36)
+    placed = [
+        [(copy, COLUMN // len(row) * (number + 0.5), 84 * level) for number, copy in enumerate(row)]
+        for level, row in enumerate(rows)
+    ]
+    for copy, x, top in itertools.chain(*placed):
+        drawing.box((x, top + 24), (140, 48))
+        drawing.text((x, top + 14), labels_of(copy)[0][0], "blue", style="bold")
+        drawing.text((x, top + 14 + LINE), " ".join(f"{name}:{counter}" for name, counter in copy.vector.items()))
+    for older, newer in itertools.pairwise(placed):
+        for (old, old_x, old_top), (new, x, top) in itertools.product(older, newer):
+            if all(new.vector.get(name, 0) >= counter for name, counter in old.vector.items()):
+                drawing.arrow((old_x + (x - old_x) / 4, old_top + 48), (x - (x - old_x) / 4, top))
+    return drawing
+
+
+def draw_tree(sim: SimulatedCluster, keys: Sequence[str]) -> Drawing:
+    """Compare the Merkle trees of a and b. Draw the path to the one differing key, and its neighbours."""
+    (key,) = (key for key in keys if sim.replicas(key)["a"] != sim.replicas(key)["b"])
+    ours, theirs = (sim.simulation.nodes[name].node.replica.partitions.trees for name in "ab")
+    (partition,) = (number for number in ours if ours[number].root != theirs[number].root)
+    (leaf,) = ours[partition].differing(theirs[partition].encoded) or {}
+    leaves = len(ours[partition].encoded) // 8
+    levels = [
+        ("1 hash", ["all roots"], 0),
+        (f"{len(ours)} roots", [f"partition {number}" for number in range(len(ours))], partition),
+        (f"{leaves:,} leaves", [f"leaf {number}" for number in range(leaves)], leaf),
+        ("keys", [key], 0),
+    ]
+    drawing, middle = Drawing(72 * len(levels) - 28, FULL_WIDTH), FULL_WIDTH / 2 + 44
+    for level, (title, names, differing) in enumerate(levels):
+        top = 72 * level
+        drawing.text((0, top + 22), title, anchor="start", style="bold")
+        for number in range(max(differing - 3, 0), min(differing + 4, len(names))):
+            offset = number - differing
+            if abs(offset) == 3:
+                drawing.text((middle + 94 * offset, top + 22), "...", "grey")
+                continue
+            x, colour = middle + 108 * offset, "grey" if offset else "orange"
+            if level:
+                drawing.line((middle, top - 28), (x, top), colour)
+            drawing.box((x, top + 22), (98, 44), stroke=colour)
+            drawing.text((x, top + 13), names[number])
+            drawing.text((x, top + 13 + LINE), "equal" if offset else "differs", colour, style="" if offset else "bold")
     return drawing
 
 
 def draw_exchange(variables: Variables) -> Drawing:
-    """Draw the requests and responses of anti-entropy, up to the first transfer of a value."""
+    """Draw the requests and responses of anti-entropy, up to the first transfer. Without any, draw the tree."""
     messages: list[Message] = variables["traces"][variables["title"]]
     if not messages:
-        return Drawing(0, FULL_WIDTH)
+        return draw_tree(variables["sim"], variables["keys"])
     end = [message.kind for message in messages].index("RecordsSwapped") + 1
     hashes = iter(["one root per partition", "the leaves of the differing partition", "the same leaves again"])
     questions = iter(["hash of all roots", "root of the differing partition", "the same root again"])
@@ -214,12 +251,24 @@ DIAGRAMS = {
     ),
     "03-replication": Diagram(draw_keys, KEYS),
     "04-quorums": Diagram(draw_timeline, "Blue arrows belong to the put, and orange arrows to the get.", False),
-    "05-version-vectors": Diagram(draw_versions, "Each box is a stored version of the cart, with its version vector."),
+    "05-version-vectors": Diagram(
+        draw_versions,
+        "Each box is a version of the cart, with its vector. An arrow leads to a version that replaces it.",
+        False,
+    ),
     "06-sloppy-quorums": Diagram(partial(draw_copies, "cart"), "Each node's copy of the key after the put.", False),
-    "07-hinted-handoff": Diagram(draw_keys, f"{KEYS} An orange square also has a hint."),
+    "07-hinted-handoff": Diagram(draw_wide_keys, f"{KEYS} An orange square also has a hint."),
     "08-read-repair": Diagram(draw_keys, KEYS),
-    "09-merkle-trees": Diagram(draw_exchange, "Time runs downwards. Messages without a size are under 1 kB.", False),
+    "09-merkle-trees": Diagram(
+        draw_exchange, "Messages are in order from top to bottom. Those without a size are under 1 kB.", False
+    ),
     "10-failure-detection": Diagram(draw_opinions, "A dashed line is a cut link."),
     "11-tombstones": Diagram(partial(draw_copies, "secret"), "Each box shows that node's copy of the key."),
-    "12-consensus": Diagram(draw_prices, "Each box shows a node's value after the step. A dashed line is a cut link."),
+    "12-consensus": Diagram(
+        partial(draw_copies, "lock", bucket="locks"), "Each box shows that node's copy of the lock."
+    ),
+    "13-data-types": Diagram(
+        partial(draw_copies, "cart", bucket="carts"), "Each box shows that node's copy of the cart."
+    ),
+    "14-adding-a-node": Diagram(draw_wide_keys, KEYS),
 }

@@ -15,7 +15,7 @@ WIDTH = 720
 MARGIN = 16
 COLUMN = (WIDTH - 4 * MARGIN) // 2  # The width of one of two runs that are shown side by side.
 LINE = 18  # The height of a line of text.
-CAPTION_CHARS_MAX = 46
+CAPTION_CHARS_MAX = 46  # Per column.
 COLOURS = {  # For light and dark themes.
     "paper": ("#ffffff", "#1e2129"),
     "box": ("#f3f5f8", "#2b303b"),
@@ -70,7 +70,7 @@ class Drawing:
 
     def with_caption(self, caption: str) -> "Drawing":
         """Return this drawing below a caption."""
-        lines = textwrap.wrap(caption, CAPTION_CHARS_MAX)
+        lines = textwrap.wrap(caption, CAPTION_CHARS_MAX * (self.width // COLUMN))
         result = Drawing(self.height + LINE * len(lines) + 6, self.width)
         for number, line in enumerate(lines):
             result.text((0, LINE * number + 8), line, anchor="start")
@@ -84,9 +84,9 @@ def polar(centre: Point, radius: float, angle: float) -> Point:
 
 
 def document(runs: Sequence[tuple[str, Sequence[Drawing]]], legend: str, description: str) -> str:
-    """Return an image of titled runs: side by side if they are narrow, and otherwise stacked. Omit empty runs."""
+    """Return an image of titled runs: side by side if they are narrow, and otherwise stacked."""
     page, bottom = Drawing(0, WIDTH), 0
-    for number, (title, steps) in enumerate(run for run in runs if run[1][0].shapes):
+    for number, (title, steps) in enumerate(runs):
         is_beside = number > 0 and steps[0].width == COLUMN
         x, y = (3 * MARGIN + COLUMN, MARGIN) if is_beside else (MARGIN, bottom + MARGIN)
         page.text((x, y + 8), title, anchor="start", style="title")
