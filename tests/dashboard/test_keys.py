@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 from support.browsers import WITHIN_MS, chromium, open_page
+from support.clusters import eventually, raw_client
 from support.http_server import RunningServer, http_server
 
 from zdynamo.testkit.cluster import InProcessCluster
@@ -549,3 +550,20 @@ def test_the_form_follows_the_type_of_the_bucket_before_any_key_exists(page: Pag
     page.get_by_label("Bucket", exact=True).fill("default")
     expect(page.get_by_role("button", name="Put", exact=True)).to_be_visible()
     expect(page.locator("#update-form")).to_be_hidden()
+
+
+@pytest.mark.parametrize("action", ["Get", "Add member"])
+def test_the_form_forgets_the_type_of_a_dropped_bucket(page: Page, cluster: InProcessCluster, action: str) -> None:
+    with cluster.client() as client:
+        client.create_bucket("mistyped", conflict="set")
+        ask(page, "Get", "key", "mistyped")
+        expect(page.locator("#answer")).to_contain_text("There is no value")
+        expect(page.get_by_role("button", name="Add member")).to_be_visible()
+        client.drop_bucket("mistyped")
+    for name in cluster.names:
+        with raw_client(cluster, name) as node:
+            eventually(lambda: not node.topology().layout.drops)
+
+    page.get_by_role("button", name=action, exact=True).click()
+
+    expect(page.get_by_role("button", name="Put", exact=True)).to_be_visible()

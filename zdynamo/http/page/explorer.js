@@ -19,7 +19,7 @@ const BYTES_MAX = 256;  // Maximum bytes shown of a binary value.
 const PAGE_KEYS = 50;  // Keys per page.
 const KEY_MAX = 40;  // Maximum characters of a key in a button or heading.
 const CONFIRM_MS = 5_000;  // Time allowed for the second click that confirms a delete.
-const BAD_REQUEST = 400, ABSENT = 404, SIBLINGS = 300;
+const BAD_REQUEST = 400, ABSENT = 404, WRONG_TYPE = 409, SIBLINGS = 300;
 const WRITES = ["PUT", "PATCH", "DELETE"];
 
 /** The user started another action before the response arrived. */
@@ -86,7 +86,8 @@ export class Explorer {
   async #show(request, target, tries = 3) {
     const response = await request("GET", pathOf("keys", target.bucket, target.key), { accept: "application/json" });
     this.#clearOtherExplanation(target);
-    this.#updates.learn(target.bucket, response.headers.get(DATA_TYPE));
+    if (response.ok || response.status === SIBLINGS) this.#updates.learn(target.bucket, response.headers.get(DATA_TYPE));
+    else if (response.status === ABSENT) this.#updates.refresh();
     this.#rememberVersion(response, target);
     if (response.status === SIBLINGS) return this.#siblings(request, response, target, tries);
     if (response.ok) {
@@ -228,6 +229,7 @@ export class Explorer {
   }
 
   async #showWritten(request, target, response) {
+    if (response.status === WRONG_TYPE) this.#updates.refresh();
     if (!response.ok) {
       setText(byId("request"), response.line);
       return this.#fail(errorOf(response));

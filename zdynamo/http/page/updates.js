@@ -35,7 +35,7 @@ export const isDataType = conflict => Object.hasOwn(FORMS, conflict);
 
 export class UpdateForm {
   #form = byId("update-form");
-  #types = new Map();  // The type of each known counter, set or map bucket. A bucket's type never changes.
+  #types = new Map();  // The type of each known counter, set or map bucket.
   #bucket = "";  // The bucket that the user has entered.
   #shown = null;  // The type for which the form was built, or null.
   #isListing = false;
@@ -57,18 +57,27 @@ export class UpdateForm {
   /** Record a bucket's type, and show the matching form. */
   learn(bucket, conflict) {
     if (isDataType(conflict)) this.#types.set(bucket, conflict);
+    else this.#types.delete(bucket);
     this.#render();
   }
 
-  /** Show the form for this bucket, and look up the bucket's type if it is unknown. */
-  async select(bucket) {
+  /** Show the form for this bucket. */
+  select(bucket) {
     this.#bucket = bucket;
     this.#render();
-    if (this.#isListing || this.typeOf(bucket)) return;
+    this.refresh();
+  }
+
+  /** Look up the types of all buckets. A dropped bucket may have been replaced by one of another type. */
+  async refresh() {
+    if (this.#isListing) return;
     this.#isListing = true;
     try {
       const response = await request("GET", "v1/buckets");
-      for (const { name, conflict } of response.ok ? jsonOf(response).buckets : []) this.learn(name, conflict);
+      if (!response.ok) return;
+      const typed = jsonOf(response).buckets.filter(({ conflict }) => isDataType(conflict));
+      this.#types = new Map(typed.map(({ name, conflict }) => [name, conflict]));
+      this.#render();
     } catch (error) {
       if (!(error instanceof RequestError)) console.error(error);  // The user's next action reports a lost connection.
     } finally {
