@@ -217,6 +217,14 @@ def test_an_invalid_setting_is_named_as_given_with_exit_code_2(
             ["put", "answer", "-42"],
             "no such option: -4: to pass it as a key or value, run zdynamo put answer -- -42",
         ),
+        (
+            ["put", "answer", "-42", "-b", "x"],
+            "no such option: -4: to pass it as a key or value, run zdynamo put answer -b x -- -42",
+        ),
+        (
+            ["increment", "stock", "-1", "--minimum", "0"],
+            "no such option: -1: to subtract, run zdynamo increment stock --by -1 --minimum 0",
+        ),
     ],
     ids=str,
 )

@@ -206,6 +206,17 @@ def _describe_error(error: Exception, arguments: list[str]) -> tuple[str, int]:
     return f"unexpected {type(error).__name__} at {where}: {one_line(error)}; please report this", FAILED
 
 
+def _remedy_for_dash(arguments: list[str], start: str, *, subtracts: bool) -> str:
+    """Return the corrected command for an argument that begins with `start`, and was mistaken for an option."""
+    place = next((at for at, argument in enumerate(arguments) if argument.startswith(start)), len(arguments))
+    before, rest = arguments[:place], arguments[place:]
+    if subtracts and start[1].isdigit():
+        return f"to subtract, run {shlex.join(['zdynamo', *before, '--by', *rest])}"
+    options_at = next((at for at, each in enumerate(rest) if at and re.match("--?[a-z]", each)), len(rest))
+    command = ["zdynamo", *before, *rest[options_at:], "--", *rest[:options_at]]
+    return f"to pass it as a key or value, run {shlex.join(command)}"
+
+
 def _format_usage_error(error: Exception, arguments: list[str]) -> str:
     """Reformat a typer usage error with unquoted options, a lower-case first letter and a remedy."""
     message = one_line(error.format_message()).rstrip(".")  # type: ignore[attr-defined]
@@ -216,7 +227,6 @@ def _format_usage_error(error: Exception, arguments: list[str]) -> str:
     see = f": see {context.command_path} --help" if message and context else ""
     unknown = re.match("No such option: (-[^-])", message)
     if unknown and context and DATA_ARGUMENTS & {param.name for param in context.command.params}:
-        place = next((at for at, argument in enumerate(arguments) if argument.startswith(unknown[1])), len(arguments))
-        suggestion = shlex.join(["zdynamo", *arguments[:place], "--", *arguments[place:]])
-        return f"no such option: {unknown[1]}: to pass it as a key or value, run {suggestion}"
+        subtracts = any(param.name == "by" for param in context.command.params)
+        return f"no such option: {unknown[1]}: {_remedy_for_dash(arguments, unknown[1], subtracts=subtracts)}"
     return f"{message[:1].lower()}{message[1:]}{see}"

@@ -128,4 +128,6 @@ def test_drop_needs_confirmation_and_frees_the_name(cluster):
     assert (unconfirmed.returncode, unconfirmed.stdout) == (2, "")
     assert "pass --yes to confirm" in unconfirmed.stderr
     assert json.loads(dropped.stdout) == {"name": "typo", "dropped": True}
+    assert "no keys and no settings" not in dropped.stderr
+    assert "no keys and no settings" in change(cluster, "drop", "typo", "--yes").stderr
     assert change(cluster, "create", "typo", "--conflict", "set").stdout == "Created bucket typo.\n"

@@ -1,6 +1,7 @@
 """The command `bucket drop`."""
 
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -16,6 +17,7 @@ from zdynamo.cli.options import (
 )
 from zdynamo.cli.outcomes import exit_if_unknown
 from zdynamo.console import WrongUsage, note, one_line, progress_bar, show_json, show_line
+from zdynamo.errors import RequestError
 
 if TYPE_CHECKING:
     from zdynamo.client import Client, DropStatus
@@ -45,6 +47,8 @@ def drop(
         is_resumed = any(each.name == name for each in topology.layout.drops)
         if down := [each.record.name for each in topology.members if each.state == "down"]:
             note(f"the drop cannot complete while members are down: {', '.join(sorted(down))}")
+        if not is_resumed and _is_unused(client, name):
+            note(f"warning: bucket {name!r} has no keys and no settings: check the name with zdynamo bucket list --all")
         force = not is_resumed and (yes or _confirm(client, name))
         with exit_if_unknown(RESUME):
             _drop(client, name, force=force)
@@ -52,6 +56,13 @@ def drop(
         show_json({"name": name, "dropped": True})
     else:
         show_line(f"Dropped bucket {name}.")
+
+
+def _is_unused(client: "Client", name: str) -> bool:
+    """Return True if the bucket certainly has neither settings nor keys, as after a typo."""
+    with suppress(RequestError):  # A drop does not need the owners that a listing needs.
+        return all(each.name != name for each in client.buckets()) and next(client.keys(bucket=name), None) is None
+    return False
 
 
 def _confirm(client: "Client", name: str) -> bool:

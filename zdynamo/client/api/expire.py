@@ -31,7 +31,7 @@ class Expire(Update):
             if found.kind:  # It expires within the clock skew.
                 return False
         elif found.kind:
-            raise errors.WrongType(f"the TTL of a {found.kind} cannot be shortened: use touch to extend it")
+            raise errors.WrongType(f"the TTL of a {found.kind} can only be extended or removed: use touch")
         put = make_put(key, self._stored(found), bucket, w=self._w, ttl_ms=ttl_ms, if_context=found.context)
         context_of((yield self._call(put)))
         return True

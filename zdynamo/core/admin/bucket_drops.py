@@ -157,7 +157,7 @@ class BucketDrops(Service):
             if report.declared_by:
                 return Refused(
                     request.request,
-                    f"{placement.name_of(member)} would create bucket {name!r} again: remove {report.declared_by} "
+                    f"node {placement.name_of(member)} would create bucket {name!r} again: remove {report.declared_by} "
                     "from the configuration of every node, and restart them",
                 )
         if len(self._buckets.dropping) >= DROPS_MAX:

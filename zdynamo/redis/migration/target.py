@@ -6,6 +6,7 @@ from zdynamo.client.api.buckets.settings import buckets_of
 from zdynamo.client.engine.limits import Limits
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import Refused
+from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import ANY_VERSION, Mutate, Topology
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
 from zdynamo.redis.commands import State
@@ -34,7 +35,7 @@ class Writes:
 async def prepare_bucket(client: LoopClient, topology: Topology, name: str) -> None:
     """Check that the bucket is linearizable, or create a missing bucket of the gateway. Raises: RequestError."""
     bucket = next((each for each in buckets_of(topology) if each.name == name), None)
-    if bucket and bucket.consistency != "linearizable":
+    if name == DEFAULT_BUCKET or (bucket and bucket.consistency != "linearizable"):
         raise Refused(f"bucket {name} is not linearizable: choose another with --bucket")
     if bucket and bucket.state == "active":
         return
