@@ -27,7 +27,7 @@ from zdynamo.protocol.linearizable import version_in
 # A line of `keys --json`, `dump` or an HTTP listing. If `jq -S` has sorted the fields of a dump, the key is not first.
 # The outer group is atomic because early 3.11 releases mishandle a possessive group whose last repetition fails.
 JSON_LINE = re.compile(rb'\s*\{\s*(?>(?:"(?:bucket|context)"\s*:\s*"(?:[^"\\]|\\.)*+"\s*,\s*)*)"(key|cursor)"\s*:')
-SETTINGS_LINE = re.compile(rb'\s*\{\s*"bucket"\s*:\s*"(?:[^"\\]|\\.)*+"\s*,\s*"settings"\s*:')
+SETTINGS_LINE = re.compile(rb'\s*\{\s*(?:"bucket"\s*:\s*"(?:[^"\\]|\\.)*+"\s*,\s*)?"settings"\s*:')
 KEY_BYTES_MAX = 2**16  # The highest setting of limits.key_bytes_max.
 BYTES = "base64"  # The only field of an object that encodes binary data.
 

@@ -114,3 +114,11 @@ def test_a_misspelt_bucket_gets_a_suggestion(source):
     assert (misspelt.returncode, misspelt.stdout) == (0, "")
     assert "no keys and no settings: try --bucket orders" in misspelt.stderr
     assert unused.stderr == "zdynamo: 0 keys dumped from bucket unused\n"
+
+
+def test_no_key_is_loaded_after_invalid_settings_that_precede_their_bucket_name(source, tmp_path):
+    (tmp_path / "dump.json").write_text('{"settings": {"w": "all"}, "bucket": "new"}\n{"key": "k", "value": 1}\n')
+
+    done = source.run("load", str(tmp_path / "dump.json"), *PATIENT)
+
+    assert (done.returncode, done.stdout) == (1, "0 keys written, 1 failed\n")

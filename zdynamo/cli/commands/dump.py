@@ -94,7 +94,7 @@ async def write_buckets(client: "LoopClient", prefix: bytes, *, throttle: bool, 
             note(f"bucket {name!r} failed: {error}")
             failures[name] = error
     if failures:
-        note(f"the dump is incomplete: append the output of dump --bucket for {shlex.join(failures)}")
+        note(f"the dump is incomplete: repeat it, or append the output of dump --bucket for {shlex.join(failures)}")
         raise next(iter(failures.values()))
     note(f"{counted(written, 'key')} dumped from {counted(len(buckets), 'bucket')}")
 
