@@ -13,7 +13,7 @@ NODE_INSTALLED := $(VENV)/node/.installed
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run test test-slow test-all lint bench docs options metrics protocol learn picture clean
+.PHONY: run test test-slow test-all lint bench docs serve-docs options metrics protocol reference learn picture clean
 
 # The cluster is in zdynamo-data/, unless data/ already has one.
 run: $(RUNTIME_INSTALLED)
@@ -41,7 +41,11 @@ bench: $(INSTALLED)
 # Build site/ from docs/ and mkdocs.yml. A broken link or anchor fails the build.
 docs: $(DOCS_INSTALLED)
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
-	@echo "the documentation is in site/index.html"
+	@echo "the documentation is in site/index.html; to search it, run make serve-docs"
+
+# Serve the site on http://127.0.0.1:8000/, and rebuild it when a page changes. Search works only in a served site.
+serve-docs: $(DOCS_INSTALLED)
+	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs serve $(ARGS)
 
 # Generate configs/zdynamo.toml and docs/reference/configuration.md from zdynamo/config/options.py.
 options: $(INSTALLED)
@@ -54,6 +58,11 @@ metrics: $(INSTALLED)
 # Generate docs/vectors.json and the tables of docs/reference/protocol.md from zdynamo/protocol/ and tools/generate/protocol.py.
 protocol: $(INSTALLED)
 	$(BIN)/python tools/generate/protocol.py
+
+# Generate docs/reference/python.md from the public docstrings, and docs/reference/cli.md from the help texts.
+reference: $(RUNTIME_INSTALLED)
+	$(BIN)/python tools/generate/python_reference.py
+	$(BIN)/python tools/generate/cli_reference.py
 
 # Run the scripts of docs/learn, and rewrite their output in the chapters and the diagrams in docs/learn/diagrams.
 learn: $(INSTALLED)
@@ -84,7 +93,8 @@ $(INSTALLED): $(RUNTIME_INSTALLED)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[dev]'
 	@touch $@
 
-$(DOCS_INSTALLED): $(INSTALLED)
+$(DOCS_INSTALLED): $(RUNTIME_INSTALLED)
+	@echo "installing MkDocs into $(VENV)"
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[docs]'
 	@touch $@
 

@@ -1,4 +1,4 @@
-# The documentation as a site: `make docs`. It loads no external resources, so it works offline.
+# The documentation as a site: `make docs` or `make serve-docs`. It loads no external resources, so it works offline.
 site_name: zdynamo
 site_description: A leaderless, highly available key-value store
 use_directory_urls: false # pages can be opened as files
@@ -24,22 +24,6 @@ theme:
 
 plugins:
   - search
-  - mkdocstrings:
-      handlers:
-        python:
-          options:
-            extensions: [tools/generate/python_reference.py]
-            docstring_section_style: list
-            filters: ["!^_", "!^[A-Z_]+$"]
-            heading_level: 3
-            members_order: source
-            merge_init_into_class: true
-            separate_signature: true
-            show_labels: false
-            show_root_full_path: false
-            show_root_heading: true
-            show_signature_annotations: true
-            show_source: false
 
 hooks:
   - tools/generate/site.py
@@ -109,7 +93,10 @@ nav:
       - operations/monitoring.md
       - operations/troubleshooting.md
   - Reference:
+      - reference/operations.md
       - reference/python.md
+      - reference/cli.md
+      - reference/cli-output.md
       - reference/configuration.md
       - reference/metrics.md
       - reference/logs.md

@@ -281,4 +281,4 @@ def test_no_tools_directory_has_too_many_modules():
 def test_tools_do_not_import_the_cli_except_to_list_its_interface():
     importers = [path for path in TOOLS if any(name.split(".")[:2] == ["zdynamo", "cli"] for name in imports_of(path))]
 
-    assert importers == [ROOT / "tools" / "generate" / "interface.py"]
+    assert sorted(importers) == [ROOT / "tools" / "generate" / name for name in ("cli_reference.py", "interface.py")]

@@ -1,4 +1,4 @@
-"""Run docs/quickstart.md against a real `zdynamo local`, changing only the ports."""
+"""Run docs/quickstart.md and docs/guide/cli.md against a real `zdynamo local`, changing only the ports."""
 
 import os
 import re
@@ -18,6 +18,7 @@ from support.local import Local, local
 from zdynamo.devtools.local_cluster import free_ports
 
 PAGE = Path(__file__).parent.parent.parent / "docs" / "quickstart.md"
+COMMAND_LINE = PAGE.parent / "guide" / "cli.md"
 BLOCK = re.compile(r"^```(bash|python|)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 PORT = re.compile(r"\b74([012])(\d)\b")
 PROGRAMS = ("bash", "curl", "pgrep", "sed")
@@ -83,3 +84,13 @@ def test_every_command_prints_the_documented_output(terminal_1: Local, first_por
             elif block == start:
                 flags = ("--name", "a", "--port", str(first_port), "--data", str(tmp_path / "zdynamo-data" / "a"))
                 terminal_3.enter_context(terminal_1.started(*flags))
+
+
+def test_the_command_line_guide_prints_the_documented_output(
+    terminal_1: Local, first_port: int, tmp_path: Path
+) -> None:
+    blocks = re.findall(r"^```bash\n(.*?)^```$", COMMAND_LINE.read_text(), re.DOTALL | re.MULTILINE)
+
+    assert len(blocks) > 10
+    for block in blocks:
+        assert shell_output_matches(block, tmp_path, first_port), block

@@ -1,64 +1,213 @@
-"""A Griffe extension that prepares zdynamo's docstrings for mkdocstrings."""
+#!/usr/bin/env python3
+"""Generate `docs/reference/python.md` from the signatures and docstrings of the public API."""
 
+import ast
 import inspect
 import re
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
-import griffe
+import zdynamo
+from zdynamo import errors, merge, testkit
+from zdynamo.client.aio import AsyncKeys
+from zdynamo.client.blocking import Keys
+from zdynamo.testkit.cluster import InProcessCluster
 
-from zdynamo import Client
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "python.md"
+WIDTH = 100  # A longer signature has one parameter per line.
+INDEX_MIN = 8  # A class with this many methods starts with a table of them.
+SECTION = re.compile(r"^(Args|Attributes|Example|Raises|Returns|Yields):\n((?:\n*    .*)+)", re.MULTILINE)
+ITEM = re.compile(r"^(\S[^:\n]*): ", re.MULTILINE)
 
-EXAMPLE = re.compile(r"^Example:\n((?:    .*\n?)+)", re.MULTILINE)
-DOCSTRING = re.compile(r' *""".*?"""\n*', re.DOTALL)
-MODULE_PREFIX = re.compile(r"\b(?:\w+\.)+(?=[A-Z])")
+HEAD = """\
+# Python API
+
+This page is generated from the docstrings, which `help(zdynamo.Client)` also shows. For an introduction, see the
+[Python guide](../guide/python.md).
+
+[Clients](#clients) | [Results](#results) | [Locks](#locks) | [Watches](#watches) | [Exceptions](#exceptions) |
+[Merge functions](#merge-functions) | [Test fixtures](#test-fixtures) | [Simulator](#simulator)
+
+| Type in a signature | Meaning |
+|---|---|
+| `Duration` | A number of milliseconds, or a `timedelta` |
+| `Resolver` | A function that merges a list of siblings into one value |
+| `Known` | The `known` attribute of an earlier watch |
+| `AnyEvent` | A `KeyEvent` or a `StatusEvent` |"""
+RESULTS = "`explain`, `topology`, `members` and `node_status` return messages of the [client protocol](protocol.md)."
+# The introduction and the contents of each section. A member that several classes share appears in the first one.
+SECTIONS: dict[str, tuple[str, list[Any]]] = {
+    "Clients": (
+        "Import these from `zdynamo`. `AsyncClient` has all methods of `Client`, and lists only those that differ.",
+        [zdynamo.Client, zdynamo.AsyncClient],
+    ),
+    "Results": (RESULTS, [zdynamo.Value, Keys, AsyncKeys, zdynamo.BucketInfo, zdynamo.DropStatus]),
+    "Locks": (
+        "`AsyncLock` has the attributes of `Lock`. The [guide](../guide/linearizable.md#locks) has examples.",
+        [zdynamo.Lock, zdynamo.AsyncLock, zdynamo.LockHolder],
+    ),
+    "Watches": (
+        "`AsyncWatch` has the attributes of `Watch`, and its `close`. The [guide](../guide/watch.md) has examples.",
+        [zdynamo.Watch, zdynamo.AsyncWatch, zdynamo.WatchEvent, zdynamo.KeyEvent, zdynamo.StatusEvent],
+    ),
+    "Exceptions": ("Import these from `zdynamo.errors`.", [errors]),
+    "Merge functions": (
+        "Import the decorator from `zdynamo`. A bucket selects one of the other functions with a setting such as\n"
+        '`conflict = "merge:zdynamo.merge:union"`.',
+        [zdynamo.merge_function, *(getattr(merge, name) for name in merge.__all__)],
+    ),
+    "Test fixtures": (
+        "The [fixture](../guide/testing.md) `zdynamo_cluster` is an `InProcessCluster`, and `zdynamo_simulation` is a\n"
+        "[`SimulatedCluster`](#simulatedcluster).",
+        [InProcessCluster],
+    ),
+    "Simulator": (
+        "Import these from `zdynamo.testkit`. They do not need pytest.",
+        [testkit.simulate, testkit.SimulatedCluster, testkit.Shape, testkit.StoredCopy, testkit.Ring, testkit.Message],
+    ),
+}
 
 
-class Reference(griffe.Extension):  # type: ignore[misc, unused-ignore]  # Only the docs extra installs Griffe.
-    """Adds what Griffe's static analysis misses: struct definitions, generated methods and field comments."""
-
-    def on_class_members(self, *, cls: griffe.Class, **_: Any) -> None:
-        """Show the definition of protocol structs, and the methods that `Client` builds at import time."""
-        if cls.path.startswith("zdynamo.protocol.") and cls.docstring:
-            definition = DOCSTRING.sub("", cls.source)
-            cls.docstring.value += f"\n\n```python\n{definition}\n```"
-            cls.members.clear()
-        if cls.path == f"{Client.__module__}.Client":
-            for name, function in vars(Client).items():
-                if hasattr(function, "__wrapped__"):
-                    cls.set_member(name, describe_method(name, function, cls.members[name].lineno))
-
-    def on_attribute_instance(self, *, attr: griffe.Attribute, **_: Any) -> None:
-        """Use a field's trailing comment as its docstring."""
-        if not attr.docstring and (comment := attr.source.partition("  # ")[2]):
-            attr.docstring = griffe.Docstring(comment, parent=attr)
-
-    def on_object(self, *, obj: griffe.Object, **_: Any) -> None:
-        """Render `Example:` sections as Python code."""
-        if obj.docstring:
-            obj.docstring.value = EXAMPLE.sub(r"Example:\n    ```python\n\1\n    ```\n", obj.docstring.value)
+def markdown() -> str:
+    """Render the reference page."""
+    blocks, rendered = [HEAD], set[object]()
+    for title, (introduction, contents) in SECTIONS.items():
+        blocks += [f"## {title}", introduction]
+        for each in contents:
+            if each is errors:
+                blocks.append(exception_table())
+            elif inspect.isclass(each):
+                blocks += class_blocks(each, rendered)
+            else:
+                blocks += [f"### {each.__name__}", signature(each.__name__, each), docstring(each)]
+    return "\n\n".join(filter(None, blocks)) + "\n"
 
 
-def describe_method(name: str, function: Any, line: int | None) -> griffe.Function:
-    """Build the description of a method from its runtime signature and docstring."""
-    signature = inspect.signature(function)
-    parameters = [
-        griffe.Parameter(
-            parameter.name,
-            annotation=type_name(parameter.annotation),
-            kind=griffe.ParameterKind[parameter.kind.name.lower()],
-            default=None if parameter.default is parameter.empty else repr(parameter.default),
-        )
-        for parameter in signature.parameters.values()
+def exception_table() -> str:
+    rows = [
+        f"| `{name}` | `{kind.__bases__[0].__name__}` | {one_line(docstring(kind))} |"
+        for name, kind in vars(errors).items()
+        if inspect.isclass(kind) and issubclass(kind, errors.ZdynamoError)
     ]
-    return griffe.Function(
-        name,
-        parameters=griffe.Parameters(*parameters),
-        returns=type_name(signature.return_annotation),
-        docstring=griffe.Docstring(function.__doc__, parser="google"),
-        lineno=line,
-    )
+    return "\n".join(["| Exception | Base class | Meaning |", "|---|---|---|", *rows])
 
 
-def type_name(annotation: Any) -> str:
-    """Format a type annotation without module names."""
-    return MODULE_PREFIX.sub("", inspect.formatannotation(annotation))
+def class_blocks(kind: Any, rendered: set[object]) -> Iterator[str]:
+    """Yield the documentation of a class and of its members that are not in `rendered`, and add those members."""
+    members = {name: each for name, each in members_of(kind).items() if inspect.unwrap(each) not in rendered}
+    rendered.update(map(inspect.unwrap, members.values()))
+    yield from (f"### {kind.__name__}", docstring(kind), fields(kind))
+    if constructor := members.pop("__init__", None):
+        yield from (signature(kind.__name__, constructor), docstring(constructor))
+
+    properties = [attribute(name, each.fget) for name, each in members.items() if isinstance(each, property)]
+    if properties:
+        yield "\n".join(["| Property | Type | Description |", "|---|---|---|", *properties])
+
+    methods = {name: each for name, each in members.items() if inspect.isfunction(each)}
+    if futures := [f"`{name}`" for name in methods if name.startswith("submit_")]:
+        yield f"These methods take the arguments of their namesakes, and return a future: {', '.join(futures)}."
+    methods = {name: each for name, each in methods.items() if not name.startswith("submit_")}
+    if len(methods) >= INDEX_MIN:
+        rows = [f"| [`{name}`](#{kind.__name__.lower()}{name}) | {summary(each)} |" for name, each in methods.items()]
+        yield "\n".join(["| Method | Summary |", "|---|---|", *rows])
+    for name, method in methods.items():
+        yield from (f"#### {kind.__name__}.{name}", signature(name, method), docstring(method))
+
+
+def members_of(kind: Any) -> dict[str, Any]:
+    """Return the public methods and properties of a class, and its constructor if that has a docstring."""
+    members: dict[str, Any] = {}
+    for base in (base for base in kind.__mro__ if base.__module__.startswith("zdynamo.")):
+        for name, member in vars(base).items():
+            is_public = member.__doc__ if name == "__init__" else not name.startswith("_")
+            if is_public and (inspect.isfunction(member) or isinstance(member, property)):
+                members.setdefault(name, member)
+    return members
+
+
+def fields(kind: Any) -> str:
+    """Return the source of a class's public fields with their comments, or an empty string."""
+    source = inspect.getsource(kind)
+    statements = [each for each in definition(source).body if isinstance(each, ast.AnnAssign)]
+    public = [each for each in statements if not ast.unparse(each.target).startswith("_")]
+    if not public:
+        return ""
+    return code("\n".join(source.splitlines()[public[0].lineno - 1 : public[-1].end_lineno]))
+
+
+def attribute(name: str, getter: Any) -> str:
+    kind = annotation(definition(inspect.getsource(getter)).returns)
+    cells = [f"`{name}`", f"`{kind}`", one_line(docstring(getter).replace("**", "").replace("\n- ", " "))]
+    return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"
+
+
+def signature(name: str, function: Any) -> str:
+    """Format a signature with the type names of the source, because evaluated annotations lose their aliases."""
+    node = definition(inspect.getsource(function))
+    types = {each.arg: annotation(each.annotation) for each in ast.walk(node.args) if isinstance(each, ast.arg)}
+    parameters = [
+        each.replace(annotation=Verbatim(types[each.name]))
+        for each in inspect.signature(function).parameters.values()
+        if each.name != "self"
+    ]
+    result = node.returns
+    if hasattr(function, "__wrapped__"):  # An operation returns `Call[T]`, or `Steps` with an untyped result.
+        result = result.slice if isinstance(result, ast.Subscript) else None
+    arrow = f" -> {annotation(result)}" if result and node.name != "__init__" else ""
+    start = f"async {name}" if isinstance(node, ast.AsyncFunctionDef) else name
+    listed = str(inspect.Signature(parameters))
+    if len(start + listed + arrow) > WIDTH:
+        lines = re.split(r", (?=[*/]|\w+: )", listed[1:-1])
+        listed = "(\n" + "".join(f"    {line},\n" for line in lines) + ")"
+    return code(start + listed + arrow)
+
+
+class Verbatim(str):
+    """An annotation that `inspect` prints without quotes."""
+
+    def __repr__(self) -> str:
+        return str(self)
+
+
+def definition(source: str) -> Any:
+    return ast.parse(textwrap.dedent(source)).body[0]
+
+
+def annotation(node: ast.expr | None) -> str:
+    if node is None:
+        return "Any"
+    return str(node.value) if isinstance(node, ast.Constant) else ast.unparse(node)
+
+
+def docstring(documented: Any) -> str:
+    """Convert a docstring with Google-style sections to Markdown."""
+    return SECTION.sub(lambda match: section(match[1], match[2]), inspect.cleandoc(documented.__doc__ or ""))
+
+
+def section(title: str, body: str) -> str:
+    if title == "Example":
+        return f"**Example:**\n\n{code(body)}"
+    if title in ("Returns", "Yields"):
+        return f"**{title}:** {one_line(body)}"
+    _, *parts = ITEM.split(textwrap.dedent(body))
+    items = [f"- `{name}`: {one_line(text)}" for name, text in zip(parts[::2], parts[1::2], strict=True)]
+    return "\n".join([f"**{'Arguments' if title == 'Args' else title}:**\n", *items])
+
+
+def summary(function: Any) -> str:
+    return docstring(function).partition("\n")[0]
+
+
+def one_line(text: str) -> str:
+    return " ".join(text.split())
+
+
+def code(source: str) -> str:
+    return f"```python\n{textwrap.dedent(source)}\n```"
+
+
+if __name__ == "__main__":
+    PAGE.write_text(markdown(), encoding="utf-8")

@@ -20,7 +20,7 @@ from support.terminals import LEAVE_SCREEN, terminal
 from zdynamo.devtools.local_cluster import ClusterFailed, check_ports, free_ports
 from zdynamo.security.keys import write_key
 
-COMMAND_LINE = Path(__file__).parents[3] / "docs" / "guide" / "cli.md"
+COMMAND_LINE = Path(__file__).parents[3] / "docs" / "reference" / "cli-output.md"
 
 
 @pytest.fixture(scope="module")

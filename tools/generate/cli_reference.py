@@ -1,0 +1,92 @@
+#!/usr/bin/env python3
+"""Generate `docs/reference/cli.md` from the help texts of the commands."""
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import typer
+
+from zdynamo.cli.main import SECTIONS, app
+
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "cli.md"
+COMMON_MIN = 10  # An option that is identical in this many commands is described once.
+EXAMPLE = "Example: "
+ALTERNATIVE = re.compile(r"; ([a-z ]+): ")  # As in "zdynamo status; for one node: zdynamo status b".
+MARKUP = re.compile(r"(`[^`]*`)|(?<![\w-])(--[a-z][a-z-]*)|([*<])")
+
+HEAD = """\
+# Commands
+
+This page is generated from `zdynamo COMMAND --help`. The [guide](../guide/cli.md) has an example for each everyday
+task, and [Command output](cli-output.md) lists the exit codes and JSON fields.
+`zdynamo --version` prints the release."""
+
+Option = tuple[str, str]  # The spelling of an option or argument, and its help text.
+
+
+def markdown() -> str:
+    """Render the reference page."""
+    root: Any = typer.main.get_command(app)
+    sections = {
+        title: dict(pair for name in names for pair in with_subcommands(name, root.get_command(None, name)))
+        for title, names in SECTIONS.items()
+    }
+    commands = {name: command for section in sections.values() for name, command in section.items()}
+    uses = Counter(option for command in commands.values() for option in options(command))
+    common = [option for option, count in uses.items() if count >= COMMON_MIN]
+
+    blocks = [HEAD, index(), "## Common options", "Each command below names those that it accepts.", table(common)]
+    for title, section in sections.items():
+        blocks.append(f"## {title}")
+        for name, command in section.items():
+            blocks += command_blocks(name, command, common)
+    return "\n\n".join(blocks) + "\n"
+
+
+def index() -> str:
+    links = {title: ", ".join(f"[`{name}`](#{name})" for name in names) for title, names in SECTIONS.items()}
+    return "\n".join(["| Purpose | Commands |", "|---|---|", *(f"| {title} | {links[title]} |" for title in links)])
+
+
+def with_subcommands(name: str, command: Any) -> Iterator[tuple[str, Any]]:
+    yield name, command
+    for subname, subcommand in getattr(command, "commands", {}).items():
+        yield f"{name} {subname}", subcommand
+
+
+def options(command: Any) -> list[Option]:
+    context = typer.Context(command)
+    return [record for parameter in command.params if (record := parameter.get_help_record(context))]
+
+
+def command_blocks(name: str, command: Any, common: list[Option]) -> Iterator[str]:
+    """Yield the heading, usage, description, options and examples of a command."""
+    usage = " ".join(command.collect_usage_pieces(typer.Context(command)))
+    paragraphs = [" ".join(paragraph.split()) for paragraph in command.help.split("\n\n")]
+    yield f"### {name}"
+    yield f"```\nzdynamo {name} {re.sub('[{}]', '', usage)}\n```"
+    yield from (prose(paragraph) for paragraph in paragraphs if not paragraph.startswith(EXAMPLE))
+    if own := [option for option in options(command) if option not in common]:
+        yield table(own)
+    if shared := [f"`{option[0]}`" for option in options(command) if option in common]:
+        yield f"[Common options](#common-options): {', '.join(shared)}."
+    if examples := [paragraph.removeprefix(EXAMPLE) for paragraph in paragraphs if paragraph.startswith(EXAMPLE)]:
+        yield "```sh\n" + ALTERNATIVE.sub(r"\n# \1:\n", "\n".join(examples)) + "\n```"
+
+
+def table(listed: list[Option]) -> str:
+    rows = [(f"`{spelling}`", prose(" ".join(text.split()))) for spelling, text in listed]
+    lines = ["| " + " | ".join(cell.replace("|", "\\|") for cell in row) + " |" for row in rows]
+    return "\n".join(["| Argument or option | Description |", "|---|---|", *lines])
+
+
+def prose(text: str) -> str:
+    """Convert help text to Markdown: format options as code, and escape markup outside code."""
+    return MARKUP.sub(lambda match: match[1] or (f"`{match[2]}`" if match[2] else f"&#{ord(match[3])};"), text)
+
+
+if __name__ == "__main__":
+    PAGE.write_text(markdown(), encoding="utf-8")
