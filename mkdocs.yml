@@ -50,6 +50,7 @@ nav:
   - Home: index.md
   - quickstart.md
   - consistency.md
+  - durability.md
   - Learn:
       - Overview: learn/index.md
       - learn/playground.md
@@ -87,10 +88,12 @@ nav:
       - operations/data-size.md
       - operations/scale-and-replace.md
       - operations/sites.md
+      - operations/multi-core.md
       - operations/upgrade.md
       - operations/backup.md
       - operations/security.md
       - operations/monitoring.md
+      - operations/clocks.md
       - operations/troubleshooting.md
   - Reference:
       - reference/operations.md

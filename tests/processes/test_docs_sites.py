@@ -1,4 +1,4 @@
-"""Run the examples of docs/operations/sites.md."""
+"""Run the examples of docs/operations/sites.md and multi-core.md."""
 
 import re
 import shlex
@@ -10,12 +10,13 @@ from support.local import local
 from zdynamo.config.loading import load
 from zdynamo.devtools.local_cluster import free_ports
 
-PAGE = (Path(__file__).parents[2] / "docs" / "operations" / "sites.md").read_text()
+OPERATIONS = Path(__file__).parents[2] / "docs" / "operations"
+PAGE = (OPERATIONS / "sites.md").read_text()
 TRY_IT = PAGE.partition("## Try it on one machine")[2].partition("\n## ")[0]
 
 
 def test_the_configuration_examples_are_valid(tmp_path):
-    examples = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+    examples = re.findall(r"```toml\n(.*?)```", PAGE + (OPERATIONS / "multi-core.md").read_text(), re.DOTALL)
     for example in examples:
         (tmp_path / "node.toml").write_text(example)
 
