@@ -192,7 +192,8 @@ def section(title: str, body: str) -> str:
         return f"**Example:**\n\n{code(body)}"
     if title in ("Returns", "Yields"):
         return f"**{title}:** {one_line(body)}"
-    _, *parts = ITEM.split(textwrap.dedent(body))
+    preface, *parts = ITEM.split(textwrap.dedent(body))
+    assert not preface.strip(), f"each item under {title} needs the form `name: text`: {preface}"
     items = [f"- `{name}`: {one_line(text)}" for name, text in zip(parts[::2], parts[1::2], strict=True)]
     return "\n".join([f"**{'Arguments' if title == 'Args' else title}:**\n", *items])
 
