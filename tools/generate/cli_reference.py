@@ -15,7 +15,8 @@ PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "cli.md"
 COMMON_MIN = 10  # An option that is identical in this many commands is described once.
 EXAMPLE = "Example: "
 ALTERNATIVE = re.compile(r"; ([a-z ]+): ")  # As in "zdynamo status; for one node: zdynamo status b".
-MARKUP = re.compile(r"(`[^`]*`)|(?<![\w-])(--[a-z][a-z-]*)|([*<])")
+MARKUP = re.compile(r"(`[^`]*`)|(?<![\w-])(--[a-z][a-z-]*)|\*")
+RANGE = re.compile(r"(-?\d+)<=x<=(\d+)")
 
 HEAD = """\
 # Commands
@@ -84,8 +85,9 @@ def table(listed: list[Option]) -> str:
 
 
 def prose(text: str) -> str:
-    """Convert help text to Markdown: format options as code, and escape markup outside code."""
-    return MARKUP.sub(lambda match: match[1] or (f"`{match[2]}`" if match[2] else f"&#{ord(match[3])};"), text)
+    """Convert help text to Markdown: spell out ranges, format options as code, and escape asterisks."""
+    text = RANGE.sub(r"from \1 to \2", text).replace("x>=", "at least ")
+    return MARKUP.sub(lambda match: match[1] or (f"`{match[2]}`" if match[2] else "\\*"), text)
 
 
 if __name__ == "__main__":
