@@ -91,6 +91,7 @@ def test_repository_links_are_rewritten_for_the_site(site: dict[str, Any]) -> No
         ('<script src="https://cdn/x.js"></script>', ["https://cdn/x.js"]),
         ('<link href="//fonts/x.css" rel="stylesheet">', ["//fonts/x.css"]),
         ('<img alt="" src="http://elsewhere/x.png">', ["http://elsewhere/x.png"]),
+        ('<link rel="canonical" href="http://127.0.0.1:8000/index.html">', []),
         ('<a href="https://elsewhere">a link loads nothing</a><script src="assets/x.js"></script>', []),
     ],
 )

@@ -21,7 +21,9 @@ def test_the_command_reference_is_current():
 
 
 def test_the_python_reference_has_every_public_name():
-    public = {*zdynamo.__all__, *merge.__all__, *testkit.__all__, *dir(zdynamo.Client), *dir(errors)} - {"Any"}
+    exported = [getattr(package, name) for package in (zdynamo, testkit) for name in package.__all__]
+    members = {name for each in exported if isinstance(each, type) for name in vars(each)}
+    public = {*zdynamo.__all__, *merge.__all__, *testkit.__all__, *dir(errors), *members}
     words = set(re.findall(r"\w+", python_reference.PAGE.read_text()))
 
     assert {name for name in public if not name.startswith("_")} - words == set()

@@ -6,6 +6,7 @@ import inspect
 import re
 import textwrap
 from collections.abc import Iterator
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -102,7 +103,7 @@ def class_blocks(kind: Any, rendered: set[object]) -> Iterator[str]:
     if constructor := members.pop("__init__", None):
         yield from (signature(kind.__name__, constructor), docstring(constructor))
 
-    properties = [attribute(name, each.fget) for name, each in members.items() if isinstance(each, property)]
+    properties = [attribute(name, each) for name, each in members.items() if not inspect.isfunction(each)]
     if properties:
         yield "\n".join(["| Property | Type | Description |", "|---|---|---|", *properties])
 
@@ -123,7 +124,7 @@ def members_of(kind: Any) -> dict[str, Any]:
     for base in (base for base in kind.__mro__ if base.__module__.startswith("zdynamo.")):
         for name, member in vars(base).items():
             is_public = member.__doc__ if name == "__init__" else not name.startswith("_")
-            if is_public and (inspect.isfunction(member) or isinstance(member, property)):
+            if is_public and (inspect.isfunction(member) or isinstance(member, property | cached_property)):
                 members.setdefault(name, member)
     return members
 
@@ -138,7 +139,8 @@ def fields(kind: Any) -> str:
     return code("\n".join(source.splitlines()[public[0].lineno - 1 : public[-1].end_lineno]))
 
 
-def attribute(name: str, getter: Any) -> str:
+def attribute(name: str, member: Any) -> str:
+    getter: Any = member.fget if isinstance(member, property) else member.func
     kind = annotation(definition(inspect.getsource(getter)).returns)
     cells = [f"`{name}`", f"`{kind}`", one_line(docstring(getter).replace("**", "").replace("\n- ", " "))]
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"

@@ -12,7 +12,8 @@ ROOT = Path(__file__).parents[2]
 ROOT_PAGES = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md")
 FOLDERS = ("configs",)
 LOADED = re.compile(r"""<(?:script|img|iframe|source)\b[^>]*\bsrc=["']?((?:https?:)?//[^"'\s>]+)""")
-LINKED = re.compile(r"""<link\b[^>]*\bhref=["']?((?:https?:)?//[^"'\s>]+)""")
+# A canonical link loads nothing. `mkdocs serve` adds one to every page.
+LINKED = re.compile(r"""<link\b(?! rel="canonical")[^>]*\bhref=["']?((?:https?:)?//[^"'\s>]+)""")
 TUTORIAL = ROOT / "docs" / "learn"
 SCRIPT_PARAGRAPH = re.compile(r"\]\(((?:solutions/)?[\w-]+\.py)\).*?\n\n", re.DOTALL)  # From the link to the end.
 MODULE_LINK = re.compile(r"\]\(\.\./\.\./(zdynamo/[\w/]+\.py)\)")
