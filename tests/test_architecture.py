@@ -42,7 +42,7 @@ ALLOWED = name_sets({
     "backup": "admin client compat console core errors keyspace parsing protocol server storage system",
     "devtools": "admin client compat console errors gateway keyspace merge protocol redis server system",
     "gateway": "admin client config errors protocol security server system",
-    "redis": "admin client config errors gateway protocol security system",
+    "redis": "admin client config errors gateway keyspace protocol security system",
     "http": "admin client compat errors gateway keyspace parsing protocol security system tracing",
     "compat": "admin client config core errors keyspace protocol system",
     "testkit": "client compat config core errors gateway keyspace protocol redis server simulation storage",
