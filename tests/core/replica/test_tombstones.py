@@ -170,6 +170,19 @@ def test_a_new_record_replaces_the_entry_of_the_old_one(index):
     assert index(store).queued == (2 if tombstones.is_by_time else 0)
 
 
+def test_renewing_an_entry_that_is_already_gone_keeps_the_count():
+    index = Tombstones(MemoryStore(), Buckets((), NodeLimits()), timer=Timers().add())
+    index.is_by_time, expiring = True, record(sibling(1, expires_ms=EXPIRES_MS))
+    for name in (b"kept", b"quarantined"):
+        index.replace(storage_key(b"default", name, 1), EMPTY, expiring)
+    _, entry = index.entries(0)
+    index.replace(entry.key, expiring, EMPTY)
+
+    index.renew(entry, EMPTY)
+
+    assert index.queued == 1
+
+
 def test_a_tombstone_with_a_negative_timestamp_is_indexed(index):
     store = MemoryStore()
 

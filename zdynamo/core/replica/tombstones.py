@@ -113,7 +113,8 @@ class Tombstones:
         """Replace a stored entry with the one that its record needs now, if any."""
         new = self._entry_of(entry.key, record)
         if new != entry:
-            self._forget(entry)
+            if self._store.get(entry.position) is not None:  # Loading the record may have quarantined it.
+                self._forget(entry)
             if new and not self._has(new):
                 self._add(new)
 
