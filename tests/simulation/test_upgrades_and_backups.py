@@ -1,4 +1,4 @@
-"""Every kind of run finalizes an upgrade under faults, restores a backup, and checks the restored data."""
+"""Runs finalize an upgrade under faults, restore a backup, and check the restored data."""
 
 from collections import Counter
 
@@ -12,6 +12,8 @@ from zdynamo.simulation.runs import RUNS, RunPlan, run
 def test_runs_upgrade_from_every_level_and_restore_a_backup(kind):
     wanted = {"upgrades from level 2", "upgrades during a fault", "backups during a fault", "restored writes verified"}
     wanted |= {"upgrades from level 1"} if kind == "eventual" else set()
+    if kind == "drops":  # These runs start at level 3, and check that a restored cluster has no dropped value.
+        wanted = {"backups during a fault", "drops"}
     reached = Counter()
 
     for seed in range(1, 20):  # A few are enough.
