@@ -124,7 +124,7 @@ class Watcher:
         if self._topology and now_ms >= self._next_resync_ms():
             self._resync(self._topology, now_ms)
         if self._feeds.clock_offset_ms is not None:
-            for key in self._expiries.pop_due(now_ms + self._feeds.clock_offset_ms):
+            for key in self._expiries.pop_due(now_ms, self._feeds.clock_offset_ms):
                 self._reads.add(key)
         actions += [*self._list(now_ms), *self._read(now_ms)]
         self.due_ms = self._next_due_ms(now_ms)
@@ -355,6 +355,7 @@ class Expiries:
     def __init__(self) -> None:
         self._by_key: dict[bytes, int] = {}
         self._heap: list[tuple[int, bytes]] = []
+        self._offset_ms: int | None = None  # As of the last call to `pop_due`.
 
     def update(self, key: bytes, at_ms: int) -> None:
         """Replace a key's time. If `at_ms` is zero, forget the key."""
@@ -373,7 +374,15 @@ class Expiries:
             heappop(heap)
         return heap[0][0] if heap else None
 
-    def pop_due(self, wall_ms: int) -> list[bytes]:
+    def pop_due(self, now_ms: int, offset_ms: int) -> list[bytes]:
+        """Remove and return the keys to read now. `offset_ms` is the cluster's Unix time minus the monotonic time.
+
+        If the cluster's time has stepped back, that includes the overdue keys, whose times follow the earlier offset.
+        """
+        earlier_ms, self._offset_ms = self._offset_ms, offset_ms
+        wall_ms = now_ms + offset_ms
+        if earlier_ms is not None and earlier_ms > offset_ms + EXPIRED_READ_MS:
+            wall_ms = now_ms + earlier_ms + EXPIRED_READ_MS
         due = []
         while (at_ms := self.earliest_ms()) is not None and at_ms <= wall_ms:
             due.append(heappop(self._heap)[1])
