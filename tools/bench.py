@@ -48,8 +48,8 @@ MODULES = [
     "calls", "bookkeeping", "memory", "volume.volume", "reclaim", "balance", "scale", "failures.availability",
     "wide_area.sites", "consensus.linearizable", "consensus.locks", "watches.watch", "rebalance.grow",
     "rebalance.refill", "rebalance.drain", "rebalance.throttle", "rebalance.backup", "redis_gateway.failover",
-    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "redis_gateway.redis_import",
-    "redis_gateway.sentinel_clients",
+    "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
+    "redis_gateway.redis_import",
 ]  # fmt: skip
 
 if __name__ == "__main__":
