@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -388,7 +389,8 @@ def test_status_reports_mismatched_bucket_tables(tmp_path: Path) -> None:
         port = free_ports(1)
         flags = ["--memory", f"--port={port}", f"--seed={pair.addresses[0]}", "--name=other", f"--config={config}"]
         with pair.started(*flags):
-            wait_until(lambda: b"\na: bucket tables differ: other (compare [buckets]" in pair.run("status").stdout)
+            notice = rb"\nbucket tables differ: other \(compare \[buckets].* \(reported by a, b\)"
+            wait_until(lambda: re.search(notice, pair.run("status").stdout))
 
 
 def test_any_of_several_addresses_is_enough(cluster: Local, monkeypatch: pytest.MonkeyPatch) -> None:
