@@ -77,6 +77,8 @@ nav:
       - guide/redis-failover.md
       - guide/cli.md
       - guide/buckets.md
+      - guide/expiry.md
+      - guide/conflicts.md
       - guide/types.md
       - guide/linearizable.md
       - guide/watch.md
@@ -90,11 +92,13 @@ nav:
       - operations/sites.md
       - operations/multi-core.md
       - operations/upgrade.md
+      - operations/upgrade-earlier.md
       - operations/backup.md
       - operations/security.md
       - operations/monitoring.md
       - operations/clocks.md
       - operations/troubleshooting.md
+      - operations/notices.md
   - Reference:
       - reference/operations.md
       - reference/python.md
@@ -108,8 +112,10 @@ nav:
       - reference/compatibility.md
       - reference/glossary.md
       - reference/benchmarks.md
+      - reference/costs.md
   - Design:
       - design/internals.md
+      - design/failure-handling.md
       - design/decisions.md
       - design/verification.md
   - Project:
