@@ -156,8 +156,8 @@ def signature(name: str, function: Any) -> str:
         if each.name != "self"
     ]
     result = node.returns
-    if hasattr(function, "__wrapped__"):  # An operation returns `Call[T]`, or `Steps` with an untyped result.
-        result = result.slice if isinstance(result, ast.Subscript) else None
+    if hasattr(function, "__wrapped__"):  # An operation returns `Call[T]` or `StepsTo[T]`, and its method `T`.
+        result = result.slice
     arrow = f" -> {annotation(result)}" if result and node.name != "__init__" else ""
     start = f"async {name}" if isinstance(node, ast.AsyncFunctionDef) else name
     listed = str(inspect.Signature(parameters))

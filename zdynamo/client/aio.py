@@ -4,7 +4,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Concatenate, Self
+from typing import Any, Concatenate, Self, cast
 
 from msgspec import UNSET, UnsetType
 
@@ -13,7 +13,7 @@ from zdynamo.client.api.buckets import drop, settings, usage
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import Duration
 from zdynamo.client.api.watching import KEYS_MAX, AnyEvent, scope_of
 from zdynamo.client.base import BaseClient
@@ -51,11 +51,11 @@ def submitting(operation: Operation[P, T]) -> Callable[Concatenate["AsyncClient"
     return method
 
 
-def stepping(operation: Callable[Concatenate[BaseClient, P], Steps]) -> Awaited[P, Any]:
+def stepping(operation: Callable[Concatenate[BaseClient, P], StepsTo[T]]) -> Awaited[P, T]:
     """Wrap a multi-step operation as a coroutine method."""
 
     @documented(operation)
-    async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> Any:
+    async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await self._run(operation(self, *args, **kwargs))
 
     return method
@@ -176,7 +176,7 @@ class AsyncClient(BaseClient):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _run(self, steps: Steps) -> Any:
+    async def _run(self, steps: StepsTo[T]) -> T:
         """Run a multi-step operation and return its result."""
         outcome = None
         try:
@@ -184,7 +184,7 @@ class AsyncClient(BaseClient):
                 step = steps.send(outcome)
                 outcome = await (asyncio.sleep(step.ms / 1000) if isinstance(step, Pause) else self._wait(step))
         except StopIteration as ended:
-            return ended.value
+            return cast("T", ended.value)
 
     def _run_in_background(self, steps: Steps) -> Callable[[], None]:
         """Run the steps in a new task, and return a function that cancels the task from any thread."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Concatenate
+from typing import Any, Concatenate, cast
 
 from msgspec import UNSET, UnsetType
 
@@ -15,7 +15,7 @@ from zdynamo.client.api.buckets import drop, settings, usage
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import Duration
 from zdynamo.client.api.watching import KEYS_MAX, scope_of
 from zdynamo.client.base import BaseClient
@@ -52,11 +52,11 @@ def submitting(operation: Operation[P, T]) -> Callable[Concatenate["Client", P],
     return method
 
 
-def stepping(operation: Callable[Concatenate[BaseClient, P], Steps]) -> Callable[Concatenate["Client", P], Any]:
+def stepping(operation: Callable[Concatenate[BaseClient, P], StepsTo[T]]) -> Callable[Concatenate["Client", P], T]:
     """Wrap a multi-step operation as a blocking method."""
 
     @documented(operation)
-    def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Any:
+    def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._run(operation(self, *args, **kwargs))
 
     return method
@@ -276,7 +276,7 @@ class Client(BaseClient):
         driver.submit(submission)
         return future
 
-    def _run(self, steps: Steps, sleep: Callable[[float], None] | None = None) -> Any:
+    def _run(self, steps: StepsTo[T], sleep: Callable[[float], None] | None = None) -> T:
         """Run a multi-step operation and return its result."""
         try:
             step = next(steps)
@@ -288,7 +288,7 @@ class Client(BaseClient):
                 else:
                     step = steps.send(outcome)
         except StopIteration as ended:
-            return ended.value
+            return cast("T", ended.value)
 
     def _run_in_background(self, steps: Steps) -> Callable[[], None]:
         """Run the steps on a new thread, and return a function that stops them at their next pause."""

@@ -12,7 +12,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
 from zdynamo.client.api.batches import K, batch_of
 from zdynamo.client.api.delete_prefix import Progress, delete_steps
 from zdynamo.client.api.expire import Expire
-from zdynamo.client.api.update import BucketResolver, Function, Steps, Update
+from zdynamo.client.api.update import BucketResolver, Function, StepsTo, Update
 from zdynamo.client.api.validation import (
     UNSENT,
     Duration,
@@ -224,7 +224,7 @@ def expire(
     r: int | None = None,
     w: int | None = None,
     deadline_ms: Duration | None = None,
-) -> Steps:
+) -> StepsTo[bool]:
     """Set, shorten or remove a key's TTL.
 
     In a linearizable bucket, the change is atomic and keeps the version. In other buckets, a TTL other than zero
@@ -278,7 +278,7 @@ def update(
     ttl_ms: Duration | None = None,
     keep_ttl: bool = False,
     deadline_ms: Duration | None = None,
-) -> Steps:
+) -> StepsTo[Any]:
     """Read a value, apply `function`, and write the result back.
 
     With a resolver or a bucket merge function, concurrent writes are merged and no acknowledged write is lost.
@@ -437,7 +437,7 @@ def delete_prefix(
     bucket: str | None = None,
     progress: Progress | None = None,
     deadline_ms: Duration | None = None,
-) -> Steps:
+) -> StepsTo[int]:
     """Delete every key that starts with a prefix.
 
     Args:
@@ -467,7 +467,7 @@ def clear(
     bucket: str | None = None,
     progress: Progress | None = None,
     deadline_ms: Duration | None = None,
-) -> Steps:
+) -> StepsTo[int]:
     """Delete every key in a bucket.
 
     Args:

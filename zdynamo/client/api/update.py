@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from zdynamo import errors
 from zdynamo.client.api.validation import Duration, make_delete, make_get, make_put
-from zdynamo.client.engine.calls import Call, Submission
+from zdynamo.client.engine.calls import Call, Submission, T
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import context_of, raw_outcome
 from zdynamo.client.values import Resolver, Value, encode_value, no_resolver, value_of
@@ -50,7 +50,8 @@ class Pause(Struct, frozen=True):
     ms: float
 
 
-Steps = Generator[Submission[Any] | Pause, Any, Any]  # Receives each call's result; returns the method's result.
+StepsTo = Generator[Submission[Any] | Pause, Any, T]  # Receives each call's result; returns the method's result.
+Steps = StepsTo[Any]
 
 
 class Update:

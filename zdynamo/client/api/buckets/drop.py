@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from zdynamo import errors
 from zdynamo.client.api.listing import Listing
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import UNSENT, Duration, check_bucket
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
@@ -37,7 +37,7 @@ def drop_bucket(
     *,
     progress: Progress | None = None,
     deadline_ms: Duration | None = None,
-) -> Steps:
+) -> StepsTo[None]:
     """Remove a bucket's keys and settings from all nodes, and wait until its name can be used again.
 
     The bucket refuses requests meanwhile. Once a drop has started, the cluster completes it without the client, as

@@ -7,7 +7,7 @@ from msgspec.structs import asdict, replace
 
 from zdynamo import errors
 from zdynamo.client.api.buckets.drop import has_keys
-from zdynamo.client.api.update import Steps
+from zdynamo.client.api.update import Steps, StepsTo
 from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_copies, check_key, check_ttl
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
@@ -58,7 +58,7 @@ def create_bucket(
     conflict: str | None = None,
     exist_ok: bool = False,
     deadline_ms: Duration | None = None,
-) -> Steps:
+) -> StepsTo[BucketInfo]:
     """Create a bucket on all nodes. Repeating the call with the same settings is harmless.
 
     Args:
@@ -106,7 +106,7 @@ def set_bucket(
     expiry_ms: Duration | None = None,
     conflict: str | None = None,
     deadline_ms: Duration | None = None,
-) -> Steps:
+) -> StepsTo[BucketInfo]:
     """Change the settings of a bucket on all nodes. An omitted setting keeps its value.
 
     Args:

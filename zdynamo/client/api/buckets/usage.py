@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from zdynamo import errors
 from zdynamo.client.api.buckets.settings import BucketInfo, buckets
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import UNSENT, Duration, check_copies
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
@@ -19,7 +19,9 @@ POLL_MS = 10  # The first delay between polls. It doubles with each round.
 POLL_MAX_MS = 200
 
 
-def all_buckets(self: BaseClient, *, r: int | None = None, deadline_ms: Duration | None = None) -> Steps:
+def all_buckets(
+    self: BaseClient, *, r: int | None = None, deadline_ms: Duration | None = None
+) -> StepsTo[list[BucketInfo]]:
     """List every bucket that has keys or settings and that the token may read, with its approximate usage.
 
     Each node searches its store and reads a sample of each bucket, so avoid calling this for every request.
