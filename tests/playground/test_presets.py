@@ -15,6 +15,8 @@ pytestmark = pytest.mark.slow
 CHAPTERS = Path(__file__).parents[2] / "docs" / "learn"
 NEW, OLD, MILK = ["'new'"], ["'old'"], ["'milk'"]
 CARTS = ["'tea, milk'", "'tea, eggs'"]
+ADA, BOTH = ["'Ada'"], ["'Bob'", "'Ada'"]
+FREE = ["get through a returns no value", "get through c returns no value"]
 # For each variant: phrases that its steps contain in this order, and the final copies of the key that was used last.
 ENDINGS = {
     "gossip": [(["b, c and d learn about a", "Nothing changes"], None), (["b learns about c and d"], None)],
@@ -50,8 +52,8 @@ ENDINGS = {
         (["c stores a tombstone", "returns no value"], {name: [] for name in "abc"}),
     ],
     "consensus": [
-        (["through a returns 'new'", "beside c gets", "through c returns 'old'"], dict.fromkeys("abc", NEW)),
-        (["b and c store 'new'", "through a returns 'new'", "through c returns 'new'"], dict.fromkeys("abc", NEW)),
+        ([*FREE, "put through a succeeds", "put through c succeeds"], dict.fromkeys("abc", BOTH)),
+        ([*FREE, "put through a succeeds", "the key has changed"], dict.fromkeys("abc", ADA)),
     ],
     "data-types": [
         (["returns the siblings '11' and '11'"], {name: ["'11'", "'11'"] for name in "ab"}),

@@ -54,6 +54,7 @@ OPINIONS = {
     "down": "{observers} mark{s} {names} as down.",
 }
 FAILURES = {
+    errors.ConditionFailed: "the key has changed since this client's get, so nothing is written",
     errors.OutcomeUnknown: "too few nodes confirmed it, but those that stored it keep it",
     errors.DeadlineExceeded: "{node} did not respond in time",
     errors.Unreachable: "{node} is not running",
@@ -100,7 +101,7 @@ def describe_request(request: Request) -> Sentence:
     action = request.action
     key, value = repr(action.key), repr(action.value)
     what = {
-        "put": f"puts {value} under {key}" + ", to replace what it has just read" * request.has_context,
+        "put": f"puts {value} under {key}" + ", based on what it has just read" * request.has_context,
         "get": f"gets {key}",
         "delete": f"deletes {key}",
         "add": f"adds {value} to {key}",

@@ -120,10 +120,8 @@ class Player:
                 return "submit_get", (), {}
             case "delete", _:
                 return "submit_delete", (), {}
-            case "put", "siblings" | "lww":
+            case "put", "siblings" | "lww" | "linearizable":
                 return "submit_put", (action.value,), self._context_of(action)
-            case "put", "linearizable":
-                return "submit_put", (action.value,), {}
             case "add", "counter":
                 if not re.fullmatch(r"[-+]?[0-9]{1,9}", action.value.strip()):
                     raise ValueError(f"the amount is {action.value!r}: enter a whole number of up to 9 digits")
