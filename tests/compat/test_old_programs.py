@@ -156,3 +156,36 @@ def test_bench_compares_a_running_cluster_with_the_ceiling(cluster):
     assert (document["nodes"], document["keys"], document["warm_up_errors"]) == (cluster.addresses[:1], 10, {})
     assert [(row["requests"], row["ratio"] > 0) for row in document["results"]] == [(100, True)] * 2
     assert cluster.run("keys", "--bucket", "bench").stdout == b""
+
+
+@pytest.fixture
+def on_disk(tmp_path):
+    """Return a function that starts a cluster in a subdirectory."""
+
+    def start(name, **settings):
+        settings |= {"ZDYNAMO_CLUSTER_PARTITIONS": "16", "ZDYNAMO_STORAGE_DISK_FREE_MIN": "0"}
+        return local("--data", str(tmp_path / name), "--port", str(free_ports(3)), **settings)
+
+    return start
+
+
+def test_a_backup_that_0_3_takes_at_the_newest_level_is_restored(on_disk, tmp_path):
+    with on_disk("original") as cluster, Client(*cluster.addresses) as db:
+        db.create_bucket("stock", consistency="linearizable")
+        db.put("milk", 7, bucket="stock")
+        db.put("cart", ["milk"], w=3)
+        run(build_release("0.3").command, "backup", tmp_path / "backups", "--node", cluster.addresses[0])
+
+    run("zdynamo", "restore", tmp_path / "backups", "--data", tmp_path / "restored")
+
+    with on_disk("restored") as cluster, Client(*cluster.addresses, deadline_ms=30_000) as db:
+        assert (db.get("milk", bucket="stock").value, db.get("cart").value) == (7, ["milk"])
+
+
+def test_the_backup_command_of_0_3_fails_if_its_backup_could_not_be_restored(on_disk, tmp_path):
+    with on_disk("original", ZDYNAMO_NODE_PRIORITY="1") as cluster:
+        command = [build_release("0.3").command, "backup", tmp_path / "backups", "--node", cluster.addresses[0]]
+        done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, check=False)
+
+    assert done.returncode and "cannot store node priorities: use zdynamo 0.4 or later" in done.stderr
+    assert not list(tmp_path.glob("backups/*/manifest.json"))

@@ -51,6 +51,7 @@ from zdynamo.protocol.client import (
     Topology,
 )
 from zdynamo.protocol.cluster import CheckpointFile, MemberRecord, NodeId
+from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.storage.verify import verify_checkpoint
 from zdynamo.system.durable import create_directory, rename_durably, sync_tree
 
@@ -239,7 +240,8 @@ class _BackupWriter:
 
     async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> CheckpointStepped:
         """Run one checkpoint step on a node, or raise RequestError."""
-        request, deadline_ms = Checkpoint(UNSENT, "", self._id, step), CHECKPOINT_MS if step == "make" else None
+        request = Checkpoint(UNSENT, "", self._id, step, level=NEWEST_LEVEL)
+        deadline_ms = CHECKPOINT_MS if step == "make" else None
         outcome = await self._client.ask(request, deadline_ms, at=node.addresses.client)
         return answer_of(outcome, CheckpointStepped)
 

@@ -113,6 +113,7 @@ class Checkpoint(Struct, array_like=True, tag=9, frozen=True):
     backup: str  # an ID that the client chooses; a node serves only the latest backup that it accepted
     step: Literal["hold", "make", "drop"]
     token: bytes = b""
+    level: int = 2  # the highest feature level whose layouts the client can store in a manifest
 
 
 class ReadCheckpoint(Struct, array_like=True, tag=10, frozen=True):

@@ -24,6 +24,7 @@ from zdynamo.core.membership.restored import (
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, ClientAnswer, DescribeCluster, Topology
 from zdynamo.protocol.cluster import Bucket, MemberRecord
 from zdynamo.protocol.internal import View
+from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.node import SimulatedNode
@@ -85,7 +86,7 @@ class SimulatedBackup:
         restore_cluster(self._simulation, self._cluster, self._stores, self.ended_ms)
 
     def _request(self, step: Literal["hold", "make", "drop"]) -> Checkpoint:
-        return Checkpoint(self._random.getrandbits(128).to_bytes(16, "big"), "", self._id, step)
+        return Checkpoint(self._random.getrandbits(128).to_bytes(16, "big"), "", self._id, step, level=NEWEST_LEVEL)
 
     def _describe(self, node: str, then: "partial[None]") -> None:
         request = DescribeCluster(self._random.getrandbits(128).to_bytes(16, "big"), "")

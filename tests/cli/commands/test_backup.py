@@ -136,6 +136,16 @@ def test_a_backup_of_a_later_release_names_that_release(backup):
     assert refused.stderr.endswith("reads formats up to 3: use zdynamo 7.1.0 or later\n")
 
 
+@pytest.mark.parametrize(
+    ("number", "partial", "is_valid"), [(0, False, True), (2, True, True), (2, False, False), (1, False, False)]
+)
+def test_a_level_3_backup_may_have_the_format_number_that_0_3_gives_it(client, number, partial, is_valid):
+    file = create_backup() / "manifest.json"
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"format": number, "partial": partial}))
+
+    assert ("does not match its format" not in run("restore", "backups", "--check").stderr) == is_valid
+
+
 def test_a_backup_is_synced_before_it_is_published_and_published_before_pruning(client, syncs):
     old = create_backup()
     syncs.clear()

@@ -4,8 +4,10 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
+import pytest
+from msgspec.structs import replace
 from support.fallbacks import RECORD, NodeOfFive, replayed_hints
-from support.nodes import LoneNode, put, request_id, responses, sent
+from support.nodes import LoneNode, put, request_id, responses, sent, view
 from support.tombstones import KEY, PARTITION, TOMBSTONE, digest, until_next_pass
 from support.tombstones import node_with as holding_dead
 
@@ -25,6 +27,7 @@ from zdynamo.protocol.client import (
     ReadCheckpoint,
     Refused,
 )
+from zdynamo.protocol.cluster import BucketDrop, LayoutMember
 from zdynamo.protocol.peer import ReplicaStored
 from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.storage import open_store
@@ -179,3 +182,22 @@ def test_a_repeated_request_for_a_checkpoint_returns_the_first_one() -> None:
 
     assert again == first == CheckpointStepped(request_id(1))
     assert store.checkpoint.get(node.key(b"later")) is None
+
+
+@pytest.mark.parametrize(
+    ("fields", "refusal"),
+    [
+        ({}, None),
+        ({"drops": (BucketDrop("orders", 1),)}, "a bucket is being dropped"),
+        ({"members": tuple(LayoutMember(node, "", 1, priority=1) for node in "abc")}, "cannot store node priorities"),
+    ],
+)
+def test_a_command_of_0_3_may_back_up_only_the_layouts_that_it_can_store(fields, refusal) -> None:
+    node = LoneNode(view(layout=replace(view().layout, **fields)))
+
+    old, current = (
+        responses(node.submit(Checkpoint(request_id(1), "", "first", "hold", level=level)))[0] for level in (2, 3)
+    )
+
+    assert refusal in old.reason if refusal else isinstance(old, CheckpointStepped)
+    assert isinstance(current, CheckpointStepped)

@@ -33,6 +33,8 @@ from zdynamo.protocol.client import (
     ReadCheckpoint,
     Refused,
 )
+from zdynamo.protocol.cluster import Layout
+from zdynamo.protocol.levels import DROP_LEVEL, PRIORITY_LEVEL, RELEASES
 
 HOLD_TIMEOUT_MS = 60_000  # Maximum time between the "hold" and "make" steps.
 BUSY_MS = 30_000  # Idle time after which another backup may replace the current one.
@@ -83,6 +85,8 @@ class Checkpoints(Service):
 
     def _step(self, request: Checkpoint, placement: Placement, now: Now) -> ClientAnswer:
         if request.step == "hold":
+            if refusal := _too_old(request.level, placement.view.layout):
+                return Refused(request.request, refusal)
             if request.backup != self._backup and now.monotonic_ms < self._busy_until_ms:
                 return Refused(request.request, BUSY)
             self._backup, self._stale_count = request.backup, self._partitions.stale_count
@@ -126,6 +130,15 @@ class Checkpoints(Service):
         self._created = None
         self._store.drop_checkpoint()
         self._timer.set(NEVER)
+
+
+def _too_old(level: int, layout: Layout) -> str:
+    """Return a refusal if a client of this level would omit part of the layout, so that no restore could use it."""
+    if level < PRIORITY_LEVEL and any(member.priority for member in layout.members):
+        return f"this backup command cannot store node priorities: use zdynamo {RELEASES[PRIORITY_LEVEL]} or later"
+    if level < DROP_LEVEL and layout.drops:
+        return f"a bucket is being dropped: repeat the backup later, or use zdynamo {RELEASES[DROP_LEVEL]} or later"
+    return ""
 
 
 def prepare_new_cluster(
