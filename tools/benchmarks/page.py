@@ -283,11 +283,15 @@ def _rate(row: Row) -> str:
     return f"{row.ops_s:,.0f} ({format_cell(row.p99_ms)})" + (f", {row.errors} errors" if row.errors else "")
 
 
+def _ratio(own: float, other: float) -> str:
+    return f"{float(f'{own / other:.2g}'):g}" if other else "-"
+
+
 def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:
     yield "## Linearizable buckets"
     yield LINEARIZABLE.format(in_flight=comparison.in_flight, failures=comparison.failures)
     rows = (
-        [row.measurement, format_cell(row.zdynamo), format_cell(row.etcd), f"{row.ratio:.2f}"]
+        [row.measurement, format_cell(row.zdynamo), format_cell(row.etcd), _ratio(row.zdynamo, row.etcd)]
         for row in comparison.results
     )
     yield _table(["Measurement", "zdynamo", f"etcd {comparison.etcd_version}", "Ratio"], rows)
