@@ -1,4 +1,4 @@
-"""The chaos tool's verdicts on convergent types, watches, restored clusters, progress and resource use."""
+"""The chaos tool's verdicts on convergent types, watches, drops, restored clusters, progress and resource use."""
 
 from pathlib import Path
 from typing import Any
@@ -10,6 +10,7 @@ from fault_tests.experiment.coverage import Coverage, required_kinds
 from fault_tests.experiment.history import (
     BackupSpan,
     Call,
+    DropCheck,
     FinalValues,
     Header,
     Line,
@@ -18,6 +19,7 @@ from fault_tests.experiment.history import (
     LoadSpan,
     Reaping,
     ResourceSample,
+    RestoredBucket,
     RestoreStart,
     TypeCall,
     WatchCheck,
@@ -147,6 +149,22 @@ def test_only_a_last_write_wins_bucket_may_discard_a_concurrent_put(bucket: str,
     assert broken(*puts, FinalValues(bucket, "key", ("b",))) == expected
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [(["new"], [], set()), ([], [], {"drops"}), (["new", "old"], [], {"drops"}), (["new"], ["new"], {"drops"})],
+    ids=["intact", "lost before the drop", "survived an earlier drop", "survived this drop"],
+)
+def test_drop_removes_earlier_values_and_no_later_ones(before: list[str], after: list[str], expected: set[str]) -> None:
+    assert broken(DropCheck(0, 5, ["new"], before, after)) == expected
+
+
+def test_restored_cluster_has_no_value_that_was_dropped_before_the_backup() -> None:
+    drops = [DropCheck(at_ms, at_ms + 5, [value], [value], []) for value, at_ms in {"old": 0, "new": 8}.items()]
+    original = *drops, BackupSpan(10, 30), RestoreStart()
+
+    assert [value for value in ("old", "new") if not broken(*original, RestoredBucket([value]))] == ["new"]
+
+
 def steady_load(seconds: int, **fields: Any) -> list[Line]:
     """Return a run of 300 s with one increment in each of its first `seconds`."""
     increments = [increment(second * 1000, **fields) for second in range(seconds)]
@@ -176,17 +194,21 @@ def test_workload_without_progress_fails(lines: list[Line]) -> None:
     assert broken(*lines) == {"progress"}
 
 
-def test_release_plan_requires_every_bucket_type_watches_and_redis() -> None:
+def test_release_plan_requires_every_workload() -> None:
     workloads = {kind.split()[0] for kind in required_kinds(plans.load(plans.find("release")))}
 
-    assert workloads >= {"archive", "sloppy", "lww", "merge", "linearizable", "counter", "set", "map", "watch", "redis"}
+    assert workloads >= {"archive", "sloppy", "lww", "merge", "linearizable", "counter", "set", "map"}
+    assert workloads >= {"watch", "redis", "sentinel", "bucket"}
 
 
 @pytest.mark.parametrize(
     ("plan", "message"),
     [
         (Plan(steps=0, upgrade_from="0.2", memory=True), "upgrade_from requires RocksDB"),
-        (Plan(upgrade_from="0.2", faults={"cut": {}}), "exclude link and full-disk faults"),
+        (Plan(upgrade_from="0.3", network="relay", faults={"cut": {}}), 'require network = "namespaces"'),
+        (Plan(faults={"power-cut": {}, "full-disk": {}}), "exclude faults.full-disk"),
+        (Plan(steps=0, zone_loss=0.1), "set zones to at least 2"),
+        (Plan(steps=0, linearizable=plans.LinearizablePlan(sentinel_workers=1)), "requires linearizable.redis_workers"),
         (Plan(nodes=2, soaks=True, faults={"kill": {}}), "soaks requires three nodes"),
         (Plan(steps=0, load=plans.LoadPlan(lww=0.6)), "add up to more than 1"),
     ],

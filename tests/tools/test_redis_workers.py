@@ -23,7 +23,7 @@ def test_redis_commands_watches_and_native_touches_are_linearizable_together() -
                 worker.step()
 
     with redis_cluster() as cluster, redis_gateway(cluster) as one, redis_gateway(cluster) as other:
-        targets = Targets(lambda: [one.port, other.port], cluster.client())
+        targets = Targets(lambda: [("127.0.0.1", gateway.port) for gateway in (one, other)], cluster.client())
         with ThreadPoolExecutor(WORKERS) as pool:
             list(pool.map(work, range(WORKERS)))
 

@@ -8,7 +8,8 @@ reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan
     tools/chaos.py --plan all               another plan: a name from --list, or a file
     tools/chaos.py --plan resize --rounds 1 three nodes join, and three leave; also --rate
     tools/chaos.py --plan watch-and-types      watches, counters, sets and maps, with kills, a join and a leave
-    tools/chaos.py --plan release --seconds 1800    upgrade from 0.2, then all features, a backup and a restore
+    tools/chaos.py --plan release           upgrade from 0.3, then all features for 30 minutes; requires root
+    tools/chaos.py --plan power-cuts        all nodes lose their unsynced writes; requires root
     tools/chaos.py --plan outages           drop packets for up to 100 s at a time; requires root
     tools/chaos.py --list
     tools/chaos.py --kills 3 --seed 7 --json
@@ -30,8 +31,8 @@ is a period without a successful call. An outage of one worker lasts from the st
 Convergence is first measured without reads, from hint counts, Merkle trees and `explain`. After the plan's
 `converge_s`, every key is read from all owners, which repairs any remaining differences.
 
-Plans with an upgrade, watches or convergent types also count operations by kind. An operation is "verified" if its key
-was finally read and passed every check, and "restored" if it ended before the last backup began and its key also
+Plans with an upgrade, watches, drops or convergent types count operations by kind. An operation is "verified" if its
+key was finally read and passed every check, and "restored" if it ended before the last backup began and its key also
 passed in the restored cluster. Resource use is judged only after a soak of at least ten minutes.
 
 Further fault tests, each with its own --help: tools/chaos.py sets, detection and flood.
@@ -57,7 +58,8 @@ from fault_tests.experiment.linearizable_verdict import operations_in
 from fault_tests.experiment.plan import LinearizablePlan, Network, Plan, PlanError
 from fault_tests.experiment.run import run_plan
 from fault_tests.experiment.verdict import Verdict, judge, show
-from fault_tests.faults.tmpfs import may_mount, reexec_in_mount_namespace
+from fault_tests.faults.mounts import may_mount, reexec_in_mount_namespace
+from fault_tests.faults.power import why_no_power_cuts
 from zdynamo.console import note, progress_bar
 from zdynamo.protocol.cluster import Consistency
 from zdynamo.simulation.checks.linearizability import write_history
@@ -124,19 +126,28 @@ def run(options: Options) -> Verdict:
 def record_history(options: Options) -> list[Line]:
     """Run the fault plan and return the recorded operations, faults and final values."""
     name, plan = load_plan(options)
-    if any(kind.needs == "mounts" for kind in plan.kinds()) and not may_mount():
-        reexec_in_mount_namespace()
-        note("full-disk faults will be SKIPPED: mounting requires root or unprivileged user namespaces")
-    if plan.wants_hosts and (reason := why_unavailable()):
-        if options.network:
-            raise PlanError(f"--network namespaces: {reason}")
-        note(f"{reason}, so link faults use a TCP relay, which hides TCP's backoff")
+    _check_environment(plan, options)
     note(f"to repeat this run: {replay_command('tools/chaos.py', options, omit=('history', 'export', 'keep'))}")
     with run_folder("chaos", options.keep) as folder, ExitStack() as stack, progress_bar(name, plan.steps) as progress:
         file = stack.enter_context(_open_output("--history", options.history, "wb")) if options.history else None
         recorder = Recorder(file)
         run_plan(plan, name, options.seed, folder, recorder, stack.enter_context(_logging(progress, recorder)))
     return recorder.lines
+
+
+def _check_environment(plan: Plan, options: Options) -> None:
+    """Enter a mount namespace if the plan needs one, and report what this process cannot do. Raises: PlanError."""
+    if plan.needs("machines") and (reason := why_no_power_cuts()):
+        raise PlanError(f"faults.power-cut: {reason}")
+    if (plan.needs("mounts") or plan.needs("machines")) and not may_mount():
+        reexec_in_mount_namespace()
+        if plan.needs("machines"):
+            raise PlanError("faults.power-cut: a mount namespace cannot be created; run the tool as root")
+        note("full-disk faults will be SKIPPED: mounting requires root or unprivileged user namespaces")
+    if plan.wants_hosts and (reason := why_unavailable()):
+        if options.network or plan.requires_hosts:
+            raise PlanError(f"{'--network namespaces' if options.network else 'the plan drops packets'}: {reason}")
+        note(f"{reason}, so link faults use a TCP relay, which hides TCP's backoff")
 
 
 @contextmanager

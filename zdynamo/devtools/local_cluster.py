@@ -46,6 +46,7 @@ class Child:
 
     def __init__(self, name: str, port: int, folder: Path) -> None:
         self.name = name
+        self.host = HOST
         self.port = port
         self.address = f"{HOST}:{port}"
         self.redis_port = 0  # If zero, the node has no Redis port.
@@ -62,12 +63,12 @@ class Child:
     @property
     def http(self) -> str:
         """The URL of the HTTP sidecar."""
-        return f"{'https' if self.tls else 'http'}://{HOST}:{self.port + 3}"
+        return f"{'https' if self.tls else 'http'}://{self.host}:{self.port + 3}"
 
     @property
     def redis(self) -> str:
         """The URL of the Redis sidecar."""
-        return f"{'rediss' if self.tls else 'redis'}://{HOST}:{self.redis_port}"
+        return f"{'rediss' if self.tls else 'redis'}://{self.host}:{self.redis_port}"
 
     def start(self, flags: list[str]) -> None:
         """Start the process; its output goes to the log."""
@@ -145,7 +146,7 @@ class Child:
     def _probe(self, port: int, request: bytes) -> bytes:
         """Send a request, and return the first line of the response, or nothing if the connection fails."""
         try:
-            plain = socket.create_connection((HOST, port), PING_SECONDS)
+            plain = socket.create_connection((self.host, port), PING_SECONDS)
             connection = unverified_context().wrap_socket(plain) if self.tls else plain
             with connection, connection.makefile("rb") as response:
                 connection.sendall(request)

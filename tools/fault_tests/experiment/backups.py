@@ -11,12 +11,14 @@ from fault_tests.experiment.history import (
     BackupSpan,
     FinalValues,
     Recorder,
+    RestoredBucket,
     RestoredValues,
     RestoreStart,
     written_keys,
 )
 from fault_tests.experiment.plan import Plan
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.workloads.drop_workers import read_dropped_bucket
 from fault_tests.workloads.linearizable_workers import read_linearizable_keys
 from fault_tests.workloads.type_workers import read_typed_keys
 from zdynamo.client import Client
@@ -39,7 +41,7 @@ def verify_restore(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]]
     run_zdynamo("restore", folder / FOLDER, "--data", restored)
     names = node_names(restored, None)
     with ChaosCluster(
-        nodes=len(names), names=names, clients=1, folder=restored, seed=0, settings=settings,
+        nodes=len(names), names=names, clients=1, folder=restored, seed=0, settings=settings, zones=plan.zones,
         needs={"sidecars"} if plan.has_sidecars else set(),
     ) as cluster:  # fmt: skip
         cluster.start()
@@ -52,5 +54,7 @@ def verify_restore(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]]
                 values = found.values if isinstance(found, FinalValues) else ()
                 recorder.add(RestoredValues(found.bucket, found.key, values))
             read_typed_keys(client, recorder)
+            if plan.drops:
+                recorder.add(RestoredBucket(read_dropped_bucket(client, plan.drops)))
         if plan.linearizable:
             read_linearizable_keys(plan.linearizable, cluster, recorder, plan.load.deadline_ms)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import asdict
 
+from fault_tests.experiment import drop_verdict
 from fault_tests.experiment.history import (
     ARCHIVE,
     COUNTER,
@@ -18,11 +19,14 @@ from fault_tests.experiment.history import (
     LWW,
     MAP,
     MERGE,
+    REDIS,
+    SENTINEL,
     SET,
     SLOPPY,
     STRICT,
     BackupSpan,
     Call,
+    DropCheck,
     Line,
     LinearizableCall,
     LoadSpan,
@@ -40,7 +44,7 @@ from zdynamo.simulation.checks.client_invariants import Violation
 
 GAP_SECONDS_MAX = 120.0  # A kind of operation that does not succeed for this long has stalled.
 ARCHIVED, UPGRADING = "archive put", "write during the upgrade"  # These kinds end before the faults begin.
-WATCHED = "watch comparison"
+WATCHED, DROPS = "watch comparison", "bucket drop"
 TYPE_KINDS = (
     f"{COUNTER} increment", f"{COUNTER} increment with ID", f"{COUNTER} get", f"{MERGE} increment", f"{MERGE} get",
     *(f"{bucket} {action}" for bucket in (SET, MAP) for action in ("add", "remove", "get")),
@@ -67,8 +71,8 @@ class _Outcome(NamedTuple):
 
 
 def required_kinds(plan: Plan) -> list[str]:
-    """Return the kinds of operation that must make progress. Plans without an upgrade, types or watches have none."""
-    if not (plan.upgrade_from or plan.types or plan.watches):
+    """Return the kinds of operation that must make progress. Only plans with certain workloads have any."""
+    if not (plan.upgrade_from or plan.types or plan.watches or plan.drops):
         return []
     load, kinds = plan.load, list[str]()
     workers = {STRICT: round(load.strict * load.workers), LWW: round(load.lww * load.workers)}
@@ -79,8 +83,10 @@ def required_kinds(plan: Plan) -> list[str]:
     kinds += [f"{bucket} {kind}" for bucket in workers for kind in weights if workers[bucket] and weights[kind]]
     if plan.linearizable:
         kinds += [f"linearizable {kind}" for kind, weight in asdict(plan.linearizable.mix).items() if weight]
-        if plan.linearizable.redis_workers:
-            kinds += [f"redis {action}" for action in ("get", "put", "delete", "increment")]
+        for client in ("redis", SENTINEL):
+            if getattr(plan.linearizable, f"{client}_workers"):
+                kinds += [f"{client} {action}" for action in ("get", "put", "delete", "increment")]
+    kinds += [DROPS] if plan.drops else []
     return [*kinds, *(TYPE_KINDS if plan.types else ()), *([WATCHED] if plan.watches else ())]
 
 
@@ -139,7 +145,7 @@ def _outcomes(lines: Sequence[Line]) -> Iterator[_Outcome]:
                 yield _Outcome(UPGRADING, key, line.end_ms, line.outcome == "ok", is_write)
         elif isinstance(line, LinearizableCall) and line.operation.outcome != "condition_failed" and not line.is_final:
             call, kind = line.operation, kind_of(line.operation)
-            kind = kind if kind.startswith("redis") else f"linearizable {kind}"
+            kind = kind if call.key.startswith(REDIS) else f"linearizable {kind}"
             yield _Outcome(kind, (LINEARIZABLE, call.key.encode()), call.returned, not line.error, call.action != "get")
         elif isinstance(line, LockCall) and (line.token or line.error):
             key = LINEARIZABLE, line.key.encode()
@@ -150,3 +156,5 @@ def _outcomes(lines: Sequence[Line]) -> Iterator[_Outcome]:
             yield _Outcome(kind, key, line.end_ms, line.outcome == "ok", line.action != "get", is_checked)
         elif isinstance(line, WatchCheck):
             yield _Outcome(WATCHED, ("", b""), line.end_ms, not line.problems, False)
+        elif isinstance(line, DropCheck):
+            yield _Outcome(DROPS, drop_verdict.KEY, line.end_ms, True, True)

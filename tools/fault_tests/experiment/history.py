@@ -21,8 +21,10 @@ from zdynamo.simulation.checks.register_model import Operation as RegisterOperat
 STRICT, SLOPPY = "strict", "sloppy"  # buckets: with pr=2 and pw=2, and with the defaults
 LWW, MERGE, LINEARIZABLE = "lww", "merge", "checked"  # More buckets.
 COUNTER, SET, MAP = "counter", "set", "map"  # Buckets that are named after their types.
+DROPPED = "dropped"  # The bucket that is repeatedly dropped.
 ARCHIVE = "archive"  # Prefix of keys that are written once, before the upgrade and the faults.
 REDIS = "redis:"  # Prefix of the keys of Redis clients.
+SENTINEL = "sentinel"  # Prefix of the names of the Redis clients that use Sentinel discovery.
 EVERYWHERE = "every replica"
 RESTORED = "the restored cluster"
 
@@ -127,6 +129,24 @@ class WatchCheck(Struct, tag="watch", omit_defaults=True, kw_only=True):
     problems: list[str] = []
 
 
+class DropCheck(Struct, tag="drop"):
+    """One completed drop of a bucket, and the bucket's values."""
+
+    begin_ms: float
+    end_ms: float
+    written: list[str]  # Acknowledged since the previous drop.
+    before: list[str]  # Read before this drop.
+    after: list[str]  # Read after the bucket was created again.
+
+
+class Failover(Struct, tag="failover"):
+    """A Sentinel client has connected to another gateway than before."""
+
+    client: str
+    gateway: str
+    at_ms: int
+
+
 class ResourceSample(Struct, tag="resources"):
     """The resource use of a process or data directory during the soak. Sizes are in MiB."""
 
@@ -214,6 +234,12 @@ class RestoredValues(Struct, tag="restored"):
     values: tuple[str, ...]
 
 
+class RestoredBucket(Struct, tag="restored-bucket"):
+    """The values of the repeatedly dropped bucket in the cluster restored from the last backup."""
+
+    values: list[str]
+
+
 class Convergence(Struct, tag="convergence", kw_only=True):
     """The progress of convergence after the load. A duration is None if its condition was not reached in time."""
 
@@ -257,6 +283,8 @@ Line = (
     | TypeCall
     | Reaping
     | WatchCheck
+    | DropCheck
+    | Failover
     | ResourceSample
     | UpgradeSpan
     | RestoreStart
@@ -268,6 +296,7 @@ Line = (
     | LoadSpan
     | BackupSpan
     | RestoredValues
+    | RestoredBucket
     | Convergence
     | FinalValues
     | UnreadableKey

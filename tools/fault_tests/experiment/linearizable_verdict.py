@@ -9,6 +9,7 @@ from msgspec import Struct
 from fault_tests.experiment.history import (
     LINEARIZABLE,
     REDIS,
+    SENTINEL,
     FaultRecord,
     Line,
     LinearizableCall,
@@ -103,9 +104,9 @@ def _summarize(calls: Sequence[LinearizableCall], locks: Sequence[LockCall]) -> 
 
 
 def kind_of(operation: Operation) -> str:
-    """Return the operation's name in `LinearizableMix`, or a name such as "redis put"."""
+    """Return the operation's name in `LinearizableMix`, or a name such as "redis put" or "sentinel put"."""
     if operation.key.startswith(REDIS):
-        return f"redis {operation.action}"
+        return f"{SENTINEL if operation.client.startswith(SENTINEL) else 'redis'} {operation.action}"
     if operation.if_version is None:
         return operation.action
     return "compare_and_set" if operation.action == "put" else "compare_and_delete"

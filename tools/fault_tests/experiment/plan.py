@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from fault_tests.faults import disks, links, processes
+from fault_tests.faults.cluster import Facility
 from fault_tests.faults.fault import Fault, Positive, Share
 from fault_tests.relay.process import NODES_MAX
 from zdynamo.console import WrongUsage
@@ -32,6 +33,7 @@ KINDS: dict[str, type[Fault]] = {
     "full-disk": disks.FullDisk,
     "stuck": disks.StuckDisk,
     "lost-disk": disks.LostDisk,
+    "power-cut": disks.PowerCut,
 }
 UNKNOWN = "Object contains unknown field `"  # Prefix of msgspec's error message.
 
@@ -96,6 +98,8 @@ class LinearizablePlan(Struct, forbid_unknown_fields=True):
     counters: Annotated[int, Meta(ge=0)] = 4
     locks: Annotated[int, Meta(ge=1)] = 3
     redis_workers: Annotated[int, Meta(ge=0, le=200)] = 0  # Redis clients, which use separate registers and counters.
+    # Further Redis clients of the same keys, which find their gateway through Sentinel discovery.
+    sentinel_workers: Annotated[int, Meta(ge=0, le=200)] = 0
     redis_rate: Positive = 20  # Target commands per second, over all Redis clients.
     must_not_fail: bool = False  # Every call must succeed, so the counters must be exact.
     consistency: Consistency = "linearizable"  # Set by --linearizable eventual.
@@ -130,11 +134,24 @@ class WatchPlan(Struct, forbid_unknown_fields=True):
     keys: Annotated[int, Meta(ge=1)] = 3  # Watched keys in each bucket.
 
 
+class DropPlan(Struct, forbid_unknown_fields=True):
+    """A bucket that is repeatedly filled, dropped and created again."""
+
+    every_s: Positive = 20
+    keys: Annotated[int, Meta(ge=1)] = 40
+
+    @property
+    def key_names(self) -> list[str]:
+        return [f"key-{number}" for number in range(self.keys)]
+
+
 class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     """The settings of a chaos experiment. Each of its steps consists of a quiet period, faults and recovery."""
 
     about: str = ""
     nodes: Annotated[int, Meta(ge=1, le=26)] = 3
+    zones: Annotated[int, Meta(ge=0, le=26)] = 0  # The nodes take turns among this many zones.
+    zone_loss: Share = 0.0  # The share of packets between zones that are dropped, for the whole run.
     memory: bool = False
     network: Network = "namespaces"  # For link faults. Without root, the relay is used instead.
     steps: Annotated[int, Meta(ge=0)] = 10  # Maximum number of steps.
@@ -142,7 +159,8 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     joining: Annotated[int, Meta(ge=0)] = 0  # Number of nodes that join, and that leave, in each step.
     steady_rounds: Annotated[int, Meta(ge=0)] = 0  # Additional rounds of faults after each join and each leave.
     backs_up: bool = False  # Back up in each step, and restore the last backup at the end.
-    upgrade_from: Literal["0.2"] | None = None  # Start with this release and a cluster key, and upgrade under load.
+    # Start with this release and a cluster key, and upgrade under load.
+    upgrade_from: Literal["0.2", "0.3"] | None = None
     # After the steps, inject faults until `seconds` have passed. These faults spare one node, whose resource use must
     # level off.
     soaks: bool = False
@@ -161,6 +179,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     linearizable: LinearizablePlan | None = None
     types: TypesPlan | None = None
     watches: WatchPlan | None = None
+    drops: DropPlan | None = None
     node: dict[str, dict[str, Setting]] = {}  # settings of all nodes, as in zdynamo.toml
     faults: dict[str, dict[str, Any]] = {}  # kind to its settings
 
@@ -172,7 +191,15 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     @property
     def wants_hosts(self) -> bool:
         """Whether the plan has link faults that should drop real packets."""
-        return self.network == "namespaces" and any(kind.needs == "relay" for kind in self.kinds())
+        return self.network == "namespaces" and bool(self.zone_loss or self.needs("relay"))
+
+    @property
+    def requires_hosts(self) -> bool:
+        """Whether the plan has link faults that the relay cannot inject."""
+        return bool(self.zone_loss or (self.has_sidecars and self.needs("relay")))
+
+    def needs(self, facility: Facility) -> bool:
+        return any(kind.needs == facility for kind in self.kinds())
 
     def kinds(self) -> list[Fault]:
         """Return the plan's faults with their settings. Raises: PlanError."""
@@ -228,8 +255,12 @@ def check(plan: Plan) -> None:
             raise PlanError(f"{name} requires RocksDB: set memory = false")
     if plan.soaks and (plan.nodes < 3 or not kinds):
         raise PlanError("soaks requires three nodes and a table such as [faults.kill]")
-    if plan.has_sidecars and any(kind.needs in ("relay", "mounts") for kind in kinds):
-        raise PlanError("upgrade_from and linearizable.redis_workers exclude link and full-disk faults: remove those")
+    if plan.needs("mounts") and (plan.has_sidecars or plan.needs("machines")):
+        raise PlanError("upgrade_from, linearizable.redis_workers and power cuts exclude faults.full-disk: remove it")
+    if plan.requires_hosts and plan.network == "relay":
+        raise PlanError('zone_loss, and link faults with an upgrade or Redis clients, require network = "namespaces"')
+    if plan.zone_loss and plan.zones < 2:
+        raise PlanError("zone_loss applies between zones: set zones to at least 2")
     for fault, name in zip(kinds, plan.faults, strict=True):
         if plan.nodes < fault.nodes_min:
             raise PlanError(f"faults.{name} needs {fault.nodes_min} nodes, but the plan has {plan.nodes}")
@@ -241,6 +272,8 @@ def _check_linearizable(load: LinearizablePlan) -> None:
         raise PlanError("linearizable.mix has only zero weights: set at least one above 0")
     if not load.registers and (mix.put or mix.compare_and_set or mix.compare_and_delete or not load.counters):
         raise PlanError("linearizable.registers is 0, but linearizable.mix needs registers: set it to at least 1")
+    if load.sentinel_workers and not load.redis_workers:
+        raise PlanError("linearizable.sentinel_workers requires linearizable.redis_workers: set it to at least 1")
     if not load.counters and mix.increment:
         raise PlanError("linearizable.counters is 0, but linearizable.mix has increments: set it to at least 1")
 

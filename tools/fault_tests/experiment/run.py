@@ -32,15 +32,17 @@ from fault_tests.experiment.history import (
 )
 from fault_tests.experiment.levelling import sampling
 from fault_tests.experiment.plan import KINDS, Plan
-from fault_tests.experiment.upgrade import cluster_key, program_of, upgrade
+from fault_tests.experiment.upgrade import cluster_key, enable_discovery, program_of, upgrade
 from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
-from fault_tests.faults.tmpfs import may_mount
+from fault_tests.faults.mounts import may_mount
 from fault_tests.workloads.clients import clients_of
+from fault_tests.workloads.drop_workers import DropWorker
 from fault_tests.workloads.linearizable_workers import linearizable_load
+from fault_tests.workloads.redis_workers import sentinel_load
 from fault_tests.workloads.type_workers import empty_typed_keys, read_typed_keys, type_load
 from fault_tests.workloads.watch_workers import watch_load
-from fault_tests.workloads.workers import working
+from fault_tests.workloads.workers import running, working
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import ClusterFailed
 
@@ -115,7 +117,7 @@ class Experiment:
 
     def _soak(self, until_s: float) -> None:
         """Inject faults that spare one node until the monotonic time `until_s`, and sample the resource use."""
-        spared = self._rng.choice(self._cluster.names)
+        spared = self._rng.choice(self._cluster.names[1:])  # Sentinel clients prefer the first node's gateway.
         self._spared = {spared}
         with sampling(self._cluster, spared, self._recorder):
             self._round()
@@ -288,7 +290,10 @@ def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder,
             key = stack.enter_context(cluster_key(plan.upgrade_from, folder))
             plan = replace(plan, node=plan.node | {"security": plan.node.get("security", {}) | {"keys": [str(key)]}})
         with cluster_of(plan, seed, folder) as cluster:
-            cluster.start_release(program_of(plan.upgrade_from)) if plan.upgrade_from else cluster.start()
+            if plan.upgrade_from:
+                cluster.start_release(program_of(plan.upgrade_from), has_redis=plan.upgrade_from != "0.2")
+            else:
+                cluster.start()
             cluster.wait_ready(START_SECONDS)
             experiment = Experiment(plan, seed, folder, cluster, recorder, progress)
             _run_under_load(experiment, plan, seed, cluster, recorder, progress)
@@ -308,12 +313,12 @@ def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder,
 def _run_under_load(
     experiment: Experiment, plan: Plan, seed: int, cluster: ChaosCluster, recorder: Recorder, progress: Progress
 ) -> None:
-    """Run the upgrade and the steps. The workloads that need the newest feature level start after the upgrade."""
+    """Run the upgrade and the steps. Each workload starts as soon as the cluster supports it."""
     deadline_ms = plan.load.deadline_ms
     with ExitStack() as stack:
         clients = [stack.enter_context(closing(each)) for each in clients_of(cluster, deadline_ms)]
         stack.enter_context(working(plan.load, clients, recorder, seed))
-        if plan.upgrade_from:
+        if plan.upgrade_from == "0.2":
             upgrade(cluster, plan.upgrade_from, recorder, progress)
         progress(description="creating buckets")
         if plan.linearizable:
@@ -322,18 +327,27 @@ def _run_under_load(
             stack.enter_context(type_load(plan.types, clients, recorder, deadline_ms, seed))
         if plan.watches:
             stack.enter_context(watch_load(plan.watches, clients, recorder, experiment.fault_gate, seed))
+        droppers = [DropWorker(clients[0].client, recorder, plan.drops, seed)] if plan.drops else []
+        if plan.upgrade_from == "0.3":
+            upgrade(cluster, plan.upgrade_from, recorder, progress)
+        stack.enter_context(running(droppers))
+        if plan.linearizable and plan.linearizable.sentinel_workers:
+            enable_discovery(cluster, progress)
+            stack.enter_context(
+                sentinel_load(plan.linearizable, cluster, clients[0].client, recorder, deadline_ms, seed)
+            )
         from_ms = int(recorder.now_ms())
         experiment.steps()
         recorder.add(LoadSpan(from_ms, int(recorder.now_ms())))
 
 
 def cluster_of(plan: Plan, seed: int, folder: Path) -> ChaosCluster:
-    """Create a cluster with the network, adjustable clocks, resizable disks and sidecars that the plan requires."""
+    """Create a cluster with the network, clocks, disks and sidecars that the plan requires."""
     needs: set[Facility] = {kind.needs for kind in plan.kinds() if kind.needs}
     if plan.has_sidecars:
         needs.add("sidecars")
     if plan.wants_hosts and not why_unavailable():
-        needs.remove("relay")
+        needs.discard("relay")
         needs.add("hosts")
     return ChaosCluster(
         nodes=plan.nodes,
@@ -344,4 +358,6 @@ def cluster_of(plan: Plan, seed: int, folder: Path) -> ChaosCluster:
         settings=plan.node | BUCKETS,
         needs=needs if may_mount() else needs - {"mounts"},
         joining=plan.joining * plan.steps,
+        zones=plan.zones,
+        zone_loss=plan.zone_loss,
     )

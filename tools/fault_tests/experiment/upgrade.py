@@ -45,18 +45,31 @@ def upgrade(cluster: ChaosCluster, release: str, recorder: Recorder, progress: P
     """Restart each node with the current release, and finalize the upgrade. Raises: ClusterFailed, RequestError."""
     at_ms = int(recorder.now_ms())
     for child in cluster.children:
-        if (version := node_status(child).version) != release:
+        if (version := node_status(child).version).removesuffix(".0") != release:
             raise ClusterFailed(f"{child.name} runs {version} before the upgrade, but the plan requires {release}")
-        progress(description=f"upgrading {child.name}")
-        time.sleep(MIXED_SECONDS)
-        _run_until_accepted(cluster, "safe", "stop", child.name)
-        cluster.upgrade_node(child.name)
-        cluster.wait_ready(STEP_SECONDS)
+    _rolling_restart(cluster, "upgrading", progress)
     progress(description="finalizing the upgrade")
     time.sleep(MIXED_SECONDS)
     _run_until_accepted(cluster, "upgrade", "finalize")
     wait_until(lambda: all(map(_is_finalized, cluster.children)), STEP_SECONDS)
     recorder.add(UpgradeSpan(release, at_ms, int(recorder.now_ms())))
+    time.sleep(MIXED_SECONDS)  # The gateways learn the level from their nodes.
+    cluster.is_finalized = True
+
+
+def enable_discovery(cluster: ChaosCluster, progress: Progress) -> None:
+    """Set `redis.gateways`, which earlier releases reject, on all nodes. Raises: ClusterFailed."""
+    cluster.choose_sentinels()
+    _rolling_restart(cluster, "enabling Sentinel discovery on", progress)
+
+
+def _rolling_restart(cluster: ChaosCluster, purpose: str, progress: Progress) -> None:
+    for name in cluster.names:
+        progress(description=f"{purpose} {name}")
+        time.sleep(MIXED_SECONDS)
+        _run_until_accepted(cluster, "safe", "stop", name)
+        cluster.update_node(name)
+        cluster.wait_ready(STEP_SECONDS)
 
 
 def _is_finalized(child: Child) -> bool:

@@ -7,12 +7,14 @@ from harness.output import format_cell, show_rows, show_summary
 from msgspec import Struct, field
 from msgspec.structs import astuple, replace
 
-from fault_tests.experiment import levelling, linearizable_verdict, type_verdict, watch_verdict
+from fault_tests.experiment import drop_verdict, levelling, linearizable_verdict, type_verdict, watch_verdict
 from fault_tests.experiment.coverage import Coverage, judge_coverage
 from fault_tests.experiment.history import (
     RESTORED,
     Call,
     Convergence,
+    DropCheck,
+    Failover,
     FaultRecord,
     Header,
     Line,
@@ -95,6 +97,8 @@ class Verdict(Struct, kw_only=True):
     upgrade: UpgradeSpan | None = None
     types: TypeSummary | None = None
     watches: dict[str, WatchSummary] = field(default_factory=dict)
+    drops: Spread | None = None  # The durations of the bucket drops.
+    failovers: int = 0  # Of all Sentinel clients.
     resources: Resources | None = None
     coverage: dict[str, Coverage] = field(default_factory=dict)  # By kind of operation.
 
@@ -132,8 +136,10 @@ def judge(lines: Sequence[Line]) -> Verdict:
     types, type_violations = type_verdict.judge_types(original)
     watches, watch_violations = watch_verdict.judge_watches(original)
     resources, resource_violations = levelling.judge_resources(original)
+    drops = spread(round((line.end_ms - line.begin_ms) / 1000, 3) for line in lines if isinstance(line, DropCheck))
     violations += [
-        *check(history_of(lines)), *type_violations, *watch_violations, *resource_violations,
+        *check(history_of(lines)), *type_violations, *watch_violations, *drop_verdict.judge_drops(lines),
+        *resource_violations,
         *_convergence(convergence, header, injected), *_unreadable(unreadable),
         *_hints_drain(convergence), *_no_crash(exits), *_service(header, around),
         *_left_over(lines), *_service_in_changes(header, changing, calm), *_resume(injected),
@@ -145,6 +151,7 @@ def judge(lines: Sequence[Line]) -> Verdict:
     checked = [
         *GUARANTEES, *(linearizable_verdict.GUARANTEES if linearizable else ()),
         *(type_verdict.GUARANTEES if types else ()), *(watch_verdict.GUARANTEES if watches else ()),
+        *([drop_verdict.GUARANTEE] if drops else ()),
         *(["progress"] if coverage else ()), *([levelling.GUARANTEE] if resources and resources.is_judged else ()),
     ]  # fmt: skip
     puts = sum(call.kind == "put" and call.outcome == "ok" for call in calls)
@@ -178,6 +185,8 @@ def judge(lines: Sequence[Line]) -> Verdict:
         upgrade=next((line for line in lines if isinstance(line, UpgradeSpan)), None),
         types=types,
         watches=watches,
+        drops=drops,
+        failovers=sum(isinstance(line, Failover) for line in lines),
         resources=resources,
         coverage=coverage,
     )
@@ -187,6 +196,7 @@ def _check_restored(lines: Sequence[Line], restored: Sequence[Line]) -> list[Vio
     """Check the cluster that was restored from the last backup. `restored` is a result of `split_at_restore`."""
     history = restored_history_of(lines)
     others = judge_linearizable(restored, is_restored=True)[1] + type_verdict.judge_types(restored)[1]
+    others += drop_verdict.judge_restored_drops(lines)
     return [
         *(check(history) if history else ()),
         *(replace(each, what=f"in {RESTORED}, {each.what}") for each in others),
@@ -251,6 +261,8 @@ def _summary(verdict: Verdict) -> dict[str, object]:
         **{f"{change.what}, s": (change.ended_ms - change.at_ms) / 1000 for change in verdict.changes},
         **({f"upgrade from {upgrade.release}, s": (upgrade.ended_ms - upgrade.at_ms) / 1000} if upgrade else {}),
         **({f"reaping of {reaping.keys} emptied keys, s": reaping.seconds} if reaping else {}),
+        **({"bucket drop, min / median / max": _spread(verdict.drops)} if verdict.drops else {}),
+        **({"failovers of Sentinel clients": verdict.failovers} if verdict.failovers else {}),
         "hints delivered": _hints(verdict.convergence),
         "Merkle trees identical": _trees(verdict.convergence),
         "replicas converged": _equal(verdict.convergence),

@@ -21,10 +21,11 @@ from harness.hosts import Hosts
 from harness.observer import Observer
 
 from fault_tests.faults import namespaces
-from fault_tests.faults.tmpfs import FREE_MIN_MIB, SmallDisks
-from fault_tests.relay.links import SOURCE_VARIABLE, ImpairedLink
-from fault_tests.relay.process import PORT, REDIS_PORT, LoopbackNetwork, RelayProcess
-from zdynamo.devtools.local_cluster import PORTS_USED, Child
+from fault_tests.faults.mounts import FREE_MIN_MIB, SmallDisks, run_tool
+from fault_tests.faults.power import Machine
+from fault_tests.relay.links import SOURCE_VARIABLE, ImpairedLink, Impairment
+from fault_tests.relay.process import NODES_MAX, PORT, REDIS_PORT, LoopbackNetwork, RelayProcess
+from zdynamo.devtools.local_cluster import PORTS_USED, Child, new_zones
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.server.clock import SHIFT, TEST_CLOCK
@@ -33,8 +34,10 @@ from zdynamo.system.processes import command
 TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is killed.
 HAS_LEFT = "has left the cluster"  # A node's last message after a successful leave.
 NOT_VOTING = ("linearizable.catching_up", "linearizable.owners_incomplete")  # Counters of partitions.
+SENTINELS = 3  # The number of gateways that Sentinel clients can discover.
 
-Facility = Literal["relay", "hosts", "clocks", "mounts", "gateways", "sidecars"]  # Facilities that a run can require.
+# Facilities that a run can require.
+Facility = Literal["relay", "hosts", "clocks", "mounts", "machines", "gateways", "sidecars"]
 
 
 class ChaosCluster(KillableCluster):
@@ -43,13 +46,14 @@ class ChaosCluster(KillableCluster):
     def __init__(
         self, *, nodes: int, clients: int, folder: Path, seed: int, memory: bool = False,
         settings: dict[str, dict[str, Any]] | None = None, needs: Set[Facility] = frozenset(), joining: int = 0,
-        names: Sequence[str] = (),
+        names: Sequence[str] = (), zones: int = 0, zone_loss: float = 0.0,
     ) -> None:  # fmt: skip
         """Configure the nodes without starting them.
 
         `settings` applies to all nodes, by section and key. `needs` lists the facilities that the planned faults
         require. `joining` is the number of nodes that may join later. `names` replaces the default node names.
-        With "hosts", the calling thread is in the cluster's private network until `stop`.
+        The nodes take turns among `zones` zones, and the links between zones always drop the share `zone_loss` of their
+        packets. With "hosts", the calling thread is in the cluster's private network until `stop`.
         """
         all_names = list(names) or node_names(nodes + joining)
         super().__init__(nodes=nodes, folder=folder, memory=memory, http="sidecars" in needs, names=all_names)
@@ -57,19 +61,32 @@ class ChaosCluster(KillableCluster):
         self._seed = seed
         self._needs = needs
         self._settings = settings or {}
+        self._zones = {name: zone_of(name, zones) for name in all_names}
+        self._lossy_links = [
+            ImpairedLink(one, other, Impairment(loss=zone_loss))
+            for one, other in itertools.permutations(all_names, 2)
+            if zone_loss and self._zones[one] != self._zones[other]
+        ]
+        self._machines: dict[str, Machine] = {}
+        self.sentinels: list[tuple[str, int]] = []  # The host and port of each gateway in `redis.gateways`.
         self._leaving: set[str] = set()  # Nodes that were asked to leave.
         self._to_join = iter(all_names[nodes:])
         self.network = LoopbackNetwork(all_names, clients, has_gateways="gateways" in needs)
         self.disks = SmallDisks()
         self.lost_disk = False  # in this step
         self.lost_disks = 0
+        self.is_finalized = True  # Whether all nodes and gateways use the newest feature level.
         self._exits: list[str] = []  # Unrequested exits and unclean shutdowns.
         self._relay: RelayProcess | None = None
         folder.mkdir(parents=True, exist_ok=True)
         with ExitStack() as stack:
             self.hosts = stack.enter_context(Hosts(all_names, self.network.clients)) if "hosts" in needs else None
+            if "machines" in needs:  # An unmount must reach the nodes, which have their own mount namespaces.
+                run_tool("mount", "--make-rshared", "/")
             for child in self.children:
                 self._prepare(child)
+            if self._lossy_links:
+                self.impair([])
             self._observer = Observer({child.name: child.address for child in self.children})
             self._cleanup = stack.pop_all()
 
@@ -94,20 +111,24 @@ class ChaosCluster(KillableCluster):
             self._relay = RelayProcess(self.network.setup(self._seed))
         super().start()
 
-    def start_release(self, program: Sequence[str]) -> None:
-        """Start a new cluster with the `program` of an earlier release, which has no Redis gateway."""
-        first = self.children[0]
+    def start_release(self, program: Sequence[str], *, has_redis: bool) -> None:
+        """Start a new cluster with the `program` of an earlier release."""
+        first, self.is_finalized = self.children[0], False
         for child in self.children:
-            child.program, child.redis_port = list(program), 0
+            self._install(child, program, has_redis=has_redis)
             joins = ["--found"] if child is first else ["--seed", first.address]
             child.start(["--data", str(child.data), *joins, f"--min-members={self._min_members}", *self._flags])
 
-    def upgrade_node(self, name: str) -> None:
-        """Stop a node, and start it with the current release."""
+    def update_node(self, name: str) -> None:
+        """Stop a node, and start it with the current release and the current settings."""
         self.terminate(name)
-        self.child(name).program = command("zdynamo")
-        self._prepare(self.child(name))
+        self._install(self.child(name), command("zdynamo"))
+        self._configure(self.child(name))
         self.restart_node(name)
+
+    def choose_sentinels(self) -> None:
+        """List the first gateways in `redis.gateways`. The setting reaches a running node with `update_node`."""
+        self.sentinels = [(child.host, child.redis_port) for child in self.children[:SENTINELS]]
 
     def stop(self) -> None:
         for name in self.names:
@@ -118,10 +139,13 @@ class ChaosCluster(KillableCluster):
         if self._relay:
             self._relay.close()
         self.disks.unmount()
+        for machine in self._machines.values():
+            machine.close()
         self._cleanup.close()
 
     def impair(self, links: Iterable[ImpairedLink]) -> None:
         """Impair the given links and restore all other links."""
+        links = [*links, *self._lossy_links]
         if self._relay:
             self._relay.impair(links)
         if self.hosts:
@@ -221,6 +245,19 @@ class ChaosCluster(KillableCluster):
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         self.lost_disk = True
         self.lost_disks += 1
+
+    def cut_power(self, names: Sequence[str]) -> None:
+        """Freeze the nodes and discard their unsynced writes. Unlike a kill, this closes no connection."""
+        for name in names:
+            self.pause(name)
+        for name in names:
+            self._machines[name].cut_power()
+
+    def restore_power(self, names: Sequence[str]) -> None:
+        for name in names:
+            self.kill_node(name)
+            self._machines[name].reboot()
+            self.restart_node(name)
 
     def limit_files(self, name: str, *, limited: bool) -> None:
         """Limit the node's files to the current size of its write-ahead log, or remove the limit."""
@@ -322,31 +359,54 @@ class ChaosCluster(KillableCluster):
         return child
 
     def _prepare(self, child: Child) -> None:
-        """Write the node's configuration file and set up its addresses, clock and disk as required."""
-        settings = {section: dict(keys) for section, keys in self._settings.items()}
+        """Set up a new node's addresses, clock and disk as required."""
+        child.zone = self._zones[child.name]
         if self.has_relay:
             child.port, child.address = PORT, f"{self.network.advertised(child.name)}:{PORT}"
-            own = self.network.node(child.name)
-            node = settings.setdefault("node", {})
-            node |= {"host": self.network.advertised(child.name), "bind": own, "connect_from": own}
             if self.network.has_gateways:
-                node["redis_port"] = REDIS_PORT
                 child.environment[SOURCE_VARIABLE] = child.name
         if self.hosts:
-            child.port, child.address = PORT, f"{self.hosts.ip(child.name)}:{PORT}"
-            child.program = [*self.hosts.command(child.name), *child.program]
-            settings.setdefault("node", {}).update(host=self.hosts.ip(child.name), insecure=True)
-        if "sidecars" in self._needs:
-            child.redis_port = child.port + PORTS_USED
+            child.host = self.hosts.ip(child.name)
+            child.port, child.address = PORT, f"{child.host}:{PORT}"
         if "clocks" in self._needs:
             child.environment[TEST_CLOCK] = str(self._clock_of(child.name))
             self._clock_of(child.name).write_bytes(SHIFT.pack(0))
         if "mounts" in self._needs:
             self.disks.mount(child.name, child.data)
+        if "machines" in self._needs:
+            self._machines[child.name] = Machine(child.data)
+        self._install(child, command("zdynamo"))
+        self._configure(child)
+
+    def _install(self, child: Child, program: Sequence[str], *, has_redis: bool = True) -> None:
+        """Choose the release that the node runs from its next start."""
+        machine = self._machines[child.name].command if self._machines else []
+        child.program = [*(self.hosts.command(child.name) if self.hosts else []), *machine, *program]
+        child.redis_port = child.port + PORTS_USED if has_redis and "sidecars" in self._needs else 0
+
+    def _configure(self, child: Child) -> None:
+        """Write the node's configuration file."""
+        settings = {section: dict(keys) for section, keys in self._settings.items()}
+        if self.has_relay:
+            own = self.network.node(child.name)
+            node = settings.setdefault("node", {})
+            node |= {"host": self.network.advertised(child.name), "bind": own, "connect_from": own}
+            if self.network.has_gateways:
+                node["redis_port"] = REDIS_PORT
+        if self.hosts:
+            settings.setdefault("node", {}).update(host=child.host, insecure=True)
+        if self.sentinels:
+            settings.setdefault("redis", {})["gateways"] = [f"{host}:{port}" for host, port in self.sentinels]
+        if "mounts" in self._needs:
             settings.setdefault("storage", {}).setdefault("disk_free_min", FREE_MIN_MIB * 2**20)
         file = self._folder / f"{child.name}.toml"
         file.write_text(as_toml(settings))
         child.flags = [f"--config={file}"]
+
+
+def zone_of(name: str, zones: int) -> str:
+    """Return the zone of a node, or an empty string if `zones` is zero. It does not depend on the other members."""
+    return new_zones(NODES_MAX, zones)[node_names(NODES_MAX).index(name)] if zones else ""
 
 
 def node_names(count: int) -> list[str]:

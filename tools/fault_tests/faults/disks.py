@@ -1,12 +1,13 @@
-"""Disk faults: full, failing and lost disks."""
+"""Disk faults: full, failing and lost disks, and power cuts."""
 
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Literal
 
 from msgspec import Meta, field
 
 from fault_tests.faults.cluster import Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
-from fault_tests.faults.tmpfs import may_mount
+from fault_tests.faults.mounts import may_mount
+from fault_tests.relay.links import Impairment, both_ways
 
 Amounts = Annotated[list[Annotated[int, Meta(ge=0)]], Meta(min_length=1)]
 
@@ -63,3 +64,21 @@ class LostDisk(Fault):
         cluster.kill_node(victim)
         cluster.lose_disk(victim)
         return ActiveFault(f"disk of {victim} lost", lambda: cluster.restart_node(victim), down=victim)
+
+
+class PowerCut(Fault):
+    """Cuts the power of a zone or of the whole cluster. The nodes fall silent and lose their unsynced writes.
+
+    A cut of the whole cluster loses acknowledged writes, unless `storage.durability` is "always".
+    """
+
+    needs: ClassVar[Facility | None] = "machines"
+
+    of: Literal["zone", "cluster"] = "zone"
+
+    def inject(self, targets: Targets) -> ActiveFault:
+        cluster, victims = targets.cluster, targets.zone() if self.of == "zone" else targets.all_nodes()
+        cluster.cut_power(victims)
+        others = [name for name in [*cluster.names, *cluster.network.clients] if name not in victims]
+        links = both_ways(victims, others, Impairment(cut="silent"))
+        return ActiveFault(f"power cut of {' '.join(victims)}", lambda: cluster.restore_power(victims), links=links)

@@ -43,6 +43,26 @@ class Targets(Struct):
         self.taken.add(victim)
         return victim
 
+    def zone(self) -> list[str]:
+        """Choose all nodes of an unaffected zone. Without zones, choose one node. Raises: FaultSkipped."""
+        zones = {name: self.cluster.child(name).zone for name in self.cluster.names}
+        if not all(zones.values()):
+            return [self.victim()]
+        free = sorted({*zones.values()} - {zones[name] for name in self.taken})
+        if not free:
+            raise FaultSkipped("no unaffected zone remains")
+        chosen = self.rng.choice(free)
+        victims = [name for name, zone in zones.items() if zone == chosen]
+        self.taken.update(victims)
+        return victims
+
+    def all_nodes(self) -> list[str]:
+        """Choose every node. Raises: FaultSkipped."""
+        if self.taken:
+            raise FaultSkipped("a fault of all nodes cannot be combined with another fault, or with a soak")
+        self.taken.update(self.cluster.names)
+        return self.cluster.names
+
 
 class Fault(Struct, forbid_unknown_fields=True, kw_only=True):
     """A kind of fault, with its settings."""

@@ -7,20 +7,21 @@ command is never resent.
 import os
 import random
 import time
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from typing import Any, NamedTuple, cast
 
-from redis import Redis, RedisError, ResponseError
+from redis import Redis, RedisError, ResponseError, Sentinel, SentinelConnectionPool
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from fault_tests.experiment.convergence import READ_ATTEMPTS, RETRY_SECONDS
-from fault_tests.experiment.history import REDIS, LinearizableCall, Recorder
+from fault_tests.experiment.history import REDIS, SENTINEL, Failover, LinearizableCall, Recorder
 from fault_tests.experiment.plan import LinearizablePlan
 from fault_tests.faults.cluster import ChaosCluster
-from fault_tests.workloads.workers import PacedWorker
+from fault_tests.workloads.workers import PacedWorker, running
 from zdynamo.client import Client
-from zdynamo.devtools.local_cluster import HOST, ClusterFailed
+from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.errors import RequestError
 from zdynamo.redis.database.buckets import bucket_of
 from zdynamo.security.tokens import VARIABLE
@@ -31,6 +32,8 @@ RECONNECTED = 0.02  # The share of commands that choose a new gateway. Otherwise
 ROUND_TRIPS = 7  # The most timeouts in one step: connecting, the handshake and five commands.
 # No value expires during a run. The history claims half of each TTL, which leaves room for any clock fault.
 TTL_MS, TOUCH_MS = 100 * 86_400_000, 1_000 * 86_400_000
+MASTER = "mymaster"  # The default of `redis.sentinel_name`.
+CONNECT_SECONDS = 1.0  # The timeout for connecting, and for the replies of sentinels.
 INCR = "return redis.call('INCR', KEYS[1])"
 REGISTERS = [f"{REDIS}register-{number}" for number in range(8)]
 COUNTERS = [f"{REDIS}counter-{number}" for number in range(2)]
@@ -41,18 +44,23 @@ Answer = dict[str, Any]  # The fields of an `Operation` that a reply determines.
 class Targets(NamedTuple):
     """The ways to reach the keys."""
 
-    ports: Callable[[], list[int]]  # Returns the ports of the current gateways.
+    gateways: Callable[[], list[tuple[str, int]]]  # Returns the current hosts and ports.
     native: Client
+    # Below feature level 3, commands miss a native touch, and WATCH misses a key that is created and deleted again.
+    has_revisions: Callable[[], bool] = lambda: True
 
 
 class RedisWorker(PacedWorker):
     """Runs and records one command at a time."""
 
+    kind = "redis"
+
     def __init__(
         self, number: int, targets: Targets, recorder: Recorder, plan: LinearizablePlan, deadline_ms: int, seed: int
     ) -> None:
-        rng = random.Random(f"{seed}/redis/{number}")
-        super().__init__(f"redis-{number}", rng, plan.redis_workers / plan.redis_rate, ROUND_TRIPS * deadline_ms)
+        rng = random.Random(f"{seed}/{self.kind}/{number}")
+        interval_s = (plan.redis_workers + plan.sentinel_workers) / plan.redis_rate
+        super().__init__(f"{self.kind}-{number}", rng, interval_s, ROUND_TRIPS * deadline_ms)
         self._targets = targets
         self._recorder = recorder
         self._deadline_ms = deadline_ms
@@ -69,7 +77,7 @@ class RedisWorker(PacedWorker):
             lambda: self._set(register): 4,
             lambda: self._set(register, ttl_ms=TTL_MS): 12,
             lambda: self._set(register, keeps_expiry=True): 12,
-            lambda: self._touch(register): 10,
+            lambda: self._touch(register): 10 * self._targets.has_revisions(),
             lambda: self._delete_key(register): 5,
             lambda: self._watch(register): 4,
             lambda: self._call(counter, "increment", lambda: {"result": self._redis.incr(counter)}, value=1): 15,
@@ -119,6 +127,7 @@ class RedisWorker(PacedWorker):
 
     def _watch(self, key: str) -> None:
         """Watch a key that was just deleted, and set it in a block. Half of the time, create and delete it first."""
+        has_revisions = self._targets.has_revisions()
         if not self._delete_key(key):
             return
         try:
@@ -131,7 +140,8 @@ class RedisWorker(PacedWorker):
         def put() -> Answer:
             return {} if self._run_block(("SET", key, value)) else {"outcome": "not_applied"}
 
-        if self._random.random() < 0.5 or (self._set(key) and self._delete_key(key)):
+        is_unchanged = self._random.random() < 0.5 or not has_revisions
+        if is_unchanged or (self._set(key) and self._delete_key(key)):
             self._call(key, "put", put, value=value, unchanged_since=watched_at_ms)
 
     def _run_block(self, *commands: tuple[str, ...]) -> Any:
@@ -162,15 +172,37 @@ class RedisWorker(PacedWorker):
 
     def _connect(self) -> Redis:
         """Connect to the gateway of a random node. Raises: RedisError."""
-        return Redis(
-            HOST,
-            self._random.choice(self._targets.ports()),
-            password=os.environ.get(VARIABLE) or None,
-            socket_timeout=self._deadline_ms / 1000,
-            retry=Retry(NoBackoff(), 0),
-            decode_responses=True,
-            single_connection_client=True,  # Connects immediately, so a failure here has no effect on a key.
-        )
+        # A single connection is opened immediately, so a failure here has no effect on a key.
+        host, port = self._random.choice(self._targets.gateways())
+        return Redis(host, port, single_connection_client=True, **_settings(self._deadline_ms / 1000))
+
+
+class SentinelWorker(RedisWorker):
+    """Connects to the gateway that redis-py's Sentinel discovery finds, and records each change of gateway."""
+
+    kind = SENTINEL
+    _gateway = ""
+
+    def _connect(self) -> Redis:
+        with Sentinel(self._targets.gateways(), sentinel_kwargs=_settings(CONNECT_SECONDS)) as sentinel:
+            settings = _settings(self._deadline_ms / 1000)
+            pool = SentinelConnectionPool(MASTER, sentinel, **settings)  # type: ignore[no-untyped-call]
+            client: Any = Redis(connection_pool=pool, single_connection_client=True)
+        client.auto_close_connection_pool = True
+        previous, self._gateway = self._gateway, f"{client.connection.host}:{client.connection.port}"
+        if previous not in ("", self._gateway):
+            self._recorder.add(Failover(self.name, self._gateway, int(self._recorder.now_ms())))
+        return cast(Redis, client)
+
+
+def _settings(timeout_s: float) -> dict[str, Any]:
+    return {
+        "password": os.environ.get(VARIABLE) or None,
+        "socket_timeout": timeout_s,
+        "socket_connect_timeout": CONNECT_SECONDS,
+        "retry": Retry(NoBackoff(), 0),
+        "decode_responses": True,
+    }
 
 
 def _may_be_applied(error: RedisError | RequestError) -> bool:
@@ -180,7 +212,25 @@ def _may_be_applied(error: RedisError | RequestError) -> bool:
 
 
 def targets_in(cluster: ChaosCluster, native: Client) -> Targets:
-    return Targets(lambda: [child.redis_port for child in cluster.children], native)
+    return Targets(
+        lambda: [(child.host, child.redis_port) for child in cluster.children], native, lambda: cluster.is_finalized
+    )
+
+
+@contextmanager
+def sentinel_load(
+    plan: LinearizablePlan, cluster: ChaosCluster, native: Client, recorder: Recorder, deadline_ms: int, seed: int
+) -> Iterator[None]:
+    """Run the Sentinel clients within the context. Raises: the exceptions of `running`."""
+    wait_for_gateways(cluster)
+    targets = Targets(lambda: cluster.sentinels, native)
+    with ExitStack() as stack:
+        workers = [
+            stack.enter_context(closing(SentinelWorker(number, targets, recorder, plan, deadline_ms, seed)))
+            for number in range(plan.sentinel_workers)
+        ]
+        with running(workers):
+            yield
 
 
 def wait_for_gateways(cluster: ChaosCluster) -> None:

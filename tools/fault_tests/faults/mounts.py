@@ -1,4 +1,4 @@
-"""A tmpfs for each node's data directory, which can be shrunk to imitate a full disk.
+"""The tool's mount namespace, and a tmpfs for each node's data directory, which can be shrunk to imitate a full disk.
 
 The tool re-executes itself in a private mount namespace (and a user namespace, unless it runs as root), so no mount
 outlives the tool.
@@ -27,7 +27,7 @@ class SmallDisks:
     def mount(self, name: str, folder: Path) -> None:
         """Mount a tmpfs on a node's data directory. Raises: ClusterFailed."""
         folder.mkdir(parents=True, exist_ok=True)
-        _mount("-t", "tmpfs", "-o", f"size={SIZE_MIB}m", "tmpfs", str(folder))
+        run_tool("mount", "-t", "tmpfs", "-o", f"size={SIZE_MIB}m", "tmpfs", folder)
         self._folders[name] = folder
 
     def fill(self, name: str, left_mib: int) -> None:
@@ -43,13 +43,14 @@ class SmallDisks:
             subprocess.run(["umount", "--lazy", str(folder)], capture_output=True, check=False)
 
     def _resize(self, name: str, mib: int) -> None:
-        _mount("-o", f"remount,size={mib}m", str(self._folders[name]))
+        run_tool("mount", "-o", f"remount,size={mib}m", self._folders[name])
 
 
-def _mount(*arguments: str) -> None:
-    done = subprocess.run(["mount", *arguments], capture_output=True, text=True, check=False)
+def run_tool(program: str, *arguments: str | Path) -> None:
+    """Run a program such as `mount`. Raises: ClusterFailed."""
+    done = subprocess.run([program, *arguments], capture_output=True, text=True, check=False)
     if done.returncode:
-        raise ClusterFailed(f"mount: {done.stderr.strip()}")
+        raise ClusterFailed(f"{program} failed: {done.stderr.strip()}")
 
 
 def may_mount() -> bool:

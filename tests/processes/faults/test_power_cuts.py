@@ -1,0 +1,40 @@
+"""Power cuts of real nodes, whose file systems discard the writes that were not fsynced."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from fault_tests.faults.power import why_no_power_cuts
+
+from zdynamo.core.replica.startup_check import POWER_CUT
+
+CHAOS = Path(__file__).parents[3] / "tools" / "chaos.py"
+PLAN = """
+steps = 1
+calm_s = [1.5, 1.5]
+fault_s = [0.2, 0.2]
+load = {{ rate = 200 }}
+node.storage = {{ durability = "{durability}", flush_interval_ms = 60_000 }}
+faults.power-cut = {{ of = "cluster" }}
+"""
+
+pytestmark = pytest.mark.skipif(bool(reason := why_no_power_cuts()) and not os.environ.get("CI"), reason=reason)
+
+
+@pytest.mark.parametrize(("durability", "loses_writes"), [("always", False), ("interval", True)])
+def test_a_power_cut_of_all_nodes_loses_only_unsynced_writes(tmp_path, durability, loses_writes):
+    plan = tmp_path / "plan.toml"
+    plan.write_text(PLAN.format(durability=durability))
+
+    command = [sys.executable, CHAOS, "--plan", plan, "--seed", "1", "--json", "--keep", tmp_path / "run"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert done.returncode == int(loses_writes), done.stderr
+    verdict = json.loads(done.stdout)
+    assert verdict["faults"] == {"power-cut": 1}
+    assert (verdict["lost"] > 0) == loses_writes
+    assert verdict["promises"]["no-crash"] == verdict["promises"]["convergence"] == 0
+    assert [POWER_CUT in (tmp_path / "run" / f"{name}.log").read_text() for name in "abc"] == [loses_writes] * 3

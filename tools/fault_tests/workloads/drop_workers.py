@@ -1,0 +1,77 @@
+"""The load thread that repeatedly fills a bucket, drops it and creates it again.
+
+Each life of the bucket is a *generation*. The generations alternate between eventual and linearizable consistency, and
+reuse the same keys with different values.
+"""
+
+import random
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from fault_tests.experiment.convergence import RETRY_SECONDS
+from fault_tests.experiment.history import DROPPED, DropCheck, Recorder
+from fault_tests.experiment.plan import DropPlan
+from fault_tests.workloads.workers import PacedWorker
+from zdynamo.client import Client
+from zdynamo.errors import RequestError
+
+PATIENCE_SECONDS = 300  # A drop waits for every member, and for rebalancing.
+T = TypeVar("T")
+
+
+class DropWorker(PacedWorker):
+    """Replaces one generation with the next in each step. It repeats every request until the request succeeds."""
+
+    def __init__(self, db: Client, recorder: Recorder, plan: DropPlan, seed: int) -> None:
+        """Fill the first generation, which an earlier release can store. Raises: RequestError."""
+        super().__init__("drops", random.Random(f"{seed}/drops"), plan.every_s, PATIENCE_SECONDS * 1000)
+        self._db = db
+        self._recorder = recorder
+        self._plan = plan
+        self._generation = 0
+        self._create()
+        self._written = self._fill()
+
+    def step(self) -> None:
+        before, begin_ms = read_dropped_bucket(self._db, self._plan), self._recorder.now_ms()
+        _repeat(partial(self._db.drop_bucket, DROPPED, force=True))
+        end_ms = self._recorder.now_ms()
+        self._generation += 1
+        self._create()
+        after = read_dropped_bucket(self._db, self._plan)
+        self._recorder.add(DropCheck(begin_ms, end_ms, self._written, before, after))
+        self._written = self._fill()
+
+    def _create(self) -> None:
+        if self._generation % 2:
+            _repeat(partial(self._db.create_bucket, DROPPED, consistency="linearizable"))
+        else:
+            _repeat(partial(self._db.create_bucket, DROPPED, pr=2, pw=2))
+
+    def _fill(self) -> list[str]:
+        """Put half of the keys, and return their values."""
+        keys = self._random.sample(self._plan.key_names, (self._plan.keys + 1) // 2)
+        values = {key: f"{key} of generation {self._generation}" for key in keys}
+        for key, value in values.items():
+            _repeat(partial(self._db.put, key, value, bucket=DROPPED))
+        return sorted(values.values())
+
+
+def read_dropped_bucket(db: Client, plan: DropPlan) -> list[str]:
+    """Return the distinct values of all keys. Raises: RequestError."""
+    found = (_repeat(partial(db.get, key, bucket=DROPPED)) for key in plan.key_names)
+    return sorted({value for each in found for value in each.siblings})
+
+
+def _repeat(send: Callable[[], T]) -> T:
+    """Call `send` until it succeeds. Raises: its last RequestError after `PATIENCE_SECONDS`."""
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while True:
+        try:
+            return send()
+        except RequestError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(RETRY_SECONDS)
