@@ -30,7 +30,8 @@ Figures = dict[str, dict[str, float]]  # By row and column.
 
 INTRODUCTION = """`make bench` generates this page. {method} Unless stated otherwise, clusters have three nodes, N=3,
 R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache. Nodes and clients share one machine,
-whose speed varies between runs, so compare figures only within a table."""
+whose speed varies between runs, so compare figures only within a table. [Resource costs](costs.md) has further
+measurements."""
 AVAILABILITY = """`tools/bench.py availability` sends {rate:,} requests per second, half gets and half puts, while one
 of three nodes has failed. Latencies are in milliseconds and count from the intended send time. The late p99 covers the
 requests from {settling:g} s after the fault began. A request fails after an error or {deadline:g} s, and counts as
@@ -87,7 +88,8 @@ WATCH = """`tools/bench.py watch` times {samples} puts and gets in milliseconds,
 starts before the put is sent, and stops when a watch on another connection delivers the value. zdynamo uses `Client`,
 and etcd a minimal client. Only the first row acknowledges puts before fsync."""
 WATCH_COSTS = """{watches:,} idle key watches changed a node's CPU use from {without:.1f}% to {watched:.1f}%
-of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s and {puts:,} puts, resident memory was:"""
+of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s and {puts:,} puts, the resident memory
+with the memory engine was:"""
 VOLUME = """`tools/bench.py volume` stores {keys:,} keys on each node, and keeps {in_flight} requests for random keys in
 flight. A put completes after fsync on two nodes, and only etcd's reads are linearizable. For the uncached rows,
 zdynamo's files are evicted from the page cache ten times per second, but its own cache stays in use. Only zdynamo
@@ -111,7 +113,8 @@ of the clients. A fault lasts until every client has written again after the fai
 acknowledging writes, so its gaps are short and its losses grow with the fault. `min-replicas-to-write`, off by default,
 would limit them."""
 REDIS = """`tools/bench.py redis-benchmark` uses {connections} connections to one gateway. The ratio divides its
-requests per second by those of `AsyncClient` on the same bucket. Redis {version} is one server without replicas."""
+requests per second by those of `AsyncClient` on the same bucket, and is the median of the ratios of the rounds. Redis
+{version} is one server without replicas."""
 IDLE_CONNECTIONS = """{connections:,} idle connections add {zdynamo} MiB of resident memory to a gateway, and {redis}
 MiB to Redis (`tools/bench.py idle-connections`, one run)."""
 IMPORT = """`tools/bench.py redis-import` runs `zdynamo import --follow` on {keys:,} keys of Redis {version}, while a
