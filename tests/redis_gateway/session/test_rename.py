@@ -1,12 +1,13 @@
 """RENAME and RENAMENX: concurrent callers, and failures between the two steps."""
 
 import pytest
-from support.redis_database import Relay
-from support.redis_gateway import code_of
+from support.redis_database import TIMEOUT_MS, Relay
+from support.redis_gateway import code_of, redis_cluster
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
-from zdynamo.protocol.client import Mutate, OutcomeUnknown, Stale
-from zdynamo.redis.commands.entry import COLLECTION_BYTES_MAX
+from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
+from zdynamo.protocol.client import Mutate, OutcomeUnknown, Refused, Stale
+from zdynamo.redis.commands.entry import COLLECTION_BYTES_MAX, DELETED
 from zdynamo.redis.replies import OK, Error
 
 NO_SUCH_KEY = Error(b"ERR no such key")
@@ -26,7 +27,8 @@ async def send(server, *commands):
 
 
 def writes_to(request, key):
-    return isinstance(request, Mutate) and request.key == key
+    """Return True for a write to the key, except the trial write."""
+    return isinstance(request, Mutate) and request.key == key and request.expires_ms != DELETED.expires_ms
 
 
 def test_the_value_and_the_expiry_replace_those_of_the_target(client):
@@ -48,6 +50,62 @@ def test_a_refused_rename_keeps_the_source(native, client):
 
     assert [code_of(reply) for reply in replies if reply != OK] == ["ERR"] * 4
     assert client.pipeline("DISCARD", "EXISTS kept large") == [OK, 2]
+
+
+@in_event_loop
+async def test_a_value_that_would_be_refused_stays_in_the_source(cluster, native):
+    def refuse_puts(request):
+        is_put = isinstance(request, Mutate) and request.operation == "put"
+        return Refused(request.request, NEARLY_FULL) if is_put else relay.forward(request)
+
+    native.put_many({"full-from": b"1", "full-to": b"2"}, bucket="redis0")
+    with Relay(cluster) as relay:
+        relay.script = refuse_puts
+        async with unbound_server(relay.address) as server:
+            *replies, values = await send(
+                server, "RENAME full-from full-to", "RENAMENX full-from full-new", "MGET full-from full-to full-new"
+            )
+
+    assert (list(map(code_of, replies)), values) == (["OOM", "OOM"], [b"1", b"2", None])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("nearly_full", ["a", "b", "c", "ab", "ac", "bc", "abc"])
+@in_event_loop
+async def test_nearly_full_disks_do_not_lose_the_value(nearly_full):
+    value = b"v" * 1_000
+    with redis_cluster(3, partitions=4) as cluster:
+        db = cluster.client()
+        db.put("from", value, bucket="redis0")
+        for name in nearly_full:
+            cluster._disks[name].store.disk_space = "little"
+
+        async with unbound_server(cluster, timeout_ms=TIMEOUT_MS if len(nearly_full) == 1 else 1_000) as server:
+            (reply,) = await send(server, "RENAME from to")
+
+        values = [db.get(key, bucket="redis0").value for key in ("from", "to")]
+    if len(nearly_full) == 1:
+        assert (reply, values) == (OK, [None, value])
+    else:
+        assert code_of(reply) in ("OOM", "TRYAGAIN") and values == [value, None]
+
+
+@in_event_loop
+async def test_the_trial_write_is_invisible(cluster, native):
+    seen = []
+
+    def read_before_the_first_step(request):
+        if writes_to(request, b"trial-from") and request.operation == "delete":
+            seen.append((native.get("trial-to", bucket="redis0").value, b"trial-to" in native.keys(bucket="redis0")))
+        return relay.forward(request)
+
+    with Relay(cluster) as relay:
+        relay.script = read_before_the_first_step
+        async with unbound_server(relay.address) as server:
+            for value in "ab":
+                await send(server, f"SET trial-from {value}", "RENAME trial-from trial-to")
+
+    assert seen == [(None, False), (b"a", True)]
 
 
 @in_event_loop

@@ -167,10 +167,13 @@ class LoopClient(AsyncClient):
         """Send requests with bounded concurrency and return their raw outcomes in order."""
         return await self._wait(Batch(requests, read=list, deadline_ms=self._within_ms(deadline_ms)))
 
-    def send(self, request: ClientRequest, deadline_ms: int | None, on_outcome: Callable[[Outcome], None]) -> None:
+    def send(
+        self, request: ClientRequest, deadline_ms: int | None, on_outcome: Callable[[Outcome], None]
+    ) -> Call[Outcome]:
         """Send a request with its own `token` field, untraced, and call `on_outcome` once with its raw outcome.
 
         The callback runs later on the event loop, and must not raise. If the client is closed, it gets `DriverEnded`.
+        The returned call counts the attempts.
         """
         if deadline_ms is None:
             deadline_ms = self._deadline_ms
@@ -180,6 +183,7 @@ class LoopClient(AsyncClient):
             self._driver().submit(call)
         except RequestError as error:
             asyncio.get_running_loop().call_soon(on_outcome, DriverEnded(error))
+        return call
 
     def resolver_of(self, bucket: str) -> Resolver | None:
         """Return the bucket's resolver, or None if it has no merge function. Raises: MergeFunctionError."""

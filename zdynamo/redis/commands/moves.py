@@ -2,15 +2,19 @@
 
 from zdynamo.redis.commands.entry import Arguments, Result, State, check_size, decode_state, encode_state
 
-TAKE, OVERWRITE, CREATE = b"(take)", b"(overwrite)", b"(create)"
+PEEK, TAKE, OVERWRITE, CREATE = b"(peek)", b"(take)", b"(overwrite)", b"(create)"
+
+
+def _peek(state: State, arguments: Arguments, now_ms: int) -> Result:
+    """Reply with the key's encoded state, or None if it is absent."""
+    if state is None:
+        return state, None
+    check_size(state.value)  # Another kind of client can store a collection that the last step would refuse.
+    return state, encode_state(state)
 
 
 def _take(state: State, arguments: Arguments, now_ms: int) -> Result:
-    """Delete the key, and reply with its encoded state, or None if it is absent."""
-    if state is None:
-        return state, None
-    check_size(state.value)  # Another kind of client can store a collection that the next step would refuse.
-    return None, encode_state(state)
+    return None, _peek(state, arguments, now_ms)[1]
 
 
 def _overwrite(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -21,4 +25,4 @@ def _create(state: State, arguments: Arguments, now_ms: int) -> Result:
     return _overwrite(state, arguments, now_ms) if state is None else (state, 0)
 
 
-STEPS = {TAKE: _take, OVERWRITE: _overwrite, CREATE: _create}
+STEPS = {PEEK: _peek, TAKE: _take, OVERWRITE: _overwrite, CREATE: _create}

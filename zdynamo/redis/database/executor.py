@@ -2,16 +2,20 @@
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
+
+from msgspec.structs import replace
 
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.completions import complete
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.redis_metrics import Metrics
-from zdynamo.redis.commands import Arguments, Operation
+from zdynamo.protocol.client import ConditionFailed, Mutated
+from zdynamo.redis.commands import DELETED, Arguments, Entry, Operation
 from zdynamo.redis.database.batches import apply_in_turns
 from zdynamo.redis.database.buckets import BUCKETS, bucket_of
 from zdynamo.redis.database.clock import ClusterClock
-from zdynamo.redis.database.failures import check_write_right
+from zdynamo.redis.database.failures import check_write_right, error_in, read_failure_of
 from zdynamo.redis.database.hot_keys import HotKeys
 from zdynamo.redis.database.key_queue import JOB_OPERATIONS_MAX, Context, Job, KeyQueue, RunBatch
 from zdynamo.redis.database.keyspace import Keyspace
@@ -23,6 +27,8 @@ from zdynamo.system import monotonic
 
 QUEUED_MAX = 20_000  # Jobs that wait for one key. Further jobs fail with TRYAGAIN.
 QUEUE_FULL = f"TRYAGAIN {QUEUED_MAX} commands are waiting for this key: send fewer concurrent commands"
+TRIALS_MAX = 2  # A failover can make one trial write inconclusive. After this many, the command fails.
+TRIAL_FAILED = "TRYAGAIN too few owners of the target confirmed a trial write: check zdynamo status and free disk space"
 
 
 class Database:
@@ -95,9 +101,30 @@ class Database:
         self._context.client.send(target.read(), self._context.timeout_ms, on_read)
         return future
 
+    async def check_writable(self, token: bytes, number: int, key: bytes, entry: Entry) -> None:
+        """Raise the CommandError that storing the entry would cause now, such as a full disk, without changing the key.
+
+        The trial write applies only if the key is absent, and has already expired, so no read ever returns it. After an
+        attempt with an unknown outcome, success proves nothing: the retry replicates only that attempt's receipt.
+        """
+        trial = Target(token, bucket_of(number), key).write(replace(entry, expires_ms=DELETED.expires_ms), 0)
+        for _ in range(TRIALS_MAX):
+            future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            call = self._context.client.send(trial, self._context.timeout_ms, partial(complete, future, _check_trial))
+            await future
+            if call.attempts_open == 1:
+                return
+        raise CommandError(TRIAL_FAILED)
+
     async def keyspace(self, token: bytes, number: int, arguments: Arguments) -> Reply:
         """Run SCAN, KEYS, DBSIZE, FLUSHDB or FLUSHALL. The timeout applies to each page of keys."""
         keyspace = Keyspace(self._context.client, token, self._context.timeout_ms)
         if arguments[0].lower() == b"scan":
             return await Scan(keyspace, self._scan_positions, bucket_of(number), arguments).run()
         return await keyspace.run(number, arguments)
+
+
+def _check_trial(outcome: Outcome) -> None:
+    if not isinstance(outcome, Mutated | ConditionFailed):
+        error = error_in(outcome)
+        raise CommandError(TRIAL_FAILED) if error.may_be_applied else read_failure_of(error)

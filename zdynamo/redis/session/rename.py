@@ -1,13 +1,14 @@
 """RENAME and RENAMENX, as two atomic steps: take the source's value, and then store it in the target.
 
 Taking first lets only one of several callers succeed, and never leaves the old name valid. Between the steps, neither
-key has the value.
+key has the value, so a trial write first checks that the target's owners would store it.
 """
 
 import asyncio
 
 from zdynamo.redis.commands import Arguments, Operation
-from zdynamo.redis.commands.moves import CREATE, OVERWRITE, TAKE
+from zdynamo.redis.commands.entry import decode_state
+from zdynamo.redis.commands.moves import CREATE, OVERWRITE, PEEK, TAKE
 from zdynamo.redis.commands.operations import EMPTY_KEY
 from zdynamo.redis.replies import OK, CommandError, Error, Refusal, Reply
 from zdynamo.redis.session.state import STRICT, Session
@@ -25,20 +26,27 @@ async def rename(session: Session, arguments: Arguments) -> Reply:
         raise Refusal(EMPTY_KEY)
     if source != target and session.gateway.settings.strict:
         raise Refusal(STRICT.format(name.upper().decode()))
-    # Reading the target also shows, before anything is deleted, that its name is valid and its owners respond.
-    has_target = await _run(session, b"exists", target)
-    if source == target or (has_target and not may_overwrite):
+    if source == target or (not may_overwrite and await _run(session, b"exists", target)):
         if not await _run(session, b"exists", source):
             raise CommandError(NO_SUCH_KEY)
         return OK if may_overwrite else 0
-    taken = await _run(session, TAKE, source)
-    if not isinstance(taken, bytes):
-        raise CommandError(NO_SUCH_KEY)
+    entry = decode_state(await _fetch(session, PEEK, source))
+    assert entry is not None, "the source exists"
+    await session.gateway.database.check_writable(session.token, session.number, target, entry)
+    taken = await _fetch(session, TAKE, source)
     if await _store(session, OVERWRITE if may_overwrite else CREATE, target, taken):
         return OK if may_overwrite else 1
     if await _store(session, CREATE, source, taken):  # The target was created after it was read.
         return 0
     raise CommandError(LOST + b"other clients created both keys meanwhile", may_be_applied=True)
+
+
+async def _fetch(session: Session, step: bytes, source: bytes) -> bytes:
+    """Return the source's encoded state. Raises: CommandError, also if it is absent."""
+    encoded = await _run(session, step, source)
+    if not isinstance(encoded, bytes):
+        raise CommandError(NO_SUCH_KEY)
+    return encoded
 
 
 async def _store(session: Session, step: bytes, key: bytes, taken: bytes) -> Reply:
