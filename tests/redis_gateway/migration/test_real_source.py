@@ -3,6 +3,7 @@
 import json
 import re
 import signal
+import socket
 import subprocess
 from contextlib import contextmanager
 
@@ -114,6 +115,29 @@ def test_the_check_counts_calls_from_scripts_but_not_its_own(source):
     assert command == {"type": "command", "command": "pfadd", "calls": 1}
     assert "other databases have keys too (3)" in databases["warning"]
     assert done == {"type": "done", "checked": 1, "skipped": 0, "commands": 1}
+
+
+def test_the_check_does_not_count_the_subscriptions_of_an_earlier_import(source, cluster):
+    with following(source, cluster):
+        pass
+
+    done = as_text(zdynamo("import", source.url, "--check"))
+
+    assert source.info("commandstats")["cmdstat_subscribe"]["calls"] == 2
+    assert done.returncode == 0 and "CLIENT TRACKING was called" in done.stdout
+
+
+def test_a_replica_is_refused_also_if_the_source_becomes_one(source, cluster):
+    with socket.create_server(("127.0.0.1", 0)) as primary, following(source, cluster) as process:
+        port = primary.getsockname()[1]
+        source.execute_command("REPLICAOF 127.0.0.1", port)
+        assert process.wait(WITHIN_S) == 1
+
+        refused = [cluster.run("import", source.url, flag) for flag in ("--check", "--replace")]
+
+        assert [done.returncode for done in refused] == [1, 1]
+        for error in (process.stderr.read(), *(done.stderr for done in refused)):
+            assert f"is a replica, which can lack writes: use its primary (127.0.0.1, port {port})" in error
 
 
 def test_a_bucket_with_keys_is_replaced_only_on_request_and_only_from_a_usable_source(source, cluster):

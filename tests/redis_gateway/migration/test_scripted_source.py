@@ -63,6 +63,7 @@ def test_changes_before_the_stop_are_copied_and_no_outdated_value_remains(source
     [
         (b"INFO", b"redis_version:5.0.14", "has version 5.0.14: upgrade it to 6 or later"),
         (b"INFO", b"redis_version:7.0.0\r\nredis_mode:cluster", "runs in cluster mode"),
+        (b"INFO", b"redis_version:7.0.0\r\nrole:slave\r\nmaster_host:db\r\nmaster_port:1", "its primary (db, port 1)"),
         (b"AUTH", Error(b"ERR unknown command 'AUTH', with args beginning with: 'hunter2'"), "rejected the user or"),
         (b"ZRANGE", Error(b"NOPERM \x1b[2J"), r"refused ZRANGE: NOPERM \x1b[2J; allow it"),
     ],
@@ -97,3 +98,10 @@ def test_the_check_lists_only_commands_that_an_application_would_miss():
     calls = {"get": 9, "config|set": 9, "client": 9, "xadd": 0, "subscribe": 1, "xinfo|stream": 2, "zadd": 9}
 
     assert list(unsupported_commands(calls).items()) == [("xinfo|stream", 2), ("subscribe", 1)]
+
+
+@pytest.mark.parametrize(
+    ("ids", "subscriptions", "reported"), [(2, 2, {}), (2, 3, {"subscribe": 1}), (0, 1, {"subscribe": 1})]
+)
+def test_the_check_subtracts_only_the_subscriptions_for_tracking(ids, subscriptions, reported):
+    assert unsupported_commands({"client|id": ids, "client|tracking": 2, "subscribe": subscriptions}) == reported

@@ -62,14 +62,14 @@ class Copier:
             is_last = stop.is_set()
             await self._collect_changes()
             if not await self._copy_changes() and not is_last:
-                await self._source.check_not_swapped()  # This also keeps the source from closing an idle connection.
+                await self._source.check_still_current()  # This also keeps the idle connection open.
                 await asyncio.sleep(POLL_S)
             yield
         while await self._copy_changes():
             yield
         async for _ in self._source.changes():  # Only to detect a flush, after which keys were read as deleted.
             pass
-        await self._source.check_not_swapped()
+        await self._source.check_still_current()
 
     async def aclose(self) -> None:
         """Abandon the batches that are still being written after an error."""

@@ -52,8 +52,9 @@ class Source:
                 case [error]:
                     raise connection.refusal("PING", error)
 
-    async def check_not_swapped(self) -> None:
-        """Detect SWAPDB, which replaces all keys without a notification."""
+    async def check_still_current(self) -> None:
+        """Detect REPLICAOF, after which the source can miss writes, and SWAPDB. Neither sends a notification."""
+        await _check_primary(self.connection)
         before, self._swaps = self._swaps, await _count_swaps(self.connection)
         if self._swaps > before:
             raise SourceError(f"SWAPDB exchanged two databases of Redis at {self.connection.address}")
@@ -65,6 +66,7 @@ async def open_source(url: SourceUrl, tls: ssl.SSLContext | None, *, follow: boo
     async with AsyncExitStack() as stack:
         connection = await stack.enter_async_context(connect(url, tls))
         _check_server(url.address, await read_info(connection, "server"))
+        await _check_primary(connection)
         await connection.pipeline([("SELECT", url.database), ("PING",), ("DBSIZE",), ("SCAN", 0, "COUNT", 1)])
         await check_read_rights(connection)
         notifications = None
@@ -84,6 +86,16 @@ def _check_server(address: str, server: dict[str, str]) -> None:
     mode = server.get("redis_mode") or server.get("server_mode", "standalone")  # Valkey uses the second name.
     if mode != "standalone":
         raise SourceError(f"Redis at {address} runs in {mode:.20} mode: use the address of a standalone server")
+
+
+async def _check_primary(connection: Connection) -> None:
+    """Refuse a replica, which can lack acknowledged writes, and does not count the commands that its primary serves."""
+    replication = await read_info(connection, "replication")
+    if replication.get("role") == "slave":
+        primary = f"{replication.get('master_host', '?'):.255}, port {replication.get('master_port', '?'):.5}"
+        raise SourceError(
+            f"Redis at {connection.address} is a replica, which can lack writes: use its primary ({primary})"
+        )
 
 
 async def read_info(connection: Connection, section: str) -> dict[str, str]:
