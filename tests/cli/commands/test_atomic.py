@@ -205,6 +205,15 @@ def test_the_holder_of_a_lock_is_printed(run, linearizable):
     assert result(run("lock who --holder --json")) == (3, {"key": "who", "holder": None})
 
 
+@pytest.mark.parametrize(("value", "ttl_ms"), [({"a": 1}, 60_000), (65, 60_000), (b"\xff", 60_000), ("permanent", 0)])
+def test_a_value_that_is_not_a_lock_is_not_shown_as_an_owner(run, linearizable, value, ttl_ms):
+    with linearizable.client() as client:
+        client.put("data", value, bucket="exact", ttl_ms=ttl_ms)
+
+    assert run("lock data --holder").stdout.startswith("a value that is not a lock (version ")
+    assert result(run("lock data --holder --json"))[1]["holder"]["owner"] is None
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "completed"), [("get k -b ex", "exact"), ("bucket create b --conflict co", "counter")]

@@ -6,14 +6,14 @@ from msgspec import Struct
 
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.errors import Refused
-from zdynamo.protocol.client import NOT_LINEARIZABLE, Absent, Found
-from zdynamo.protocol.linearizable import version_in
+from zdynamo.protocol.client import MSGPACK, NOT_LINEARIZABLE, Absent, Found
+from zdynamo.protocol.linearizable import is_utf8, version_in
 
 
 class LockHolder(Struct, frozen=True):
     """The current holder of a lock."""
 
-    owner: str  # The `owner` argument of the acquisition.
+    owner: str | None  # The `owner` argument of the acquisition. None if the key has a value that is not a lock.
     token: int  # The fencing token.
     expires_ms: int  # The Unix time at which the lock becomes free unless it is renewed. If zero, it never does.
 
@@ -23,8 +23,10 @@ class LockHolder(Struct, frozen=True):
         return datetime.fromtimestamp(self.expires_ms / 1000, UTC) if self.expires_ms else None
 
     def __str__(self) -> str:
-        expiry = f"lease until {self.expires_at:%Y-%m-%dT%H:%M:%SZ}" if self.expires_ms else "no expiry"
-        return f"{self.owner[:200]!r} (token {self.token}, {expiry})"
+        until = f"until {self.expires_at:%Y-%m-%dT%H:%M:%SZ}" if self.expires_ms else "no expiry"
+        if self.owner is None:
+            return f"a value that is not a lock (version {self.token}, {until})"
+        return f"{self.owner[:200]!r} (token {self.token}, lease {until})"
 
 
 def holder_of(bucket: str, outcome: Outcome) -> LockHolder | None:
@@ -37,4 +39,5 @@ def holder_of(bucket: str, outcome: Outcome) -> LockHolder | None:
     if isinstance(outcome, Absent):
         return None
     value = outcome.siblings[0]
-    return LockHolder(value.value.decode(errors="backslashreplace"), token, value.expires_ms)
+    is_lock = value.expires_ms > 0 and value.content_type != MSGPACK and is_utf8(value.value)
+    return LockHolder(value.value.decode() if is_lock else None, token, value.expires_ms)
