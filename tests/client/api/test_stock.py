@@ -17,7 +17,7 @@ def test_an_increment_beyond_a_bound_fails_and_changes_nothing(zdynamo_simulatio
     with pytest.raises(errors.ConditionFailed, match="above the maximum of 2"):
         db.increment("tea", maximum=2, bucket="stock")
     assert db.increment("tea", -2, minimum=0, maximum=2, bucket="stock") == 0
-    with pytest.raises(errors.Refused, match="maximum is 0: use 1 to"):
+    with pytest.raises(errors.Refused, match="the minimum of 1 is above the maximum of 0"):
         db.increment("tea", minimum=1, maximum=0, bucket="stock")
 
 

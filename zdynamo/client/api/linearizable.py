@@ -254,9 +254,11 @@ def make_increment(
     if minimum is None and maximum is None:
         return request
     if minimum is not None:
-        minimum = lowest = check_range("minimum", minimum, lowest, INTEGER_MAX)
+        minimum = check_range("minimum", minimum, lowest, INTEGER_MAX)
     if maximum is not None:
         maximum = check_range("maximum", maximum, lowest, INTEGER_MAX)
+    if minimum is not None and maximum is not None and minimum > maximum:
+        raise Refused(f"the minimum of {minimum} is above the maximum of {maximum}: swap them, or omit one")
     return replace(request, operation="bounded_increment", minimum=minimum, maximum=maximum)
 
 
