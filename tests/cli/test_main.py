@@ -212,6 +212,7 @@ def test_an_invalid_setting_is_named_as_given_with_exit_code_2(
             ["set", "k", "v"],
             "set changes the members of a set: pass --add or --remove for each, or use put to store a value",
         ),
+        (["bucket", "delete", "carts"], "unknown command bucket delete: use bucket drop"),
         (["get", "k", "--xyz"], "no such option: --xyz: see zdynamo get --help"),
         (
             ["put", "answer", "-42"],

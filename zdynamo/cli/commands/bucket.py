@@ -4,6 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, get_args
 
 import typer
+from typer.core import TyperGroup
 
 from zdynamo.admin.buckets import bucket_document, name_warning
 from zdynamo.cli.commands.bucket_drop import drop
@@ -19,7 +20,7 @@ from zdynamo.cli.options import (
     parse_ttl_ms,
 )
 from zdynamo.cli.outcomes import exit_if_unknown
-from zdynamo.console import note, short_bytes, short_count, short_duration, show_json, show_line, show_table
+from zdynamo.console import WrongUsage, note, short_bytes, short_count, short_duration, show_json, show_line, show_table
 from zdynamo.parsing.values import parse_choice, parse_conflict
 from zdynamo.protocol.cluster import DATA_TYPES, Consistency
 
@@ -29,6 +30,11 @@ if TYPE_CHECKING:
 COLUMNS = ("NAME", "CONSISTENCY", "STATE", "SOURCE", "R", "W", "PR", "PW", "EXPIRY", "CONFLICT")
 USAGE_COLUMNS = ("KEYS", "SIZE")
 CHANGE_PENDING = "the change may still take effect, and the command is safe to repeat"
+SUGGESTIONS = dict.fromkeys(("delete", "del", "remove", "rm"), "drop") | {
+    "ls": "list",
+    "add": "create",
+    "update": "set",
+}
 
 Name = Annotated[str, typer.Argument(metavar="NAME", show_default=False, help="The name of the bucket.")]
 R = Annotated[int | None, typer.Option("-r", min=0, metavar="N", help="The read quorum, or 0 for the cluster's.")]
@@ -48,8 +54,19 @@ Conflict = Annotated[
     ),
 ]
 
+
+class BucketCommands(TyperGroup):
+    """A command group that names the command for a common synonym."""
+
+    def get_command(self, ctx: Any, cmd_name: str) -> Any:
+        if cmd_name in SUGGESTIONS:
+            raise WrongUsage(f"unknown command bucket {cmd_name}: use bucket {SUGGESTIONS[cmd_name]}")
+        return super().get_command(ctx, cmd_name)
+
+
 bucket = typer.Typer(
     name="bucket",
+    cls=BucketCommands,
     help="Create, change, list, drop or recover buckets.\n\n"
     "Example: zdynamo bucket create locks --consistency linearizable",
     add_completion=False,
