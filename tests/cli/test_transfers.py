@@ -21,6 +21,16 @@ def test_each_transfer_has_a_line_with_the_figures_that_are_known():
     ]
 
 
+def test_the_notice_of_a_transfer_is_merged_into_its_line():
+    notice = "3 of 9 partitions are being compared with other owners (its disk was lost); waiting for b, c"
+    seen = snapshot(description("a", partitions__recovering=3, notices=(notice, "b, c are down")), "silent", "silent")
+
+    assert [*transfer_lines(seen, seen.members), *seen.notices(seen.members[:1])] == [
+        "a is copying 3 partitions from the other owners; its disk was lost; waiting for b, c",
+        "a: b, c are down",
+    ]
+
+
 def test_json_has_the_transfers_and_the_throttle():
     a, b, c = (document(member, SEEN) for member in SEEN.members)
 

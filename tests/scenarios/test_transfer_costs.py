@@ -3,7 +3,7 @@
 import pytest
 from support.scenarios import BUCKET, cluster, delete, put, request_id, send_request, stored_record
 
-from zdynamo.admin.transfers import transfers_of
+from zdynamo.admin.transfers import NOTICES, other_notices, transfers_of
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
@@ -109,8 +109,10 @@ def test_a_node_estimates_the_remaining_time_of_a_transfer(kind, bucket):
 
     simulation.run_until(lambda: (transfer := reported()) and transfer.partitions <= 40)
     remaining_ms, began_ms = reported().remaining_ms, simulation.time_ms
+    status = send_request(simulation, "c", DescribeNode(request_id(), ""))
     simulation.run_until(lambda: not reported())
 
+    assert any(map(NOTICES[kind].fullmatch, set(status.notices) - set(other_notices(status))))
     assert remaining_ms == pytest.approx(simulation.time_ms - began_ms, rel=0.5)
 
 

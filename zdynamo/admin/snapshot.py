@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, NamedTuple
 
+from zdynamo.admin.transfers import other_notices
 from zdynamo.core.ring.majorities import MissingMajorities, missing_majorities
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import NodeDescription, Topology
@@ -40,12 +41,12 @@ class ClusterSnapshot(NamedTuple):
         return min((each.ms for each in reported if each.peer == node), default=None)
 
     def notices(self, members: Iterable[MemberView]) -> list[str]:
-        """Return each warning that the members report once, and the errors of unresponsive members not marked down."""
+        """Return each warning once, except those about transfers, and the errors of unresponsive members not down."""
         reporters: dict[str, list[str]] = {}
         for member in members:
             id, name = member.record.id, member.record.name
             description, error = self.descriptions.get(id), self.errors.get(id, DOWN)
-            notices = description.notices if description else (error,) if error != DOWN else ()
+            notices = other_notices(description) if description else (error,) if error != DOWN else ()
             for notice in notices:
                 reporters.setdefault(notice, []).append(name)
         return [

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from zdynamo.admin.snapshot import ClusterSnapshot
-from zdynamo.admin.transfers import throttle_of, transfers_of
+from zdynamo.admin.transfers import details_of, throttle_of, transfers_of
 from zdynamo.console import counted, short_bytes, short_duration
 from zdynamo.protocol.cluster import MemberView
 
@@ -23,4 +23,4 @@ def transfer_lines(snapshot: ClusterSnapshot, members: Iterable[MemberView]) -> 
                 line += f", about {short_duration(max(1_000, remaining_ms))} left"
             if rate := throttle_of(node):
                 line += f" (throttle: {short_bytes(rate)}/s)"
-            yield line
+            yield "; ".join((line, *details_of(node, kind)))
