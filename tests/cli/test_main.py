@@ -61,7 +61,7 @@ CLIENT_COMMANDS = (
     ["plan"],
     ["safe", "stop", "d"],
 )
-NOBODY = "127.0.0.1:9"  # the discard port: nothing listens there
+NO_NODE = "127.0.0.1:9"  # the discard port: nothing listens there
 
 
 def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -82,12 +82,12 @@ def assert_one_line(done: subprocess.CompletedProcess[str], code: int) -> None:
     assert done.stdout == ""
 
 
-@pytest.mark.parametrize("verb", COMMANDS)
-def test_the_help_of_every_command_has_an_example_and_the_json_flag(verb: str) -> None:
-    done = run(verb, "--help")
+@pytest.mark.parametrize("subcommand", COMMANDS)
+def test_the_help_of_every_command_has_an_example_and_the_json_flag(subcommand: str) -> None:
+    done = run(subcommand, "--help")
 
     assert done.returncode == 0
-    assert f"Example: zdynamo {verb}" in done.stdout
+    assert f"Example: zdynamo {subcommand}" in done.stdout
     assert "--json" in done.stdout
     assert done.stderr == ""
 
@@ -103,7 +103,7 @@ def test_no_arguments_lists_the_commands_and_is_a_usage_error() -> None:
     done = run()
 
     assert done.returncode == 2
-    assert all(f"\n  {verb}" in done.stdout for verb in COMMANDS)
+    assert all(f"\n  {subcommand}" in done.stdout for subcommand in COMMANDS)
 
 
 def test_the_main_help_shows_how_to_start_and_truncates_no_line() -> None:
@@ -113,9 +113,9 @@ def test_the_main_help_shows_how_to_start_and_truncates_no_line() -> None:
     assert not [line for line in shown.splitlines()[1:] if line.endswith("...")]
 
 
-@pytest.mark.parametrize("verb", ["get", "keys"])
-def test_commands_that_may_print_newlines_document_how_to_delimit_output(verb: str) -> None:
-    assert "have newlines" in " ".join(run(verb, "--help").stdout.replace("\n", " ").split())
+@pytest.mark.parametrize("subcommand", ["get", "keys"])
+def test_commands_that_may_print_newlines_document_how_to_delimit_output(subcommand: str) -> None:
+    assert "have newlines" in " ".join(run(subcommand, "--help").stdout.replace("\n", " ").split())
 
 
 @pytest.mark.parametrize("column", ["STATE", "ROUND", "RECORD"])
@@ -160,8 +160,8 @@ def test_explain_explains_its_columns(column: str) -> None:
         ["bench", "--in-flight", "x"],
         ["bench", "--in-flight", "1,0"],
         ["bench", "--storage", "tape"],
-        ["bench", "--storage", "memory", "--node", NOBODY],
-        ["gateway", "--seed", NOBODY, "--name", ""],
+        ["bench", "--storage", "memory", "--node", NO_NODE],
+        ["gateway", "--seed", NO_NODE, "--name", ""],
         ["simulate", "--seed", "today"],
         ["simulate", "--nodes", "2"],
         ["simulate", "--faults", "kill,rain"],
@@ -186,7 +186,7 @@ def test_a_usage_error_is_one_line_with_exit_code_2(arguments: list[str]) -> Non
         (["local", "--config", "missing.toml"], {}, "missing.toml"),
         (["local"], {"ZDYNAMO_NODE_PORT": "x"}, "ZDYNAMO_NODE_PORT"),
         (["gateway", "--seed", "nowhere:"], {}, "--seed is invalid: 'nowhere:'"),
-        (["gateway", "--seed", NOBODY, "--log-level", "loud"], {}, "--log-level is 'loud'"),
+        (["gateway", "--seed", NO_NODE, "--log-level", "loud"], {}, "--log-level is 'loud'"),
     ],
     ids=str,
 )
@@ -233,9 +233,9 @@ def test_usage_errors_have_a_uniform_style(arguments: list[str], line: str) -> N
     assert run(*arguments).stderr == f"zdynamo: {line}\n"
 
 
-@pytest.mark.parametrize("verb", COMMANDS)
-def test_help_shows_no_python_types(verb: str) -> None:
-    assert not re.search(r"<\w+\[|<class", run(verb, "--help").stdout)
+@pytest.mark.parametrize("subcommand", COMMANDS)
+def test_help_shows_no_python_types(subcommand: str) -> None:
+    assert not re.search(r"<\w+\[|<class", run(subcommand, "--help").stdout)
 
 
 @pytest.mark.slow
@@ -244,7 +244,7 @@ def test_help_shows_no_python_types(verb: str) -> None:
     [
         (["start", "--memory", "--host", "nope.invalid"], "node.host"),
         (["start", "--memory", "--bind", "nope.invalid"], "node.bind"),
-        (["gateway", "--seed", NOBODY, "--host", "nope.invalid"], "--host"),
+        (["gateway", "--seed", NO_NODE, "--host", "nope.invalid"], "--host"),
     ],
     ids=str,
 )
@@ -256,9 +256,9 @@ def test_an_unknown_host_is_not_reported_as_a_port_error(arguments: list[str], b
 
 
 @pytest.mark.parametrize("host", ["nope.invalid", ".."], ids=["unknown", "no_name"])
-@pytest.mark.parametrize("verb", [["get", "k"], ["repair"], ["bench"]], ids=lambda verb: verb[0])
-def test_an_unknown_host_is_reported_immediately(verb: list[str], host: str) -> None:
-    done = run(*verb, "--node", f"{host}:7400")
+@pytest.mark.parametrize("subcommand", [["get", "k"], ["repair"], ["bench"]], ids=lambda subcommand: subcommand[0])
+def test_an_unknown_host_is_reported_immediately(subcommand: list[str], host: str) -> None:
+    done = run(*subcommand, "--node", f"{host}:7400")
 
     assert_one_line(done, 1)
     assert f"cannot resolve the host {host} (" in done.stderr
@@ -293,7 +293,7 @@ def test_the_range_of_a_flag_is_that_of_its_setting(option: Any, section: str, k
 def test_an_empty_context_is_refused_since_it_may_be_an_empty_shell_variable(
     arguments: list[str], message: str
 ) -> None:
-    done = run(*arguments, "--node", NOBODY, "--timeout-ms", "200")
+    done = run(*arguments, "--node", NO_NODE, "--timeout-ms", "200")
 
     assert_one_line(done, 2)
     assert message in done.stderr
@@ -319,7 +319,7 @@ def test_a_closed_stdout_is_a_one_line_error_before_any_action(arguments: list[s
 
 @pytest.mark.slow
 def test_a_closed_stdin_is_not_an_empty_value() -> None:
-    done = closed(0, "put", "k", "-", "--node", NOBODY, "--timeout-ms", "200")
+    done = closed(0, "put", "k", "-", "--node", NO_NODE, "--timeout-ms", "200")
 
     assert_one_line(done, 2)
     assert "standard input is closed" in done.stderr
@@ -327,7 +327,7 @@ def test_a_closed_stdin_is_not_an_empty_value() -> None:
 
 @pytest.mark.slow
 def test_with_a_closed_stderr_errors_do_not_go_to_stdout() -> None:
-    done = closed(2, "get", "k", "--node", NOBODY, "--timeout-ms", "200")
+    done = closed(2, "get", "k", "--node", NO_NODE, "--timeout-ms", "200")
 
     assert (done.returncode, done.stdout, done.stderr) == (1, "", "")
 
@@ -346,7 +346,7 @@ def test_an_unwritable_output_is_a_one_line_error() -> None:
 
 @pytest.mark.parametrize("arguments", CLIENT_COMMANDS, ids=" ".join)
 def test_every_command_reports_an_unreachable_node_in_one_line(arguments: list[str]) -> None:
-    assert_one_line(run(*arguments, "--node", NOBODY, "--timeout-ms", "200"), 1)
+    assert_one_line(run(*arguments, "--node", NO_NODE, "--timeout-ms", "200"), 1)
 
 
 def test_the_node_address_can_come_from_the_environment() -> None:
@@ -389,7 +389,7 @@ def test_get_imports_neither_the_server_nor_rich() -> None:
     script = (
         "import sys\n"
         "from zdynamo.cli.main import main\n"
-        f"main(['get', 'k', '--node', '{NOBODY}', '--timeout-ms', '1'])\n"
+        f"main(['get', 'k', '--node', '{NO_NODE}', '--timeout-ms', '1'])\n"
         "heavy = {'rich', 'rocksdict', 'structlog', 'zdynamo.config', 'zdynamo.server', 'zdynamo.core'}\n"
         "print(sorted(heavy & set(sys.modules)))\n"
     )

@@ -134,7 +134,7 @@ import _thread, asyncio, sys
 from zdynamo import AsyncClient, Client
 
 def start_new_thread(*_):
-    "Runs when somebody yields, which a client does not."
+    "Runs when the caller yields, which a client does not."
 
 start_new_thread.__module__ = sys.argv[1] + ".thread"
 _thread.start_new_thread = start_new_thread

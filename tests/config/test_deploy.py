@@ -29,8 +29,8 @@ NAMESPACE = "storage"
 
 def settings_of(variables: dict[str, str], arguments: list[str]) -> Config:
     """Return the configuration of a node started with these inputs, or raise the program's error."""
-    verb = typer.main.get_command(app).get_command(None, arguments[0])  # type: ignore[attr-defined]
-    verb.make_context("zdynamo start", arguments[1:])
+    subcommand = typer.main.get_command(app).get_command(None, arguments[0])  # type: ignore[attr-defined]
+    subcommand.make_context("zdynamo start", arguments[1:])
     return load(None, variables, {})
 
 
@@ -59,10 +59,10 @@ def unit() -> configparser.ConfigParser:
 
 
 def test_the_unit_stores_data_in_a_writable_directory(unit: configparser.ConfigParser) -> None:
-    program, verb, option, path = shlex.split(unit["Service"]["ExecStart"])
+    program, subcommand, option, path = shlex.split(unit["Service"]["ExecStart"])
     example = load(ROOT / "configs" / "three" / "a.toml", {}, {})
 
-    settings_of({}, [verb, option, path])
+    settings_of({}, [subcommand, option, path])
     assert program.endswith("/bin/zdynamo")
     assert example.node.data == f"/var/lib/{unit['Service']['StateDirectory']}"
 
@@ -85,9 +85,9 @@ def test_the_optional_lines_of_the_unit_enable_the_redis_port_and_discovery():
 def test_the_backup_unit_writes_to_a_writable_directory() -> None:
     parser = configparser.ConfigParser(strict=True, interpolation=None)
     parser.read_string((DEPLOY / "zdynamo-backup.service").read_text())
-    _, verb, *arguments = shlex.split(parser["Service"]["ExecStart"])
+    _, subcommand, *arguments = shlex.split(parser["Service"]["ExecStart"])
 
-    parsed = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments)  # type: ignore[attr-defined]
+    parsed = typer.main.get_command(app).get_command(None, subcommand).make_context(subcommand, arguments)  # type: ignore[attr-defined]
 
     assert str(parsed.params["folder"]) == parser["Service"]["ReadWritePaths"].removeprefix("-")
     assert parser["Service"]["ExecStartPre"].endswith(f" {parsed.params['folder']}")
@@ -257,9 +257,9 @@ def variables_in_pod(container: dict[str, Any], number: int) -> dict[str, str]:
 def test_the_backup_job_writes_to_its_volume() -> None:
     _, job = yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text())
     (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-    verb, *arguments = container["args"]
+    subcommand, *arguments = container["args"]
 
-    parsed = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments)  # type: ignore[attr-defined]
+    parsed = typer.main.get_command(app).get_command(None, subcommand).make_context(subcommand, arguments)  # type: ignore[attr-defined]
 
     assert [str(parsed.params["folder"])] == [volume["mountPath"] for volume in container["volumeMounts"]]
 
@@ -284,9 +284,9 @@ def test_the_restore_job_fills_the_claim_of_a_pod_from_the_backup_volume(cluster
     (container,) = restoring["containers"]
     claims = {volume["name"]: volume["persistentVolumeClaim"]["claimName"] for volume in restoring["volumes"]}
     mounted = {mount["mountPath"]: claims[mount["name"]] for mount in container["volumeMounts"]}
-    verb, *arguments = container["args"]
+    subcommand, *arguments = container["args"]
 
-    parsed = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments).params
+    parsed = typer.main.get_command(app).get_command(None, subcommand).make_context(subcommand, arguments).params
 
     assert (parsed["name"], mounted[str(parsed["folder"])]) == ("zdynamo-1", backups["metadata"]["name"])
     assert mounted[str(parsed["data"])] == claim["metadata"]["name"] == f"{template['metadata']['name']}-zdynamo-1"

@@ -300,13 +300,13 @@ def test_every_peer_message_and_client_request_has_a_handler() -> None:
 
 
 @pytest.mark.parametrize(
-    ("had_data", "asker", "reason"), [(False, b"o", NOT_JOINED), (False, b"m", OWN_QUERY), (True, b"o", STARTING)]
+    ("had_data", "requester", "reason"), [(False, b"o", NOT_JOINED), (False, b"m", OWN_QUERY), (True, b"o", STARTING)]
 )
-def test_before_its_first_view_only_a_node_without_data_reports_that_it_has_not_joined(had_data, asker, reason):
+def test_before_its_first_view_only_a_node_without_data_reports_that_it_has_not_joined(had_data, requester, reason):
     now = Now(0, 0)
     node = Node(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=now, had_data=had_data)
     node.process_id = b"m" * 16
 
-    (reply,) = node.step(FromClients([(b"client", [DescribeCluster(asker * 16, "")])]), now)
+    (reply,) = node.step(FromClients([(b"client", [DescribeCluster(requester * 16, "")])]), now)
 
     assert reply.answer.reason == reason

@@ -108,11 +108,11 @@ def test_recreating_a_deleted_key_loses_no_write_to_actor_reuse(seed: int) -> No
     simulation.run_until(lambda: all(stored_record(simulation, name, KEY) is None for name in NAMES), 120_000)
 
     put(simulation, "a", KEY, b"again")
-    put(simulation, "b", KEY, b"beside", attempt=2)
+    put(simulation, "b", KEY, b"concurrent", attempt=2)
     put(simulation, "a", KEY, b"third", attempt=2)
 
     for name in NAMES:
-        assert stored_values(simulation, name, KEY) == {b"again", b"beside", b"third"}
+        assert stored_values(simulation, name, KEY) == {b"again", b"concurrent", b"third"}
 
 
 @pytest.mark.parametrize("seed", SEEDS)

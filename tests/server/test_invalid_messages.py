@@ -39,15 +39,15 @@ def peer_frames(cluster: str, member: MemberRecord, known: Topology) -> list[byt
 
 def test_client_garbage_is_counted_and_other_clients_are_served() -> None:
     random = Random(1)
-    with running() as cluster, raw_client(cluster, "a") as client, raw_client(cluster, "a") as stranger:
+    with running() as cluster, raw_client(cluster, "a") as client, raw_client(cluster, "a") as other_client:
         client.ask(put(b"k", b"v"))
         known = codec.encode([put(b"k2"), get(b"k")])
 
         for _ in range(FRAMES):
-            stranger.send_raw(random.randbytes(random.randrange(50)))
-            stranger.send_raw(mutated(random, known))
-        stranger.send_raw(*[b"part"] * 50)
-        stranger.send_raw(b"")
+            other_client.send_raw(random.randbytes(random.randrange(50)))
+            other_client.send_raw(mutated(random, known))
+        other_client.send_raw(*[b"part"] * 50)
+        other_client.send_raw(b"")
 
         assert isinstance(client.ask(get(b"k")), Found)
         counters = eventually(lambda: several(client.description().counters, "requests.malformed", FRAMES))

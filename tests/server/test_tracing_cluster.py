@@ -115,9 +115,9 @@ def test_a_delete_reads_and_writes_in_one_trace(recorder: Recorder) -> None:
 
 def test_the_trace_of_a_forwarded_request_shows_both_nodes(recorder: Recorder) -> None:
     with cluster_of(recorder, 4) as cluster:
-        stranger = "d"
-        key = not_owned_by(cluster, stranger)
-        with raw_client(cluster, stranger) as client:
+        non_owner = "d"
+        key = not_owned_by(cluster, non_owner)
+        with raw_client(cluster, non_owner) as client:
             assert isinstance(client.ask(put(key, trace=context(trace_id=7, span_id=8))), Done)
 
         eventually(lambda: recorder.trees() == [("zdynamo.put", [("zdynamo.put", [STORE, STORE])])])
@@ -147,10 +147,10 @@ def test_a_malformed_trace_context_is_ignored(recorder: Recorder) -> None:
 
 def test_the_span_of_an_unanswered_request_ends_at_its_deadline(recorder: Recorder) -> None:
     fetch = FetchReplica(5, 100, 1, b"\0\1\7defaultkey")
-    of_a_stranger = Frame("another cluster", "stranger", 1, "a", 1, (fetch,), ((5, context()),))
+    foreign_frame = Frame("another cluster", "non_member", 1, "a", 1, (fetch,), ((5, context()),))
 
-    with cluster_of(recorder) as cluster, RawClient(cluster.context, "inproc://a-peer") as stranger:
-        stranger.send_raw(codec.encode(of_a_stranger))
+    with cluster_of(recorder) as cluster, RawClient(cluster.context, "inproc://a-peer") as non_member:
+        non_member.send_raw(codec.encode(foreign_frame))
 
         eventually(lambda: [span_attribute(span, "outcome") for span in recorder.spans] == ["unanswered"])
 

@@ -60,11 +60,11 @@ def test_an_invalid_handshake_is_disconnected_without_a_response(node: str, port
     host, _, number = node.partition(":")
     began = time.monotonic()
 
-    with socket.create_connection((host, int(number) + PORTS[port]), timeout=CLOSED_S) as stranger:
-        stranger.sendall(SAID[handshake])
+    with socket.create_connection((host, int(number) + PORTS[port]), timeout=CLOSED_S) as connection:
+        connection.sendall(SAID[handshake])
         captured = b""
         with suppress(ConnectionResetError):
-            while chunk := stranger.recv(4096):
+            while chunk := connection.recv(4096):
                 captured += chunk
 
     assert time.monotonic() - began < CLOSED_S

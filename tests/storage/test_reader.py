@@ -16,7 +16,7 @@ PATIENCE_S = 30
 
 
 class Disk:
-    """Stands in for RocksDB, and records the reads. A value that is an exception is raised."""
+    """Replaces RocksDB, and records the reads. A value that is an exception is raised."""
 
     def __init__(self, values):
         self.values = values

@@ -22,7 +22,7 @@ TIMEOUT_MS = 60_000  # Long enough that a client never resends a request to a sl
 
 
 class Relay(ScriptedNode):
-    """Stands in for the only node of a cluster. `script` runs on the relay's thread, and may call `forward`."""
+    """Replaces the only node of a cluster. `script` runs on the relay's thread, and may call `forward`."""
 
     def __init__(self, cluster: InProcessCluster) -> None:
         self._node = raw_client(cluster, "a")

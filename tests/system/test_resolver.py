@@ -139,11 +139,11 @@ def test_a_failed_lookup_keeps_the_last_addresses_and_is_reported_once() -> None
 def test_a_responding_address_is_preferred() -> None:
     with (
         nodes("127.0.0.3", "::1") as port,
-        socket.create_server(("127.0.0.2", port)) as stranger,
+        socket.create_server(("127.0.0.2", port)) as other_server,
         resolver_with({"a.test": ["127.0.0.1", "127.0.0.2", "127.0.0.3", "::1"]}) as (_, resolver),
     ):
         resolver.endpoints(f"a.test:{port}")
-        with stranger.accept()[0] as connection:
+        with other_server.accept()[0] as connection:
             connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
         news(resolver)
 

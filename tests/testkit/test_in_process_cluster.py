@@ -85,7 +85,7 @@ def test_an_unsent_write_is_not_applied_when_the_node_returns(
         cluster.stop("a")
 
         with pytest.raises(RequestError):
-            db.put("k", "while it is away")
+            db.put("k", "while it is down")
         with pytest.raises(RequestError):
             cluster.client(deadline_ms=200).put("k", "by a client that has never reached it")
         cluster.start("a")

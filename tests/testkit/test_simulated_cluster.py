@@ -118,8 +118,8 @@ def test_calls_succeed_during_join_leave_remove_and_replace(zdynamo_simulation: 
 
     assert zdynamo_simulation.names == ("d", "e", "f")
     for name in zdynamo_simulation.names:
-        beside = zdynamo_simulation.client(beside=name)
-        assert [beside.get(f"k{number}-{key}", r=3).value for number in range(4) for key in range(20)] == [
+        local = zdynamo_simulation.client(beside=name)
+        assert [local.get(f"k{number}-{key}", r=3).value for number in range(4) for key in range(20)] == [
             *range(20)
         ] * 4
 

@@ -19,7 +19,7 @@ SILENCE_S = 0.3  # The wait before concluding that no data arrives.
 
 
 class Wires:
-    """A relay in front of a listening socket that stands in for node b."""
+    """A relay in front of a listening socket that acts as node b."""
 
     def __init__(self, stack: ExitStack, has_gateways: bool = False) -> None:
         self.network = LoopbackNetwork(["a", "b"], 1, has_gateways=has_gateways)

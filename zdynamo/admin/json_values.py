@@ -37,10 +37,10 @@ def members_shown_as(
 
     With `stored`, return only the bytes members that the set has, which keeps a large update within the size limit.
     """
-    alike = {name.encode() for name in names if isinstance(name, str)}.difference(added, names)
+    as_bytes = {name.encode() for name in names if isinstance(name, str)}.difference(added, names)
     if stored is not None:
-        alike &= {each for value in stored.siblings if type(value) is list for each in value if type(each) is bytes}
-    return [*names, *sorted(alike)]
+        as_bytes &= {each for value in stored.siblings if type(value) is list for each in value if type(each) is bytes}
+    return [*names, *sorted(as_bytes)]
 
 
 def exact_members(value: Any) -> Any:

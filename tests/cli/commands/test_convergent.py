@@ -75,14 +75,14 @@ def test_every_printed_member_and_field_can_be_removed(cluster, db):
 
 
 def test_exact_tells_bytes_from_text(cluster, db):
-    db.set_update("alike", add=["bob", b"bob"], bucket="sets")
+    db.set_update("mixed", add=["bob", b"bob"], bucket="sets")
     reads = [["get"], ["get", "--json"], ["watch", "--count=1"]]
 
-    printed = [cluster.run(*read, "alike", "--bucket=sets", "--exact").stdout for read in reads]
-    cluster.run("set", "alike", "--bucket=sets", "--remove=bob", "--exact")
+    printed = [cluster.run(*read, "mixed", "--bucket=sets", "--exact").stdout for read in reads]
+    cluster.run("set", "mixed", "--bucket=sets", "--remove=bob", "--exact")
 
     assert all('["bob", {"base64": "Ym9i"}]' in each for each in printed)
-    assert db.get("alike", bucket="sets").value == [b"bob"]
+    assert db.get("mixed", bucket="sets").value == [b"bob"]
 
 
 def test_set_adds_and_removes_text_integers_and_bytes(cluster, db):

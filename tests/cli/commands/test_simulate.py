@@ -74,10 +74,10 @@ def test_a_failure_reports_the_seed_invariant_trace_and_rerun_command(capsys: py
 
     _report_failures([result], ["none"])
 
-    first, heading, *story, again, verdict = capsys.readouterr().out.splitlines()
+    first, heading, *trace, again, verdict = capsys.readouterr().out.splitlines()
     assert first == "seed 7 violates no-lost-write: it is gone"
     assert heading == "event trace of register-0 in bucket default (times in ms):"
-    assert any("starts put" in line for line in story) and any("stores" in line for line in story)
+    assert any("starts put" in line for line in trace) and any("stores" in line for line in trace)
     assert again == "to reproduce: zdynamo simulate --seed 7 --seeds 1 --seconds 2 --nodes 3 --faults none"
     assert verdict == "1 seed violated an invariant"
     assert _document([result], [result], 1.0, ["none"])["failed"] == [

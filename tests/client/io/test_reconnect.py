@@ -35,7 +35,7 @@ def serve_bytes(listener: socket.socket, words: bytes) -> None:
 @pytest.mark.parametrize(
     "words",
     [GREETING + ready(b"ROUTER") + TOO_LARGE, GREETING + ready(b"PUB"), GREETING.replace(b"NULL\0", b"CURVE")],
-    ids=["more-than-is-taken", "a-stranger", "encrypted"],
+    ids=["more-than-is-taken", "wrong-socket-type", "encrypted"],
 )
 def test_a_client_reconnects_after_another_service_used_the_address(words: bytes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:

@@ -202,14 +202,14 @@ def test_a_retry_of_a_written_put_succeeds_without_a_new_write() -> None:
 
 def test_the_context_of_a_retry_does_not_cover_what_its_writer_has_not_seen() -> None:
     node = owner()
-    mine, beside = sibling(1, number=5), sibling(2, 3)
+    mine, concurrent = sibling(1, number=5), sibling(2, 3)
 
     begun = node.submit(if_absent(5, attempt=2))
-    settled = node.receive("b", fetched(begun, merged(mine, beside)))
+    settled = node.receive("b", fetched(begun, merged(mine, concurrent)))
     (done,) = responses(node.receive("c", ReplicaStored(sent(settled, StoreReplica)[0][1].request)))  # type: ignore[attr-defined]
 
     clock = clock_in(done.context)  # type: ignore[union-attr]
-    assert (covers(clock, mine.dot), covers(clock, beside.dot)) == (True, False)
+    assert (covers(clock, mine.dot), covers(clock, concurrent.dot)) == (True, False)
 
 
 def test_a_retry_that_finds_another_value_cannot_tell_whether_it_was_written_before() -> None:

@@ -23,7 +23,7 @@ def sibling(actor: int, counter: int, *, tombstone: bool = False, expires_ms: in
 
 OLD = write(EMPTY, NOTHING_SEEN, sibling(7, 1))
 NEW = write(OLD, OLD.clock, sibling(7, 2))
-BESIDE = write(OLD, OLD.clock, sibling(8, 3))
+CONCURRENT = write(OLD, OLD.clock, sibling(8, 3))
 DEAD = write(OLD, OLD.clock, sibling(7, 4, tombstone=True))
 
 
@@ -82,10 +82,10 @@ def test_a_coordinator_that_lost_the_partition_during_the_read_repairs_only_the_
 def test_replicas_that_hold_different_writes_are_all_sent_both() -> None:
     reading = ScriptedRead(owner_with(NEW))
 
-    reading.receive("b", BESIDE)
+    reading.receive("b", CONCURRENT)
     late = reading.receive("c", OLD)
 
-    both = merge(NEW, BESIDE)
+    both = merge(NEW, CONCURRENT)
     assert stored(late) == {"b": both, "c": both}
     assert stored_record(reading.node) == encode_record(both)
     assert reading.node.node.counters["repairs.sent"] == 3
@@ -205,7 +205,7 @@ def test_a_repair_carries_the_least_round_that_it_was_read_under() -> None:
 def test_records_read_before_the_previous_round_are_not_used_for_repair() -> None:
     node = owner_with(NEW)
     reading = ScriptedRead(node)
-    reading.receive("b", BESIDE)
+    reading.receive("b", CONCURRENT)
     node.node.replica.partitions[partition_of_storage_key(node.key(b"k"))].begin_round(2)
     node.store.commit()
 

@@ -146,11 +146,11 @@ def test_records_of_fallbacks_and_owners_are_merged() -> None:
     node = ScriptedRead(down=1, r=3)
 
     node.told(node.others[0], RECORD)
-    done = node.told(node.fallbacks[0], record(b"beside", 2, actor=8), settled=False)
+    done = node.told(node.fallbacks[0], record(b"concurrent", 2, actor=8), settled=False)
 
     (found,) = responses(done)
     assert isinstance(found, Found)
-    assert {sibling.value for sibling in found.siblings} == {b"v", b"beside"}
+    assert {sibling.value for sibling in found.siblings} == {b"v", b"concurrent"}
 
 
 def test_fallbacks_without_the_key_do_not_make_it_absent() -> None:

@@ -6,7 +6,7 @@ from support.fallbacks import RECORD, NodeOfFive, hint_targets
 from support.nodes import PARTITIONS, LoneNode, put, responses, sent, view
 
 from zdynamo.core.events import Effect, Send, ViewChanged
-from zdynamo.core.replica.startup_check import OLD_FOLDER, POWER_CUT
+from zdynamo.core.replica.startup_check import OLD_DIRECTORY, POWER_CUT
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.client import Refused
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint
@@ -157,7 +157,7 @@ def test_the_highest_reported_round_wins() -> None:
     assert node.node.replica.partitions[node.partition].round == 6
 
 
-@pytest.mark.parametrize(("worse", "rounds"), [(POWER_CUT, {0}), (OLD_FOLDER, {-1})])
+@pytest.mark.parametrize(("worse", "rounds"), [(POWER_CUT, {0}), (OLD_DIRECTORY, {-1})])
 def test_an_owner_knows_its_rounds_after_a_power_failure_but_not_after_a_worse_loss(
     worse: str, rounds: set[int]
 ) -> None:

@@ -38,11 +38,11 @@ def test_an_unconfirmed_conflict_stops_no_process() -> None:
     answer = conflict_seen(a)
     refused = Refused(bytes(16), "this node is of another cluster")
 
-    somebody_else = a.step(SeedResponded("x:1", replace(answer, answered_by="b")))
+    other_node = a.step(SeedResponded("x:1", replace(answer, answered_by="b")))
     this_node_itself = a.step(SeedResponded("x:1", replace(answer, members=(MemberView(a.me, "alive", 0.0),))))
-    nobody = a.step(SeedResponded("x:1", refused))
+    other_cluster = a.step(SeedResponded("x:1", refused))
 
-    assert not any(isinstance(effect, StopNode) for effect in somebody_else + this_node_itself + nobody)
+    assert not any(isinstance(effect, StopNode) for effect in other_node + this_node_itself + other_cluster)
     a.ms += RESPONSE_MS
     a.rumor(member(a.id, version=6, process_id="another"))
     assert a.me.version == 7

@@ -78,7 +78,7 @@ def test_recreating_a_reaped_key_loses_no_write() -> None:
     node.store.delete(node.key(KEY))
     node.store.commit()
 
-    again, beside = written(node, 2, b"again"), written(node, 3, b"beside")
+    again, concurrent = written(node, 2, b"again"), written(node, 3, b"concurrent")
 
-    assert values(again, beside) == {b"again", b"beside"}
-    assert values(beside, again) == {b"again", b"beside"}
+    assert values(again, concurrent) == {b"again", b"concurrent"}
+    assert values(concurrent, again) == {b"again", b"concurrent"}

@@ -331,9 +331,9 @@ def test_requests_that_replaced_each_other_in_a_cycle_all_survive() -> None:
         Sibling((at, 1, 1), at, 0, False, "", name, name, (b"abc"[at : at + 1], b"bca"[at : at + 1]))
         for at, name in enumerate((b"a", b"b", b"c"))
     )
-    beside = Sibling((9, 1, 1), 9, 0, False, "", b"d", b"d", (b"d",))
+    concurrent = Sibling((9, 1, 1), 9, 0, False, "", b"d", b"d", (b"d",))
     record = Record(
-        VersionVector(tuple(sibling.dot for sibling in (one, two, three, beside))), (one, two, three, beside)
+        VersionVector(tuple(sibling.dot for sibling in (one, two, three, concurrent))), (one, two, three, concurrent)
     )
 
     assert current(record) == record.siblings

@@ -143,14 +143,14 @@ def seen_by(me: str, layout: Layout) -> Placement:
     return Placement(view(me, "abcd".replace(me, ""), layout=layout))
 
 
-TAKER = seen_by("d", TAKING)
-TAKEN = [partition for partition in OWNED if TAKER.takes_over(partition)]
+RECEIVER = seen_by("d", TAKING)
+TAKEN = [partition for partition in OWNED if RECEIVER.takes_over(partition)]
 
 
 def test_an_incoming_owner_lacks_the_whole_partition() -> None:
     partitions = Partitions(MemoryStore())
 
-    partitions.adopt(TAKER)
+    partitions.adopt(RECEIVER)
 
     assert partitions.recovering == TAKEN
     assert {partitions[number].reason for number in TAKEN} == {TAKES_OVER}
@@ -160,12 +160,12 @@ def test_an_incoming_owner_lacks_the_whole_partition() -> None:
 def test_an_incoming_transfer_resumes_after_a_restart() -> None:
     store = MemoryStore()
     partitions = Partitions(store)
-    partitions.adopt(TAKER)
+    partitions.adopt(RECEIVER)
     partitions[TAKEN[0]].save_transfer("a", Transfer(whole=True))
     store.commit()
 
     again = Partitions(store)
-    again.adopt(TAKER)
+    again.adopt(RECEIVER)
 
     assert again[TAKEN[0]].transfers == {"a": Transfer(whole=True)}
 
@@ -176,14 +176,14 @@ def test_transfer_progress_carries_over_to_the_next_layout_with_the_same_incomin
 ) -> None:
     """A node that may have missed a layout does not know which owners accepted writes under it."""
     partitions = Partitions(MemoryStore())
-    partitions.adopt(TAKER)
+    partitions.adopt(RECEIVER)
     stays, changes, *_ = TAKEN
     for partition in (stays, changes):
         partitions[partition].save_transfer("a", Transfer(whole=True))
 
     others = tuple(new[::-1] if at == changes else new for at, new in enumerate(TAKING.others))
     further = build_layout(TAKING.number + 1 + skipped, "taking", TAKING.members, TAKING.places, others)
-    partitions.adopt(seen_by("d", further), None if restarted else TAKER)
+    partitions.adopt(seen_by("d", further), None if restarted else RECEIVER)
 
     assert partitions[stays].transfers == ({"a": Transfer(whole=True)} if counts else {})
     assert partitions[changes].transfers == {}
@@ -193,17 +193,17 @@ def test_transfer_progress_carries_over_to_the_next_layout_with_the_same_incomin
 @pytest.mark.parametrize("restarted", [False, True])
 def test_transfer_progress_survives_amendments_that_the_node_missed(restarted: bool) -> None:
     partitions = Partitions(MemoryStore())
-    partitions.adopt(TAKER)
+    partitions.adopt(RECEIVER)
     partitions[TAKEN[0]].save_transfer("a", Transfer(whole=True))
 
-    partitions.adopt(seen_by("d", amended(amended(TAKING, (), ()), (), ())), None if restarted else TAKER)
+    partitions.adopt(seen_by("d", amended(amended(TAKING, (), ()), (), ())), None if restarted else RECEIVER)
 
     assert partitions[TAKEN[0]].transfers == {"a": Transfer(whole=True)}
 
 
 def test_an_incoming_owner_that_completed_its_transfer_becomes_a_regular_owner() -> None:
     partitions = Partitions(MemoryStore())
-    partitions.adopt(TAKER)
+    partitions.adopt(RECEIVER)
     for number in TAKEN:
         partitions[number].settle()
 

@@ -157,8 +157,8 @@ def with_incoming_owners(*last: int) -> Layout:
     ],
     ids=[
         "number", "digest", "step", "number 0", "order", "twice", "weight", "partitions", "no owner", "copies",
-        "owner twice", "nobody", "negative", "rest with a change", "change of nothing", "partitions that change",
-        "copies to be", "owner to be twice", "nobody to be",
+        "owner twice", "unknown owner", "negative", "rest with a change", "change of nothing", "partitions that change",
+        "copies to be", "owner to be twice", "unknown incoming owner",
     ],
 )  # fmt: skip
 def test_an_invalid_layout_is_detected(forged: Layout) -> None:

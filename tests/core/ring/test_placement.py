@@ -105,7 +105,7 @@ def test_a_leaving_member_releases_partitions_that_have_no_incoming_owner(
     before: str, after: str, given_up: set[int]
 ) -> None:
     changing = layout_changing(before, after)
-    leaver, *others = (Placement(view(node, before.replace(node, ""), layout=changing)) for node in reversed(before))
+    leaving, *others = (Placement(view(node, before.replace(node, ""), layout=changing)) for node in reversed(before))
 
-    assert leaver.relinquished == given_up
+    assert leaving.relinquished == given_up
     assert {partition for other in others for partition in other.relinquished} == set()

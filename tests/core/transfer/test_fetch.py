@@ -340,11 +340,11 @@ def test_an_unresponsive_source_is_retried_after_a_delay() -> None:
 
     silent = node.tick(TIMEOUT_MS)
     node.step(ViewChanged(view(number=2, took_over=True, down="c")))
-    nobody = node.tick()
+    without_source = node.tick()
     again = node.tick(RETRY_MS)
 
     assert [to for to, _ in fetches(silent)] == ["c"]
-    assert nobody == []
+    assert without_source == []
     assert [to for to, _ in fetches(again)] == ["b"]
 
 
@@ -479,7 +479,7 @@ def test_a_page_from_a_stale_replica_is_ignored() -> None:
 # The source node
 
 
-def giver(*keys: bytes, value: bytes = b"v", limits: NodeLimits | None = None) -> LoneNode:
+def source_node(*keys: bytes, value: bytes = b"v", limits: NodeLimits | None = None) -> LoneNode:
     node = LoneNode(limits=limits)
     for key in keys:
         node.receive("b", StoreReplica(1, 1000, 1, 0, key, record(value)))
@@ -493,7 +493,7 @@ def page_of(node: LoneNode, message: FetchPartition, peer: str = "b") -> Partiti
 
 def test_a_page_has_the_records_of_one_partition_in_order() -> None:
     first, second, third = keys_in(3, 3)
-    node = giver(third, first, second, *keys_in(2, 2), *keys_in(4, 2))
+    node = source_node(third, first, second, *keys_in(2, 2), *keys_in(4, 2))
 
     page = page_of(node, FetchPartition(9, 3, first, PAGE_BYTES, 0, 1))
 
@@ -504,7 +504,7 @@ def test_a_page_has_the_records_of_one_partition_in_order() -> None:
 
 def test_a_page_ends_at_the_bytes_asked_for_and_one_record_may_be_larger() -> None:
     keys = keys_in(3, 3)
-    node = giver(*keys, value=b"x" * 1000)
+    node = source_node(*keys, value=b"x" * 1000)
 
     page = page_of(node, FetchPartition(9, 3, b"", 10, 0, 1))
 
@@ -514,7 +514,7 @@ def test_a_page_ends_at_the_bytes_asked_for_and_one_record_may_be_larger() -> No
 
 
 def test_a_page_has_a_bounded_number_of_records() -> None:
-    node = giver(*keys_in(3, 5), limits=NodeLimits(page_bytes=5 * RECORD_BYTES))
+    node = source_node(*keys_in(3, 5), limits=NodeLimits(page_bytes=5 * RECORD_BYTES))
 
     page = page_of(node, FetchPartition(9, 3, b"", PAGE_BYTES, 0, 1))
 
@@ -534,7 +534,7 @@ def test_a_page_has_a_bounded_number_of_records() -> None:
     ],
 )
 def test_an_invalid_request_returns_no_records(message: FetchPartition) -> None:
-    assert page_of(giver(*keys_in(3, 1)), message) is None
+    assert page_of(source_node(*keys_in(3, 1)), message) is None
 
 
 def test_a_non_owner_returns_no_records() -> None:

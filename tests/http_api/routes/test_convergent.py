@@ -73,16 +73,16 @@ def test_a_member_is_removed_by_the_text_that_it_is_shown_as(http: Http) -> None
 
 
 def test_the_exact_form_tells_bytes_from_text_in_every_response(http: Http) -> None:
-    alike, members = path("sets", "alike"), ["bob", {"base64": "Ym9i"}]
-    http.ask("PATCH", alike, {"add": members})
+    mixed, members = path("sets", "mixed"), ["bob", {"base64": "Ym9i"}]
+    http.ask("PATCH", mixed, {"add": members})
 
-    bulk = http.ask("POST", "/v1/buckets/sets/keys?exact=1", {"operations": [{"op": "get", "key": "alike"}]})
-    events = http.get("/v1/buckets/sets/watch/alike?exact=1&limit=2")
-    http.ask("PATCH", f"{alike}?exact=1", {"remove": ["bob"]})
+    bulk = http.ask("POST", "/v1/buckets/sets/keys?exact=1", {"operations": [{"op": "get", "key": "mixed"}]})
+    events = http.get("/v1/buckets/sets/watch/mixed?exact=1&limit=2")
+    http.ask("PATCH", f"{mixed}?exact=1", {"remove": ["bob"]})
 
     assert bulk.json["answers"][0]["value"] == members
     assert b'"value":["bob",{"base64":"Ym9i"}]' in events.body
-    assert http.get(f"{alike}?exact=1").json == members[1:]
+    assert http.get(f"{mixed}?exact=1").json == members[1:]
 
 
 def test_a_remove_near_the_size_limit_also_removes_bytes(http: Http) -> None:

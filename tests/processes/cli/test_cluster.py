@@ -122,7 +122,7 @@ def test_the_ring_gives_every_partition_to_all_three(cluster: Local) -> None:
 
 
 @pytest.mark.parametrize(
-    ("verb", "flags"),
+    ("subcommand", "flags"),
     [
         ("put", ["k", "v"]),
         ("get", ["k"]),
@@ -136,12 +136,12 @@ def test_the_ring_gives_every_partition_to_all_three(cluster: Local) -> None:
         ("bench", ["--requests=1", "--in-flight=1", "--keys=1", "--node"]),
     ],
 )
-def test_every_json_field_is_documented(cluster: Local, verb: str, flags: list[str]) -> None:
+def test_every_json_field_is_documented(cluster: Local, subcommand: str, flags: list[str]) -> None:
     cluster.run("put", "k", "v")
-    [row] = re.findall(rf"^\| `{verb}` \| (.*) \|$", COMMAND_LINE.read_text(), re.MULTILINE)
+    [row] = re.findall(rf"^\| `{subcommand}` \| (.*) \|$", COMMAND_LINE.read_text(), re.MULTILINE)
     documented = set(re.findall(r"\w+", " ".join(re.findall(r"`([^`]+)`", row)))) | {"name", "id", "address", "state"}
 
-    document = cluster.json(verb, *flags, *([cluster.addresses[0]] if verb == "bench" else []))
+    document = cluster.json(subcommand, *flags, *([cluster.addresses[0]] if subcommand == "bench" else []))
 
     entries = document if isinstance(document, list) else [document]
     for named in ("members", "nodes", "results"):
@@ -228,8 +228,8 @@ def test_with_two_of_three_down_a_request_exits_with_4_and_local_names_the_dead_
             os.kill(node["pid"], signal.SIGKILL)
         wait_until(lambda: sorted(member["state"] for member in cluster.json("members")) == ["alive", "down", "down"])
 
-        for verb in (["put", "k", "w"], ["get", "k"]):
-            done = cluster.run(*verb)
+        for subcommand in (["put", "k", "w"], ["get", "k"]):
+            done = cluster.run(*subcommand)
             assert (done.returncode, done.stdout) == (4, b"")
             assert done.stderr.startswith(b"zdynamo: quorum not met: needed 2, got 1")
 

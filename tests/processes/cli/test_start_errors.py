@@ -45,17 +45,17 @@ def test_a_data_directory_in_use_is_named(running: Child, nodes: Nodes) -> None:
 
 def test_a_node_with_data_and_a_foreign_seed_keeps_running_and_both_log_why(nodes: Nodes) -> None:
     first = nodes.start("a", 0, "--found")
-    stranger = nodes.start("x", 1, "--found")
-    wait_until(lambda: sees_all_alive(first, [first]) and sees_all_alive(stranger, [stranger]))
-    with Client(stranger.address) as client:
+    non_member = nodes.start("x", 1, "--found")
+    wait_until(lambda: sees_all_alive(first, [first]) and sees_all_alive(non_member, [non_member]))
+    with Client(non_member.address) as client:
         client.put("k", "v")
-    kill(stranger)
+    kill(non_member)
 
-    nodes.restart(stranger, f"--seed={first.address}")
+    nodes.restart(non_member, f"--seed={first.address}")
 
-    for node in (first, stranger):
+    for node in (first, non_member):
         wait_until(lambda node=node: "cluster.refused" in node.log.read_text())  # type: ignore[misc]
-    with Client(stranger.address) as client:
+    with Client(non_member.address) as client:
         assert client.get("k").value == "v"
 
 

@@ -67,10 +67,10 @@ async def test_a_read_never_joins_a_read_that_began_before_it_arrived(relay: Rel
 
 @in_event_loop
 async def test_a_batch_runs_again_after_a_conflict(relay: Relay, native: Client) -> None:
-    relay.before_first_write(lambda: native.put("k", b"rival-", bucket="redis0"))
+    relay.before_first_write(lambda: native.put("k", b"other-", bucket="redis0"))
 
     async with caller_of(relay) as caller:
-        assert await caller.submit("APPEND k mine", "GET k") == [10, b"rival-mine"]
+        assert await caller.submit("APPEND k mine", "GET k") == [10, b"other-mine"]
         assert caller.metrics.conflicts == 1
 
 
@@ -270,10 +270,10 @@ async def test_a_batch_with_a_script_runs_again_after_a_conflict(relay: Relay, n
         states.append(state)
         return apply_all(state, batch, now_ms)
 
-    relay.before_first_write(lambda: native.put("k", b"rival", bucket="redis0"))
+    relay.before_first_write(lambda: native.put("k", b"other", bucket="redis0"))
     async with caller_of(relay, run_batch=run_batch) as caller:
-        assert await caller.database.execute(b"", 0, [SCRIPT, *operations("GET k")]) == [6, b"rivals"]
-        assert states == [None, Entry(b"rival")]
+        assert await caller.database.execute(b"", 0, [SCRIPT, *operations("GET k")]) == [6, b"others"]
+        assert states == [None, Entry(b"other")]
 
 
 @pytest.mark.parametrize(

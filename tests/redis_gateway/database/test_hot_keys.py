@@ -52,7 +52,7 @@ class ManualClock(ClusterClock):
 @in_event_loop
 async def test_only_a_batch_with_a_conflict_writes_during_a_quiet_window(relay: Relay, native: Client) -> None:
     def lose_and_enter_window() -> None:
-        native.put("k", b"rival", bucket="redis0")
+        native.put("k", b"other", bucket="redis0")
         clock.time_ms = 1250
 
     async with caller_of(relay) as caller:

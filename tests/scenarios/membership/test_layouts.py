@@ -154,13 +154,13 @@ def test_a_bootstrap_node_restored_from_before_any_join_never_reports_a_key_abse
 
 def test_a_member_leaves_even_if_its_final_messages_are_lost() -> None:
     simulation = cluster(names=("a", "b", "c", "d"))
-    leaver = simulation.nodes["d"]
-    assert leaver.view is not None
-    changed = send_request(simulation, "a", ChangeMember(request_id(), "", leaver.view.me.id, "leave"))
+    leaving = simulation.nodes["d"]
+    assert leaving.view is not None
+    changed = send_request(simulation, "a", ChangeMember(request_id(), "", leaving.view.me.id, "leave"))
     assert isinstance(changed, MemberChanged)
 
     simulation.tick_ms = 1
-    simulation.run_until(lambda: len(leaver.view.layout.members) == 3)  # type: ignore[union-attr]
+    simulation.run_until(lambda: len(leaving.view.layout.members) == 3)  # type: ignore[union-attr]
     simulation.network.isolate("d", "abc")
     simulation.run_until(lambda: "d" not in simulation.nodes)
     simulation.network.heal()

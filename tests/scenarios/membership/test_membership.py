@@ -147,11 +147,11 @@ def test_a_node_with_data_of_another_cluster_does_not_join_and_both_sides_log_wh
     put(simulation, "x", b"k", b"v")
     simulation.kill("x")
 
-    stranger = simulation.start("x", "a")
+    non_member = simulation.start("x", "a")
     simulation.run(15_000)
 
     assert values(get(simulation, "x", b"k")) == {b"v"}
-    assert stranger.alive
+    assert non_member.alive
     assert {name for _, name, noted in simulation.notes if noted.name == "cluster.refused"} == {"a", "x"}
 
 

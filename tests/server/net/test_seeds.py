@@ -22,9 +22,9 @@ def test_a_seed_can_be_evicted_while_its_responses_are_being_read() -> None:
         poller = zmq.Poller()
         seeds = Seeds(context, NameResolver(server), poller, Log("a"), bytes(16))
         seeds.ask("inproc://seed", "")
-        asker, _ = seed.recv_multipart()
+        requester, _ = seed.recv_multipart()
         for _ in range(2):
-            seed.send_multipart([asker, codec.encode([refused])])
+            seed.send_multipart([requester, codec.encode([refused])])
         ((dealer, _),) = poller.poll(WITHIN_S * 1000)
 
         answers = []

@@ -339,8 +339,8 @@ def test_an_unresolvable_member_is_logged_once() -> None:
 def test_address_aliases_from_another_cluster_use_bounded_memory() -> None:
     with leak_checked_context() as context, routing(context) as node:
         for number in range(500):
-            stranger = record("x", client=f"inproc://nobody-{number}")
-            node.receive(Hello(1, NEWEST_LEVEL, stranger, CONSTANTS, 0, "a:1"), cluster="another")
+            non_member = record("x", client=f"inproc://nobody-{number}")
+            node.receive(Hello(1, NEWEST_LEVEL, non_member, CONSTANTS, 0, "a:1"), cluster="another")
         node.receive(Table((), node.layout, answer=False))
         eventually(lambda: not node.news.poll(0, zmq.POLLIN))
 

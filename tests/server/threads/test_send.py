@@ -354,10 +354,10 @@ def test_an_invalid_non_member_address_is_tolerated(address: str) -> None:
 
 
 def test_sending_to_a_non_member_does_not_block() -> None:
-    with leak_checked_context() as context, peer(context, "inproc://stranger") as stranger, sending(context) as node:
-        node.outbox.send(send.pack([send.NON_MEMBER, b"inproc://stranger", b"refused"]))
+    with leak_checked_context() as context, peer(context, "inproc://outside") as non_member, sending(context) as node:
+        node.outbox.send(send.pack([send.NON_MEMBER, b"inproc://outside", b"refused"]))
 
-        assert stranger.recv_multipart()[1] == b"refused"
+        assert non_member.recv_multipart()[1] == b"refused"
 
 
 def test_the_thread_stops_when_its_outbox_closes_even_if_peers_are_gone() -> None:

@@ -17,7 +17,7 @@ KEY = OWN_KEYS + b"session"
 # Reasons are stored with the partition states and compared after a restart, so their text must not change.
 LOST_DISK = "its disk was lost"
 OLD_STORE = "its store is an old copy"
-OLD_FOLDER = "its data folder is an old copy"
+OLD_DIRECTORY = "its data folder is an old copy"
 COPIED = "its store was copied or moved: it may be an old copy"
 LOST_WRITES = "its store lost committed writes: check the disk"
 POWER_CUT = "its machine went down before all was on disk"

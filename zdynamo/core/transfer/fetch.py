@@ -25,7 +25,7 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.replica.partitions import Partition, Transfer
-from zdynamo.core.replica.startup_check import OLD_FOLDER, POWER_CUT, StartupCheck
+from zdynamo.core.replica.startup_check import OLD_DIRECTORY, POWER_CUT, StartupCheck
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import PAUSE_MS_MAX, RECORD_BYTES
 from zdynamo.core.timers import NEVER
@@ -92,7 +92,7 @@ class PartitionTransfers(Service):
             reason = self._replica.adopt(placement, before)
         self._replica.votes.adopt(placement, before)
         if self._startup_check.record_stale_report(view.old_copy):
-            reason, self._in_flight = OLD_FOLDER, {}  # The requested pages continue transfers that now start over.
+            reason, self._in_flight = OLD_DIRECTORY, {}  # The requested pages continue transfers that now start over.
             self._replica.votes.reincarnate()
             self._partitions.recover_owned(reason)
             self._partitions.mark_rounds(lost=True)

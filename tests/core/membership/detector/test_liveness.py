@@ -11,13 +11,13 @@ from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.cluster import MemberState
 
 TIMING = MembershipTiming()
-NOBODY, ONE = Relays(0, 0), Relays(1, 1)
+NO_RELAYS, ONE = Relays(0, 0), Relays(1, 1)
 
 
 class MonitoredMember:
     """A monitored member, checked whenever its timer is due. It responds to pings while `answers` is True."""
 
-    def __init__(self, *, relays: Relays = NOBODY, answers: bool = True, multiplier: float = 1.0) -> None:
+    def __init__(self, *, relays: Relays = NO_RELAYS, answers: bool = True, multiplier: float = 1.0) -> None:
         self.liveness = Liveness(TIMING, member("b"), 0)
         self.relays = relays
         self.answers = answers

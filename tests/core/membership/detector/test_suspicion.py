@@ -12,7 +12,7 @@ from zdynamo.core.membership.detector.suspicion import (
 )
 from zdynamo.protocol.cluster import MemberState
 
-NOBODY, THREE = Relays(0, 0), Relays(3, 3)
+NO_RELAYS, THREE = Relays(0, 0), Relays(3, 3)
 CUT_OFF = Relays(0, 3)  # all others are suspects themselves
 
 
@@ -97,8 +97,8 @@ def test_no_member_is_marked_down_while_relay_reports_are_pending() -> None:
 @pytest.mark.parametrize(
     ("relays", "waited_ms", "expected"),
     [
-        (NOBODY, 599, "suspect"),
-        (NOBODY, 600, "down"),
+        (NO_RELAYS, 599, "suspect"),
+        (NO_RELAYS, 600, "down"),
         (CUT_OFF, 1799, "suspect"),
         (CUT_OFF, 1800, "down"),
         (THREE, 60_000, "suspect"),  # The relays must be queried first.
@@ -129,7 +129,7 @@ def test_a_failed_member_is_reevaluated(
 
 
 def test_a_member_that_only_others_reached_is_down_when_there_are_no_others_left() -> None:
-    assert [state_after_reprobe("unreachable", relays, None) for relays in (THREE, CUT_OFF, NOBODY)] == [
+    assert [state_after_reprobe("unreachable", relays, None) for relays in (THREE, CUT_OFF, NO_RELAYS)] == [
         "unreachable", "unreachable", "down",
     ]  # fmt: skip
 
@@ -137,7 +137,7 @@ def test_a_member_that_only_others_reached_is_down_when_there_are_no_others_left
 def test_unsolicited_duplicate_and_unrelated_reports_are_ignored() -> None:
     indirect = probe("missed")
 
-    indirect.on_response("a stranger", 7, "reached")
+    indirect.on_response("non-member", 7, "reached")
     indirect.on_response("1", 6, "reached")
     indirect.on_response("0", 7, "reached")
 

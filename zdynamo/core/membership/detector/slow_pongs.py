@@ -1,7 +1,7 @@
 """Recognizes a cluster in which most members have slow disks.
 
 A member that waits for its disk sends heartbeats but answers no pings, and is marked down so that others do its work.
-If most members are that slow, nobody can: each fsync would mark a member down, and so cancel the request that caused
+If most members are that slow, none can: each fsync would mark a member down, and so cancel the request that caused
 it. Suspects that send heartbeats then get the time that their pongs have recently needed.
 """
 
