@@ -91,6 +91,21 @@ async def test_nearly_full_disks_do_not_lose_the_value(nearly_full):
 
 
 @in_event_loop
+async def test_a_trial_write_that_succeeds_only_as_a_retry_keeps_the_source(cluster):
+    def miss_the_majority_once(request):
+        response = relay.forward(request)
+        is_first = isinstance(request, Mutate) and request.key == b"unsure-to" and request.attempt == 1
+        return OutcomeUnknown(request.request, 2, 1) if is_first else response
+
+    with Relay(cluster) as relay:
+        relay.script = miss_the_majority_once
+        async with unbound_server(relay.address) as server:
+            _, reply, value = await send(server, "SET unsure 1", "RENAME unsure unsure-to", "GET unsure")
+
+    assert (code_of(reply), value) == ("TRYAGAIN", b"1")
+
+
+@in_event_loop
 async def test_the_trial_write_is_invisible(cluster, native):
     seen = []
 
