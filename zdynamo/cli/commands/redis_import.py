@@ -50,8 +50,8 @@ def redis_import(
     """Copy a database from a Redis server.
 
     Copies strings, hashes, lists, sets and sorted sets with their expiry times to an empty bucket. The source must be a
-    standalone primary with Redis 6 or later, and is only read. If the URL has no password, REDISCLI_AUTH supplies it.
-    Each key that cannot be copied is named, the import continues, and the exit code is 1.
+    standalone Redis 6 or later that is not a replica, and is only read. If the URL has no password, REDISCLI_AUTH
+    supplies it. Each key that cannot be copied is named, the import continues, and the exit code is 1.
 
     Begin with --check, which needs no cluster. If the application is running, use --follow: wait until the import has
     caught up, stop the application, and press Ctrl-C. The import then copies the remaining changes and exits with 0.
