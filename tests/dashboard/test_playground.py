@@ -110,7 +110,7 @@ def test_every_step_of_a_preset_shows_the_state_of_the_simulator(page, name):
         sim = player.sim
 
         for shown in page.evaluate(WALK):
-            player.run(int(shown["clock"].removesuffix(" ms").replace(",", "")) - player.time_ms)
+            sim.run(int(shown["clock"].removesuffix(" ms").replace(",", "")) - player.time_ms)
             if shown["isAction"]:
                 player.perform(actions.pop(0))
             key, links = shown["key"], sim.faulty_links.items()

@@ -7,7 +7,7 @@ import pytest
 from msgspec import json
 
 from zdynamo.playground.presets import presets
-from zdynamo.playground.recorder import record
+from zdynamo.playground.recorder import Recorders
 from zdynamo.playground.runs import decode_run
 
 pytestmark = pytest.mark.slow
@@ -70,12 +70,12 @@ ENDINGS = {
 @pytest.mark.parametrize("name", presets())
 def test_a_preset_ends_as_its_lesson_says_and_exports_a_passing_test(name):
     for variant, (phrases, copies) in zip(presets()[name].variants, ENDINGS[name], strict=True):
-        recording = record(decode_run(json.encode(variant.run)))
+        recording = Recorders().record(decode_run(json.encode(variant.run)))
 
-        story = "\n".join(step.text for step in recording.steps)
+        story = "\n".join("".join(step.parts) for step in recording.steps)
         assert re.search(".*".join(map(re.escape, phrases)), story, re.DOTALL), story
         if copies is not None:
-            stored = recording.frames[-1].copies[variant.run.keys[-1]]
+            stored = recording.frames[-1].copies.get([*recording.partitions][-1], {})
             assert {node: copy.values for node, copy in stored.items()} == copies
         exec(f"{recording.test}\ntest_playground_run()", {})
 

@@ -6,14 +6,22 @@ from typing import get_args
 import pytest
 from msgspec import json
 
-from zdynamo.playground.recorder import Recorder, record
+from zdynamo.playground.recorder import Recorder, Recorders
 from zdynamo.playground.runs import ActionKind, BucketKind, InvalidRun, decode_run
 
 PAIR = {"nodes": 2, "n": 2}
 
 
-def replay(*actions, end_ms=0, **setup):
-    return record(decode_run(json.encode({"setup": PAIR | setup, "actions": actions, "end_ms": end_ms})))
+def record(run):
+    return Recorders().record(run)
+
+
+def run_of(*actions, end_ms=0, **setup):
+    return decode_run(json.encode({"setup": PAIR | setup, "actions": actions, "end_ms": end_ms}))
+
+
+def replay(*actions, **settings):
+    return record(run_of(*actions, **settings))
 
 
 def action(at_ms, kind, node="", key="", value="", other=""):
@@ -63,7 +71,7 @@ def test_an_impossible_action_is_explained(bad, bucket, message):
 def test_a_put_is_described_and_its_messages_are_recorded():
     recording = replay(action(0, "put", "a", "cart", "milk"))
 
-    assert [(step.at_ms, step.text) for step in recording.steps[1:]] == [
+    assert [(step.at_ms, "".join(step.parts)) for step in recording.steps[1:]] == [
         (0, "The client beside a puts 'milk' under 'cart'."),
         (5, "a stores 'milk' under 'cart'."),
         (5, "a sends the write to b."),
@@ -77,7 +85,7 @@ def test_a_put_is_described_and_its_messages_are_recorded():
 
 def test_continuing_a_run_equals_replaying_it():
     actions = [action(0, "put", "a", "x", "1"), action(100, "get", "b", "y")]
-    first, whole = (decode_run(json.encode({"setup": PAIR, "actions": actions[:n], "end_ms": 100})) for n in (1, 2))
+    first, whole = (run_of(*actions[:n], end_ms=100) for n in (1, 2))
     recorder = Recorder(first.setup)
     recorder.record(first)
 
@@ -85,6 +93,16 @@ def test_continuing_a_run_equals_replaying_it():
     assert recorder.record(whole) == record(whole)
     assert not recorder.can_continue(first)
     assert not recorder.can_continue(whole)  # Its get has taken the cluster past `end_ms`.
+
+
+@pytest.mark.parametrize(("at_ms", "kept_ms"), [(400, [200, 410]), (300, [400, 310]), (100, [200, 110])])
+def test_an_action_continues_the_nearest_kept_cluster_and_equals_a_replay(at_ms, kept_ms):
+    put, recorders = action(0, "put", "a", "x", "1"), Recorders()
+    recorders.prepare_rewind(recorders.record(run_of(put, end_ms=400, r=1)).run)
+    rewound = run_of(put, action(at_ms, "get", "b", "x"), r=1)
+
+    assert recorders.record(rewound) == record(rewound)
+    assert [each.time_ms for each in recorders.kept] == kept_ms
 
 
 def test_an_exported_test_keeps_keys_and_values_as_text_and_checks_the_result():

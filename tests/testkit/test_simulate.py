@@ -131,6 +131,17 @@ def test_a_paused_node_stores_a_write_only_after_it_resumes() -> None:
     assert sim.replicas("key")["c"].values == ["value"]
 
 
+def test_the_commit_count_rises_only_when_a_store_changes() -> None:
+    sim = simulate(nodes=1)
+    db = sim.client()
+    before = sim.commit_count
+
+    db.get("key")
+    assert sim.commit_count == before
+    db.put("key", "value")
+    assert sim.commit_count > before
+
+
 def test_faulty_links_and_the_ring_follow_the_cluster() -> None:
     sim = simulate(nodes=2, n=1)
     sim.delay("a", "b", 30)

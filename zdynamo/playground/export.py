@@ -13,9 +13,9 @@ def test_playground_run():
 '''
 
 
-def export_test(player: Player, keys: list[str]) -> str:
+def export_test(player: Player) -> str:
     """Return the source of a test module."""
-    sim = player.sim
+    sim, keys = player.sim, player.keys
     copies = [
         f"assert sim.replicas({key!r}, bucket={BUCKET!r}) == {sim.replicas(key, bucket=BUCKET)!r}" for key in keys
     ]

@@ -1,12 +1,12 @@
 """The state that the page draws: the cluster at one moment, and the messages in flight."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from msgspec import Struct
 
 from zdynamo.playground.player import BUCKET
 from zdynamo.playground.runs import HOP_MS
-from zdynamo.testkit import Message, Ring, SimulatedCluster, StoredCopy
+from zdynamo.testkit import Message, Ring, SimulatedCluster
 
 # The messages that the page draws, with their labels. Heartbeats and other periodic messages would hide them.
 LABELS = {
@@ -51,18 +51,21 @@ class Frame(Struct, frozen=True):
     members: dict[str, dict[str, str]]  # The opinions of each node that is not stopped.
     links: list[tuple[str, str, int | None]]  # Both ends of each faulty link, and its delay or None if it is cut.
     ring: Ring
-    copies: dict[str, dict[str, Copy]]  # By key and node, for the keys that have been used so far.
+    copies: dict[str, dict[str, Copy]]  # By key and node. A key without copies may be missing.
 
 
-def frame_of(sim: SimulatedCluster, keys: Iterable[str]) -> Frame:
+def copies_of(sim: SimulatedCluster, key: str) -> dict[str, Copy]:
+    return {
+        name: Copy([format_value(value) for value in copy.values], copy.vector, copy.hints)
+        for name, copy in sim.replicas(key, bucket=BUCKET).items()
+    }
+
+
+def frame_of(sim: SimulatedCluster, copies: dict[str, dict[str, Copy]]) -> Frame:
     processes = sim.processes
-    return Frame(
-        processes,
-        {name: sim.members(name) for name, process in processes.items() if process != "stopped"},
-        [(one, other, ms) for (one, other), ms in sim.faulty_links.items() if one < other],
-        sim.ring(),
-        {key: {name: _copy_of(copy) for name, copy in sim.replicas(key, bucket=BUCKET).items()} for key in keys},
-    )
+    members = {name: sim.members(name) for name, process in processes.items() if process != "stopped"}
+    links = [(one, other, ms) for (one, other), ms in sim.faulty_links.items() if one < other]
+    return Frame(processes, members, links, sim.ring(), copies)
 
 
 def flight_of(message: Message, start_ms: int, frame: Frame) -> Flight:
@@ -80,7 +83,3 @@ def format_value(value: object) -> str:
     if isinstance(value, list | set | frozenset):
         return "{" + ", ".join(map(repr, sorted(value))) + "}"
     return repr(value)
-
-
-def _copy_of(copy: StoredCopy) -> Copy:
-    return Copy([format_value(value) for value in copy.values], copy.vector, copy.hints)

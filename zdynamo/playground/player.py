@@ -41,24 +41,23 @@ class Player:
         self.lines: list[str] = []
         self.requests: list[Request] = []
         self._clients: dict[str, Variable] = {}
-        self._unwritten_ms = 0  # Time that has passed since the last line.
         bucket = {"consistency" if setup.bucket == "linearizable" else "conflict": setup.bucket}
         quorums = {"pr": setup.r, "pw": setup.w} if setup.strict and setup.bucket != "linearizable" else {}
         sizes = {name: getattr(setup, name) for name in ("seed", "nodes", "n", "r", "w")}
         settings = {**sizes, "without": list(setup.without), "buckets": {BUCKET: bucket | quorums}}
         self.sim: SimulatedCluster = simulate(**settings)
+        self.start_ms = self._written_at_ms = self.sim.time_ms
         self._write(f"sim = simulate({_arguments((), settings)})")
         self._sim = Variable("sim", self.sim)
         self._call(self._sim, "disturb", delay_ms=(HOP_MS, HOP_MS))
-        self._start_ms = self.sim.time_ms
 
     @property
     def time_ms(self) -> int:
-        return self.sim.time_ms - self._start_ms
+        return self.sim.time_ms - self.start_ms
 
-    def run(self, for_ms: int) -> None:
-        self.sim.run(for_ms)
-        self._unwritten_ms += for_ms
+    @property
+    def keys(self) -> list[str]:
+        return list(dict.fromkeys(request.action.key for request in self.requests))
 
     def perform(self, action: Action) -> None:
         """Perform an action now, without waiting for its result. Raises: InvalidRun."""
@@ -145,9 +144,10 @@ class Player:
         return Variable(to, result)
 
     def _write(self, *lines: str) -> None:
-        if self._unwritten_ms:
-            self.lines.append(f"sim.run({self._unwritten_ms})")
-            self._unwritten_ms = 0
+        """Record the time that has passed since the last line, and then these lines."""
+        if passed_ms := self.sim.time_ms - self._written_at_ms:
+            self.lines.append(f"sim.run({passed_ms})")
+            self._written_at_ms += passed_ms
         self.lines += lines
 
 

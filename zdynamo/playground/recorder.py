@@ -1,19 +1,21 @@
 """Replays a run, and records the steps that the page shows."""
 
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from threading import Lock
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.playground import narration
 from zdynamo.playground.export import export_test
-from zdynamo.playground.frames import LABELS, Flight, Frame, flight_of, frame_of
+from zdynamo.playground.frames import LABELS, Flight, Frame, copies_of, flight_of, frame_of
 from zdynamo.playground.narration import Sentence, Tone
-from zdynamo.playground.player import BUCKET, SLOW_MS, Player, Request
+from zdynamo.playground.player import BUCKET, Player, Request
 from zdynamo.playground.runs import HOP_MS, REQUESTS, TIME_MS_MAX, Action, Run, Setup
 
 QUIET_MS = 100  # While no drawn message travels, the cluster is inspected at this interval.
-HARMLESS = {"Heartbeat", "Ping", "Pong", "Table", "CompareHashes", "Hashes"}  # These messages change no copy.
 AWAITED = {"write", "write + hint", "read repair", "accept"}  # A run ends after these have arrived.
 
 
@@ -26,10 +28,6 @@ class Step(Struct):
     key: str | None
     frame: int  # An index into `Recording.frames`.
     actions: int  # The number of actions so far. A new action at this step replaces the later ones.
-
-    @property
-    def text(self) -> str:
-        return "".join(self.parts)
 
 
 class Recording(Struct):
@@ -54,42 +52,47 @@ class Recorder:
         self._player = Player(setup)
         self._trace = self._player.sim.trace()  # Lasts as long as the cluster.
         self._messages = self._trace.__enter__()
-        self._keys: list[str] = []
-        self._frame = frame_of(self._player.sim, ())
+        self._frame = frame_of(self._player.sim, {})
+        self._commit_count = 0  # That of the cluster when the copies of the frame were read.
         self._actions: tuple[Action, ...] = ()
-        self._active_at_ms = 0  # When a message that can change a copy was last sent.
         self._pending: list[Request] = []
         self._travelling: list[Flight] = []
         self._described: set[tuple[str, str]] = set()  # The senders and labels of messages since the last action.
         self._add([narration.describe_start(setup)])
+
+    @property
+    def time_ms(self) -> int:
+        return self._player.time_ms
 
     def can_continue(self, run: Run) -> bool:
         """Return True if all that has been recorded so far is the beginning of this run."""
         done = len(self._actions)
         next_ms = run.actions[done].at_ms if run.actions[done:] else run.end_ms
         is_same = (run.setup, run.actions[:done]) == (self._player.setup, self._actions)
-        return is_same and next_ms >= self._player.time_ms
+        return is_same and next_ms >= self.time_ms
 
-    def record(self, run: Run) -> Recording:
-        """Record the rest of a run that is within the limits. Raises: InvalidRun, which spoils the recorder."""
-        player, limit_ms = self._player, TIME_MS_MAX[run.node_count]
+    def play(self, run: Run) -> None:
+        """Continue a run that is within the limits until `end_ms`. Raises: InvalidRun, which spoils the recorder."""
         for action in run.actions[len(self._actions) :]:
             self._run_to(action.at_ms)
             self._perform(action)
         self._run_to(run.end_ms)
+
+    def record(self, run: Run) -> Recording:
+        """Play a run, wait for its requests to end, and return its recording. Raises: InvalidRun."""
+        player, limit_ms = self._player, TIME_MS_MAX[run.node_count]
+        self.play(run)
         while player.time_ms < limit_ms and (self._pending or any(each.label in AWAITED for each in self._travelling)):
             self._advance()
         self._observe([], [])
         steps = list(self.steps)
         if waited_ms := player.time_ms - steps[-1].at_ms:
             steps.append(self._step_of(Sentence(f"Nothing changes for {waited_ms:,} ms.")))
-        partitions = {key: player.sim.partition(key, bucket=BUCKET) for key in run.keys}
-        ended, test = replace(run, end_ms=player.time_ms), export_test(player, run.keys)
+        partitions = {key: player.sim.partition(key, bucket=BUCKET) for key in player.keys}
+        ended, test = replace(run, end_ms=player.time_ms), export_test(player)
         return Recording(ended, limit_ms, partitions, steps, list(self.frames), list(self.flights), test)
 
     def _perform(self, action: Action) -> None:
-        if action.kind in REQUESTS and action.key not in self._keys:
-            self._keys.append(action.key)
         self._observe([], [])  # Describe earlier changes now, so that they are not attributed to the action.
         self._player.perform(action)
         self._actions += (action,)
@@ -98,41 +101,37 @@ class Recorder:
             self._pending.append(self._player.requests[-1])
             self._add([narration.describe_request(self._pending[-1])])
         else:
-            self._frame = frame_of(self._player.sim, self._keys)
+            self._frame = self._inspect()
             self._add([narration.describe_fault(action, self._frame)])
 
     def _run_to(self, end_ms: int) -> None:
-        while self._player.time_ms < end_ms:
+        while self.time_ms < end_ms:
             self._advance()
 
     def _advance(self) -> None:
         player = self._player
-        player.run(HOP_MS)
-        now_ms, sent, landed = player.time_ms, list[Flight](), list[Flight]()
-        if messages := [message for message in self._messages if message.kind not in HARMLESS]:
-            self._active_at_ms, start_ms = now_ms, player.sim.time_ms - now_ms
-            sent = [flight_of(message, start_ms, self._frame) for message in messages if message.kind in LABELS]
-            self.flights += sent
-            self._travelling += sent
+        player.sim.run(HOP_MS)
+        now_ms = player.time_ms
+        sent = [flight_of(each, player.start_ms, self._frame) for each in self._messages if each.kind in LABELS]
         self._messages.clear()
-        if self._travelling:
-            landed = [flight for flight in self._travelling if flight.arrives_ms <= now_ms]
-            self._travelling = [flight for flight in self._travelling if flight.arrives_ms > now_ms]
-        if sent or landed or (self._pending and any(request.future.done() for request in self._pending)):
+        landed = [flight for flight in self._travelling if flight.arrives_ms <= now_ms]
+        if sent or landed or now_ms % QUIET_MS == 0 or any(request.future.done() for request in self._pending):
+            self.flights += sent
+            self._travelling = [flight for flight in self._travelling if flight.arrives_ms > now_ms] + sent
             self._observe(sent, [flight for flight in landed if not flight.is_lost])
-        elif now_ms % QUIET_MS == 0 and self._may_have_changed():
-            self._observe([], [])
 
-    def _may_have_changed(self) -> bool:
-        """Check a quiet cluster without reading the copies, which is the costly part of a frame."""
-        if self._player.time_ms - self._active_at_ms <= QUIET_MS + SLOW_MS:
-            return True
-        return frame_of(self._player.sim, ()) != replace(self._frame, copies={})
+    def _inspect(self) -> Frame:
+        """Return the current frame. Reading the copies is costly, so they are reused until a node writes."""
+        sim, copies = self._player.sim, self._frame.copies
+        if self._commit_count != sim.commit_count:
+            self._commit_count = sim.commit_count
+            copies = {key: copies_of(sim, key) for key in self._player.keys}
+        return frame_of(sim, copies)
 
     def _observe(self, sent: list[Flight], arrived: list[Flight]) -> None:
         """Describe all that has happened since the last frame."""
         player = self._player
-        before, after = self._frame, frame_of(player.sim, self._keys)
+        before, after = self._frame, self._inspect()
         self._frame = after
         self._label_read_repairs(sent, arrived)
         if before != after:
@@ -164,9 +163,35 @@ class Recorder:
         if not self.frames or self.frames[-1] != self._frame:
             self.frames.append(self._frame)
         parts, frame = sentence.text.split(narration.MARK), len(self.frames) - 1
-        return Step(self._player.time_ms, parts, sentence.tone, sentence.key, frame, len(self._actions))
+        return Step(self.time_ms, parts, sentence.tone, sentence.key, frame, len(self._actions))
 
 
-def record(run: Run) -> Recording:
-    """Replay a run from its start. Raises: InvalidRun."""
-    return Recorder(run.setup).record(run)
+class Recorders:
+    """Keeps a cluster at the end of the last run and one at its middle, so that no rewind replays more than half."""
+
+    def __init__(self) -> None:
+        self.kept = deque[Recorder](maxlen=2)
+        self._lock = Lock()
+
+    def record(self, run: Run) -> Recording:
+        """Record a run, simulating only the part that no kept cluster has reached. Raises: InvalidRun."""
+        with self._nearest(run) as recorder:
+            return recorder.record(run)
+
+    def prepare_rewind(self, run: Run) -> None:
+        """Bring a cluster to the middle of a recorded run."""
+        middle_ms = run.end_ms // 2 // HOP_MS * HOP_MS
+        half = Run(run.setup, tuple(action for action in run.actions if action.at_ms < middle_ms), middle_ms)
+        with self._nearest(half) as recorder:
+            recorder.play(half)
+
+    @contextmanager
+    def _nearest(self, run: Run) -> Iterator[Recorder]:
+        """Lend the recorder that has played most of a run, or a new one. It is discarded after an error."""
+        with self._lock:
+            if usable := [each for each in self.kept if each.can_continue(run)]:
+                self.kept.remove(recorder := max(usable, key=lambda each: each.time_ms))
+            else:
+                recorder = Recorder(run.setup)
+            yield recorder
+            self.kept.append(recorder)

@@ -65,10 +65,6 @@ class Run(Struct, frozen=True, forbid_unknown_fields=True):
     end_ms: Time = 0
 
     @property
-    def keys(self) -> list[str]:
-        return list(dict.fromkeys(action.key for action in self.actions if action.kind in REQUESTS))
-
-    @property
     def node_count(self) -> int:
         return self.setup.nodes + sum(action.kind == "join" for action in self.actions)
 
@@ -82,7 +78,7 @@ def decode_run(encoded: bytes) -> Run:
     _check_setup(run.setup)
     for count, limit, things in (
         (len(run.actions), ACTIONS_MAX, "actions"),
-        (len(run.keys), KEYS_MAX, "keys"),
+        (len({action.key for action in run.actions if action.key}), KEYS_MAX, "keys"),
         (run.node_count, len(NAMES), "nodes"),
     ):
         if count > limit:

@@ -2,7 +2,6 @@
 
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Lock
 from typing import Any
 
 import msgspec
@@ -11,8 +10,8 @@ from zdynamo.http.framework.csrf import check_host, check_origin
 from zdynamo.http.framework.problems import Problem
 from zdynamo.http.routes.assets import HEADERS, page_files
 from zdynamo.playground.presets import presets
-from zdynamo.playground.recorder import Recorder, Recording
-from zdynamo.playground.runs import RUN_BYTES_MAX, InvalidRun, Run, decode_run
+from zdynamo.playground.recorder import Recorders
+from zdynamo.playground.runs import RUN_BYTES_MAX, InvalidRun, decode_run
 
 HOST = "127.0.0.1"
 JSON = "application/json"
@@ -26,17 +25,7 @@ class PlaygroundServer(ThreadingHTTPServer):
 
     def __init__(self, port: int) -> None:
         super().__init__((HOST, port), Handler)
-        self._last: Recorder | None = None
-        self._lock = Lock()
-
-    def record(self, run: Run) -> Recording:
-        """Record a run. If it continues the previous one, only its new part is simulated. Raises: InvalidRun."""
-        with self._lock:
-            last, self._last = self._last, None
-            recorder = last if last and last.can_continue(run) else Recorder(run.setup)
-            recording = recorder.record(run)
-            self._last = recorder
-        return recording
+        self.recorders = Recorders()
 
     @property
     def url(self) -> str:
@@ -50,7 +39,10 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         try:
             self._check_host()
-            self._respond(200, *(self._replay() if self.command == "POST" else self._static()))
+            if self.command == "POST":
+                self._replay()
+            else:
+                self._respond(200, *self._static())
         except Problem as problem:
             self._respond(problem.status, msgspec.json.encode({"error": problem.error}), JSON)
 
@@ -73,7 +65,7 @@ class Handler(BaseHTTPRequestHandler):
             raise Problem(404, "unknown_path", "the playground has no such file: open /")
         return file.content, file.type
 
-    def _replay(self) -> tuple[bytes, str]:
+    def _replay(self) -> None:
         length = self.headers.get("content-length", "")
         if not (length.isascii() and length.isdigit() and len(length) < 20):
             raise Problem(411, "malformed", "the request has no valid Content-Length: send one")
@@ -84,9 +76,11 @@ class Handler(BaseHTTPRequestHandler):
         if len(body) > RUN_BYTES_MAX:
             raise Problem(413, "too_large", f"the run is larger than {RUN_BYTES_MAX:,} bytes: use a shorter link")
         try:
-            return msgspec.json.encode(self.server.record(decode_run(body))), JSON
+            recording = self.server.recorders.record(decode_run(body))
         except InvalidRun as error:
             raise Problem(400, "invalid_run", str(error)) from None
+        self._respond(200, msgspec.json.encode(recording), JSON)
+        self.server.recorders.prepare_rewind(recording.run)  # While the reader watches the result.
 
     def _check_host(self) -> None:
         try:

@@ -93,11 +93,16 @@ class Inspector:
         self._actors: dict[int, str] = {}
         self._traces: dict[object, tuple[Sequence[Topic], list[Message]]] = {}
         self._ring: tuple[Layout, Ring] | None = None  # The newest layout, and its translation.
+        self.commit_count = 0
         simulation.on_start = self._on_start
 
     def _on_start(self, started: SimulatedNode) -> None:
         self._processes[started.name] = started.node
         self._actors[started.node.actor] = started.name
+        started.disk.store.watch = self._on_commit
+
+    def _on_commit(self, changes: object) -> None:
+        self.commit_count += 1
 
     def has_ever_started(self, name: str) -> bool:
         return name in self._processes
@@ -149,9 +154,8 @@ class Inspector:
             self._simulation.on_send = self._record if self._traces else None
 
     def _record(self, sender: str, target: str, message: Any) -> None:
-        topic = next((topic for topic, types in TOPICS.items() if isinstance(message, types)), "requests")
         for topics, messages in self._traces.values():
-            if not topics or topic in topics:
+            if not topics or _topic_of(message) in topics:
                 size = len(codec.encode(message))
                 messages.append(Message(self._simulation.time_ms, sender, target, type(message).__name__, size))
 
@@ -172,3 +176,7 @@ class Inspector:
         disks = self._simulation.disks.values()
         records = [record for disk in disks for record in disk.kept.records if record.id == member]
         return max(records, key=lambda record: (record.generation, record.version)).name if records else member
+
+
+def _topic_of(message: Any) -> Topic:
+    return next((topic for topic, types in TOPICS.items() if isinstance(message, types)), "requests")

@@ -89,6 +89,11 @@ class SimulatedCluster:
         return dict(sorted((delays | dict.fromkeys(network.cut)).items()))
 
     @property
+    def commit_count(self) -> int:
+        """The number of times that a node has committed changes to its store."""
+        return self._inspector.commit_count
+
+    @property
     def time_ms(self) -> int:
         return self.simulation.time_ms
 

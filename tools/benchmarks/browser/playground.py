@@ -1,8 +1,9 @@
 """Measure the time from a click in the playground until Chromium has drawn its effect.
 
 The benchmark opens an empty run, and then runs of each cluster size that are at every limit: the most actions, keys
-and virtual time, with a node that fails and returns. It clicks at the last step, which continues the run, and one step
-earlier, which replays it.
+and virtual time, with a node that fails and returns. The largest cluster also runs with the most replicas, and with
+consensus. The clicks are a put at the last step, a changed setting, and a put immediately after the two costliest
+rewinds: by one step, and to just before the middle of the run.
 
     tools/bench.py playground
     tools/bench.py playground --rounds 10 --json
@@ -10,7 +11,6 @@ earlier, which replays it.
 
 import base64
 import statistics
-import time
 from itertools import product
 
 from harness.measurement import Rounds
@@ -21,15 +21,19 @@ from benchmarks.browser.session import IDLE, browser_page, running_playground
 from zdynamo.playground.runs import ACTIONS_MAX, KEYS_MAX, NAMES, TEXT_MAX, TIME_MS_MAX, Action, Run, Setup
 
 SETTLE_MS = 300  # Chromium continues to work for a moment after it has loaded a page.
-# Click Put at or before the last step, and resolve with the milliseconds until the frame after the page has changed.
-CLICK = """rewinds => new Promise((resolve, reject) => {
+CLICKS = ("put", "back, put", "middle, put", "setting")
+# Resolve with the milliseconds from the click until the frame after the page has changed.
+CLICK = """click => new Promise((resolve, reject) => {
   const main = document.querySelector("main"), error = document.querySelector("#error");
-  document.querySelector("#steps li:last-child").click();
-  if (rewinds) document.querySelector("#back").click();
+  const steps = [...document.querySelectorAll("#steps li")];
+  const timeOf = step => Number(step.firstChild.textContent.replace(/[^0-9]/g, ""));
+  steps.at(-1).click();
+  if (click === "back, put") document.querySelector("#back").click();
+  if (click === "middle, put") steps.findLast(step => timeOf(step) < timeOf(steps.at(-1)) / 2 - 5).click();
   document.querySelector("#request-form [name=key]").value = "key-0";
   requestAnimationFrame(() => setTimeout(() => {
     const began = performance.now();
-    document.querySelector("button[value=put]").click();
+    document.querySelector(click === "setting" ? "[value=hinted_handoff]" : "button[value=put]").click();
     new MutationObserver(() => error.hidden
       ? requestAnimationFrame(() => setTimeout(() => resolve(performance.now() - began))) : reject(error.textContent),
     ).observe(main, { attributes: true });
@@ -42,18 +46,18 @@ class Options(Struct):
 
 
 class Row(Struct):
+    click: str
     nodes: int
-    actions: int
+    n: int
+    bucket: str
     virtual_ms: int
-    rewinds: bool
     median_ms: float
     max_ms: float
-    server_cpu_ms: float  # The median CPU time of a replay, which depends less on other work on the machine.
 
 
-def longest_run(nodes: int) -> Run:
+def longest_run(setup: Setup) -> Run:
     """Return a run that has room for one more request."""
-    end_ms = TIME_MS_MAX[nodes] - 100
+    end_ms = TIME_MS_MAX[setup.nodes] - 100
     gap_ms = end_ms // ACTIONS_MAX // 5 * 5
     actions = [
         Action(
@@ -62,26 +66,26 @@ def longest_run(nodes: int) -> Run:
         for at in range(ACTIONS_MAX - 1)
     ]
     actions[10], actions[20] = Action(10 * gap_ms, "kill", "c"), Action(20 * gap_ms, "restart", "c")
-    return Run(Setup(nodes=nodes), tuple(actions), end_ms)
+    return Run(setup, tuple(actions), end_ms)
 
 
 def run(options: Options) -> list[Row]:
-    rows = []
+    rows, most = [], len(NAMES)
+    setups = [Setup(nodes=nodes) for nodes in range(3, most + 1)]
+    setups += [Setup(nodes=most, n=most), Setup(nodes=most, bucket="linearizable")]
     with running_playground() as url, browser_page(1280, 800) as page:
-        for each, rewinds in [(Run(), False), *product(map(longest_run, range(3, len(NAMES) + 1)), (False, True))]:
-            times_ms, cpu_ms = [], []
+        for each, click in [(Run(), "put"), *product(map(longest_run, setups), CLICKS)]:
+            times_ms = []
             for _ in range(options.rounds):
                 page.goto("about:blank")
                 page.goto(f"{url}#run={base64.urlsafe_b64encode(json.encode(each)).decode()}")
                 page.wait_for_selector(IDLE)
                 page.wait_for_timeout(SETTLE_MS)
-                began_s = time.process_time()
-                times_ms.append(page.evaluate(CLICK, rewinds))
-                cpu_ms.append((time.process_time() - began_s) * 1_000)
-            figures = round(statistics.median(times_ms)), round(max(times_ms)), round(statistics.median(cpu_ms))
-            rows.append(Row(each.setup.nodes, len(each.actions) + 1, each.end_ms, rewinds, *figures))
+                times_ms.append(page.evaluate(CLICK, click))
+            figures = round(statistics.median(times_ms)), round(max(times_ms))
+            rows.append(Row(click, each.setup.nodes, each.setup.n, each.setup.bucket, each.end_ms, *figures))
     return rows
 
 
 def show(rows: list[Row]) -> None:
-    show_rows(("NODES", "ACTIONS", "VIRTUAL MS", "REWINDS", "MEDIAN MS", "MAX MS", "SERVER CPU MS"), rows)
+    show_rows(("CLICK", "NODES", "N", "BUCKET", "VIRTUAL MS", "MEDIAN MS", "MAX MS"), rows)

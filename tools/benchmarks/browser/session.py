@@ -4,27 +4,25 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
-from threading import Thread
+from subprocess import PIPE, Popen
 
 from playwright.sync_api import Page, sync_playwright
 
 from zdynamo.errors import ZdynamoError
-from zdynamo.playground.server import PlaygroundServer
+from zdynamo.system.processes import command
 
 IDLE = "main[aria-busy=false]"  # Matches once the page shows the result of every change.
 
 
 @contextmanager
 def running_playground() -> Iterator[str]:
-    """Serve the playground on a thread, and yield its URL."""
-    with PlaygroundServer(0) as server:
-        thread = Thread(target=server.serve_forever, args=[0.05])
-        thread.start()
+    """Run `zdynamo playground`, and yield its URL."""
+    with Popen([*command("zdynamo"), "playground", "--port=0"], stdout=PIPE, text=True) as server:
         try:
-            yield server.url
+            assert server.stdout
+            yield server.stdout.readline().strip()
         finally:
-            server.shutdown()
-            thread.join()
+            server.terminate()
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """The command `playground`, which serves a page for experiments on a simulated cluster."""
 
+import gc
 from typing import Annotated
 
 import typer
@@ -35,6 +36,7 @@ def playground(
         server = PlaygroundServer(port)
     except OSError as error:
         raise ZdynamoError(f"cannot listen on port {port} ({error.strerror}): pass another --port") from None
+    gc.freeze()  # Scanning the imported modules would delay some actions.
     with server:
         print(server.url + (preset and f"#preset={preset}"), flush=True)
         server.serve_forever()

@@ -8,7 +8,7 @@ import { Stage } from "./stage.js";
 const COLUMNS = ["Node", "Copy", "Vector", "Hint for", "View of the others"].map(title => ({ title }));
 const RING_STATES = { running: "alive", paused: "paused", stopped: "down" };
 
-export const milliseconds = ms => `${Math.floor(ms).toLocaleString("en")} ms`;
+const milliseconds = ms => `${Math.floor(ms).toLocaleString("en")} ms`;
 
 /** Replace the options of a select element, and keep its choice if that is still available. */
 export function offer(select, values) {
