@@ -361,6 +361,13 @@ def test_the_key_explorer_is_visible_without_scrolling(browser: Browser, server:
         expect(get).to_be_in_viewport()
 
 
+def test_the_ring_does_not_cover_the_nodes_after_scrolling(page: Page) -> None:
+    page.locator("footer").scroll_into_view_if_needed()
+
+    ring, nodes = page.locator(".ring-card").bounding_box(), page.locator("#nodes-title").bounding_box()
+    assert ring and nodes and ring["y"] + ring["height"] < nodes["y"]
+
+
 def test_a_deleted_key_is_gone(page: Page) -> None:
     put(page, "gone", "x")
     expect(page.locator("article pre")).to_have_text("x")
