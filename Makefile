@@ -68,9 +68,9 @@ reference: $(RUNTIME_INSTALLED)
 learn: $(INSTALLED)
 	PYTHONPATH=tools $(BIN)/python -m generate.learn
 
-# Draw docs/images/playground.png, which needs Chromium.
+# Take the screenshots in docs/images, which needs Chromium.
 picture: $(INSTALLED)
-	PYTHONPATH=tools $(BIN)/python -m generate.playground
+	PYTHONPATH=tools $(BIN)/python -m generate.pictures
 
 clean:
 	rm -rf $(VENV) site .pytest_cache .mypy_cache .ruff_cache .hypothesis
