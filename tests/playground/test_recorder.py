@@ -95,7 +95,9 @@ def test_continuing_a_run_equals_replaying_it():
     assert not recorder.can_continue(whole)  # Its get has taken the cluster past `end_ms`.
 
 
-@pytest.mark.parametrize(("at_ms", "kept_ms"), [(400, [200, 410]), (300, [400, 310]), (100, [200, 110])])
+@pytest.mark.parametrize(
+    ("at_ms", "kept_ms"), [(400, [200, 410]), (500, [200, 510]), (300, [400, 310]), (100, [200, 110])]
+)
 def test_an_action_continues_the_nearest_kept_cluster_and_equals_a_replay(at_ms, kept_ms):
     put, recorders = action(0, "put", "a", "x", "1"), Recorders()
     recorders.prepare_rewind(recorders.record(run_of(put, end_ms=400, r=1)).run)

@@ -22,7 +22,7 @@ def export_test(player: Player) -> str:
     running = [name for name, process in sim.processes.items() if process == "running"]
     members = [f"assert sim.members({name!r}) == {sim.members(name)!r}" for name in running]
     results = [line for request in player.requests for line in _assertions(request)]
-    blocks = [player.finish(), results, copies, [f"assert sim.processes == {sim.processes!r}", *members]]
+    blocks = [player.source(), results, copies, [f"assert sim.processes == {sim.processes!r}", *members]]
     return HEAD + "\n".join("".join(f"    {line}\n" for line in block) for block in blocks if block)
 
 

@@ -34,11 +34,10 @@ class Request:
 
 
 class Player:
-    """Every call that changes the cluster passes through `_call`, so `lines` reproduces the run exactly."""
+    """Every call that changes the cluster passes through `_call`, so `source` reproduces the run exactly."""
 
     def __init__(self, setup: Setup) -> None:
         self.setup = setup
-        self.lines: list[str] = []
         self.requests: list[Request] = []
         self._clients: dict[str, Variable] = {}
         bucket = {"consistency" if setup.bucket == "linearizable" else "conflict": setup.bucket}
@@ -47,7 +46,7 @@ class Player:
         settings = {**sizes, "without": list(setup.without), "buckets": {BUCKET: bucket | quorums}}
         self.sim: SimulatedCluster = simulate(**settings)
         self.start_ms = self._written_at_ms = self.sim.time_ms
-        self._write(f"sim = simulate({_arguments((), settings)})")
+        self._lines = [f"sim = simulate({_arguments((), settings)})"]
         self._sim = Variable("sim", self.sim)
         self._call(self._sim, "disturb", delay_ms=(HOP_MS, HOP_MS))
 
@@ -69,10 +68,10 @@ class Player:
         except ValueError as error:
             raise InvalidRun(f"cannot {action.kind} at {action.at_ms:,} ms: {error}") from None
 
-    def finish(self) -> list[str]:
+    def source(self) -> list[str]:
         """Return the lines that reproduce the run up to the present."""
-        self._write()
-        return self.lines
+        passed_ms = self.sim.time_ms - self._written_at_ms
+        return [*self._lines, f"sim.run({passed_ms})"] if passed_ms else self._lines
 
     def _inject(self, action: Action) -> None:
         sim = self._sim
@@ -140,15 +139,9 @@ class Player:
         """Call a method, and record the call. `to` names the variable for its result."""
         values = {name: each.value if isinstance(each, Variable) else each for name, each in options.items()}
         result = getattr(target.value, method)(*arguments, **values)
-        self._write(f"{to and f'{to} = '}{target.source}.{method}({_arguments(arguments, options)})")
+        line = f"{to and f'{to} = '}{target.source}.{method}({_arguments(arguments, options)})"
+        self._lines, self._written_at_ms = [*self.source(), line], self.sim.time_ms
         return Variable(to, result)
-
-    def _write(self, *lines: str) -> None:
-        """Record the time that has passed since the last line, and then these lines."""
-        if passed_ms := self.sim.time_ms - self._written_at_ms:
-            self.lines.append(f"sim.run({passed_ms})")
-            self._written_at_ms += passed_ms
-        self.lines += lines
 
 
 def _arguments(arguments: tuple[Any, ...], options: dict[str, Any]) -> str:

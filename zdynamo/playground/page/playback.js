@@ -20,7 +20,7 @@ export class Playback {
     byId("position").addEventListener("input", ({ target }) => this.stopAt(Number(target.value)));
     byId("play").addEventListener("click", () => this.#animation === null ? this.play(this.isAtEnd ? 0 : this.index) : this.stopAt(this.index));
     document.addEventListener("keydown", event => {
-      const isTaken = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || event.target.matches("input, select");
+      const isTaken = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || event.target.matches("input:not([type=checkbox]), select");
       if (isTaken || !Object.hasOwn(keys, event.key)) return;
       event.preventDefault();
       this.stopAt(keys[event.key]());
