@@ -181,12 +181,17 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     watches: WatchPlan | None = None
     drops: DropPlan | None = None
     node: dict[str, dict[str, Setting]] = {}  # settings of all nodes, as in zdynamo.toml
+    after_upgrade: dict[str, dict[str, Setting]] = {}  # further settings, applied in a second rolling restart
     faults: dict[str, dict[str, Any]] = {}  # kind to its settings
 
     @property
     def has_sidecars(self) -> bool:
         """Whether the nodes run their HTTP and Redis sidecars."""
         return bool(self.upgrade_from or (self.linearizable and self.linearizable.redis_workers))
+
+    @property
+    def has_sentinels(self) -> bool:
+        return bool(self.linearizable and self.linearizable.sentinel_workers)
 
     @property
     def wants_hosts(self) -> bool:

@@ -32,7 +32,7 @@ from fault_tests.experiment.history import (
 )
 from fault_tests.experiment.levelling import sampling
 from fault_tests.experiment.plan import KINDS, Plan
-from fault_tests.experiment.upgrade import cluster_key, enable_discovery, program_of, upgrade
+from fault_tests.experiment.upgrade import cluster_key, program_of, reconfigure, upgrade
 from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.mounts import may_mount
@@ -331,8 +331,8 @@ def _run_under_load(
         if plan.upgrade_from == "0.3":
             upgrade(cluster, plan.upgrade_from, recorder, progress)
         stack.enter_context(running(droppers))
-        if plan.linearizable and plan.linearizable.sentinel_workers:
-            enable_discovery(cluster, progress)
+        reconfigure(cluster, plan, progress)
+        if plan.linearizable and plan.has_sentinels:
             stack.enter_context(
                 sentinel_load(plan.linearizable, cluster, clients[0].client, recorder, deadline_ms, seed)
             )

@@ -11,6 +11,7 @@ from harness.output import Progress
 from harness.releases import build_release
 
 from fault_tests.experiment.history import Recorder, UpgradeSpan
+from fault_tests.experiment.plan import Plan
 from fault_tests.faults.cluster import ChaosCluster
 from zdynamo.devtools.local_cluster import Child, ClusterFailed
 from zdynamo.protocol.levels import NEWEST
@@ -57,10 +58,13 @@ def upgrade(cluster: ChaosCluster, release: str, recorder: Recorder, progress: P
     cluster.is_finalized = True
 
 
-def enable_discovery(cluster: ChaosCluster, progress: Progress) -> None:
-    """Set `redis.gateways`, which earlier releases reject, on all nodes. Raises: ClusterFailed."""
-    cluster.choose_sentinels()
-    _rolling_restart(cluster, "enabling Sentinel discovery on", progress)
+def reconfigure(cluster: ChaosCluster, plan: Plan, progress: Progress) -> None:
+    """Apply the settings that earlier releases reject, if the plan has any. Raises: ClusterFailed."""
+    cluster.change_settings(plan.after_upgrade)
+    if plan.has_sentinels:
+        cluster.choose_sentinels()
+    if plan.after_upgrade or plan.has_sentinels:
+        _rolling_restart(cluster, "reconfiguring", progress)
 
 
 def _rolling_restart(cluster: ChaosCluster, purpose: str, progress: Progress) -> None:

@@ -60,7 +60,7 @@ class ChaosCluster(KillableCluster):
         self._folder = folder
         self._seed = seed
         self._needs = needs
-        self._settings = settings or {}
+        self._settings = {section: dict(keys) for section, keys in (settings or {}).items()}
         self._zones = {name: zone_of(name, zones) for name in all_names}
         self._lossy_links = [
             ImpairedLink(one, other, Impairment(loss=zone_loss))
@@ -126,9 +126,15 @@ class ChaosCluster(KillableCluster):
         self._configure(self.child(name))
         self.restart_node(name)
 
+    def change_settings(self, settings: dict[str, dict[str, Any]]) -> None:
+        """Change settings of all nodes. They reach a running node with `update_node`."""
+        for section, keys in settings.items():
+            self._settings.setdefault(section, {}).update(keys)
+
     def choose_sentinels(self) -> None:
-        """List the first gateways in `redis.gateways`. The setting reaches a running node with `update_node`."""
+        """List the first nodes' gateways in the setting `redis.gateways`."""
         self.sentinels = [(child.host, child.redis_port) for child in self.children[:SENTINELS]]
+        self.change_settings({"redis": {"gateways": [f"{host}:{port}" for host, port in self.sentinels]}})
 
     def stop(self) -> None:
         for name in self.names:
@@ -395,8 +401,6 @@ class ChaosCluster(KillableCluster):
                 node["redis_port"] = REDIS_PORT
         if self.hosts:
             settings.setdefault("node", {}).update(host=child.host, insecure=True)
-        if self.sentinels:
-            settings.setdefault("redis", {})["gateways"] = [f"{host}:{port}" for host, port in self.sentinels]
         if "mounts" in self._needs:
             settings.setdefault("storage", {}).setdefault("disk_free_min", FREE_MIN_MIB * 2**20)
         file = self._folder / f"{child.name}.toml"
