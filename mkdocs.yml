@@ -118,6 +118,7 @@ nav:
       - design/failure-handling.md
       - design/decisions.md
       - design/verification.md
+      - design/chaos.md
   - Project:
       - ARCHITECTURE.md
       - CONTRIBUTING.md
