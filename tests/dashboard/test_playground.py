@@ -3,6 +3,7 @@
 import base64
 import http.client
 import json
+import re
 import subprocess
 import sys
 from contextlib import closing
@@ -162,6 +163,17 @@ def test_every_control_acts_and_an_action_after_rewinding_replaces_the_later_one
 
     assert "returns 'milk'" in page.inner_text("#sentence")
     assert "slows down" not in story(page)
+
+
+@pytest.mark.parametrize(("first", "order"), [([], "succeeds.*is killed"), (["Stop"], "is killed.*fails")])
+def test_an_action_follows_the_one_that_is_playing_unless_the_reader_stops_it(page, first, order):
+    page.select_option("#speed", "0.5")
+    page.select_option("#node-form select", "a")
+    for name in ("Put", *first, "Kill"):
+        page.get_by_role("button", name=name, exact=True).click()
+        page.wait_for_selector(IDLE)
+
+    assert re.search(order, story(page), re.DOTALL)
 
 
 def test_a_changed_setting_replays_the_same_actions(page):

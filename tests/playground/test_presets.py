@@ -20,14 +20,14 @@ FREE = ["get through a returns no value", "get through c returns no value"]
 # For each variant: phrases that its steps contain in this order, and the final copies of the key that was used last.
 ENDINGS = {
     "gossip": [(["b, c and d learn about a", "Nothing changes"], None), (["b learns about c and d"], None)],
-    "consistent-hashing": [(["d stores 'milk'", "4 of 16 partitions move to d", "b drops the copy"], {"a": ["'ada'"]})],
+    "consistent-hashing": [(["d stores 'milk'", "4 of the 16 replicas", "b drops the copy"], {"a": ["'ada'"]})],
     "replication": [(["get through a fails"], {"d": MILK}), (["returns 'milk'"], dict.fromkeys("acd", MILK))],
     "quorums": [
         (["puts 'new'", "succeeds after 10 ms", "returns 'old'"], dict.fromkeys("abc", NEW)),
         (["puts 'new'", "succeeds after 20 ms", "returns 'new'"], dict.fromkeys("abc", NEW)),
     ],
     "version-vectors": [
-        (["returns 'tea, eggs' after"], dict.fromkeys("ab", CARTS)),
+        (["only the latest, 'tea, eggs'", "returns 'tea, eggs' after"], dict.fromkeys("ab", CARTS)),
         (["returns the siblings 'tea, milk' and 'tea, eggs'"], dict.fromkeys("ab", CARTS)),
     ],
     "sloppy-quorums": [
@@ -35,7 +35,7 @@ ENDINGS = {
         (["c is down, so a stores 'milk' under 'cart' with a hint for c.", "succeeds"], dict.fromkeys("abe", MILK)),
     ],
     "hinted-handoff": [
-        (["a refuses", "succeeds"], dict.fromkeys("de", MILK)),
+        (["a fallback stores nothing", "succeeds"], dict.fromkeys("de", MILK)),
         (["c stores 'milk' under 'cart', from a hint", "a drops the copy"], dict.fromkeys("cde", MILK)),
     ],
     "read-repair": [
@@ -44,7 +44,7 @@ ENDINGS = {
     ],
     "merkle-trees": [
         (["b restarts", "Nothing changes"], {"a": NEW, "b": OLD}),
-        (["Merkle tree differs", "b stores 'new' under 'price', by anti-entropy"], dict.fromkeys("ab", NEW)),
+        (["top hashes differ", "b stores 'new' under 'price', by anti-entropy"], dict.fromkeys("ab", NEW)),
     ],
     "failure-detection": [(["a marks c as down"], None), (["to ping the silent node", "only unreachable"], None)],
     "tombstones": [
@@ -62,7 +62,7 @@ ENDINGS = {
     ],
     "adding-a-node": [
         (["Rebalancing begins", "d is paused", "returns 'v2'", "returns 'v2'"], {name: ["'v2'"] for name in "abc"}),
-        (["d stores 'v1'", "b, c and d store 'v2'", "ring changes", "b drops"], {name: ["'v2'"] for name in "acd"}),
+        (["d stores 'v1'", "b, c and d store 'v2'", "12 of the 48", "b drops"], {name: ["'v2'"] for name in "acd"}),
     ],
 }
 

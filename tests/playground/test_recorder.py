@@ -76,7 +76,7 @@ def test_a_put_is_described_and_its_messages_are_recorded():
         (5, "a stores 'milk' under 'cart'."),
         (5, "a sends the write to b."),
         (10, "b stores 'milk' under 'cart'."),
-        (20, "The put through a succeeds after 20 ms, confirmed by W=2 of 2 replicas."),
+        (20, "The put through a succeeds after 20 ms, confirmed by W=2 of the replicas."),
     ]
     assert [(each.sent_ms, each.sender, each.target, each.label) for each in recording.flights] == [
         (0, "client", "a", "put"), (5, "a", "b", "write"), (10, "b", "a", "ok"), (15, "a", "client", "ok"),

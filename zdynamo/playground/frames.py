@@ -25,7 +25,7 @@ LABELS = {
 
 
 class Flight(Struct):
-    """A message on its way. It is lost if its link was cut or its target was stopped when it was sent."""
+    """A message in flight. It is lost if its link was cut or its target was stopped when it was sent."""
 
     sent_ms: int
     arrives_ms: int

@@ -9,7 +9,7 @@ from zdynamo.playground.frames import Copy, Flight, Frame, format_value
 from zdynamo.playground.player import SLOW_MS, Request
 from zdynamo.playground.runs import Action, Setup
 
-Tone = Literal["action", "detail", "success", "failure"]
+Tone = Literal["action", "detail", "result", "failure"]
 
 MARK = "\0"  # Surrounds each node's name, which the page highlights. `repr` escapes it in keys and values.
 FAULTS = {
@@ -27,17 +27,18 @@ SENDS = {  # By the label of the message.
     "forward": "{sender} forwards the request to {targets}, which can coordinate this key",
     "write": "{sender} sends the write to {targets}",
     "write + hint": "{sender} cannot reach every owner, so it sends the write to {targets} instead",
-    "missed write": "{sender} has a hint for {targets}, so it hands off the missed write",
+    "missed write": "{sender} has a hint for {targets}, so it tries to deliver the missed write",
     "refused": "{sender} refuses the request from {targets}",
+    "no hints": "{sender} refuses the write from {targets}: without hinted handoff, a fallback stores nothing",
     "read": "{sender} asks {targets} for the key",
     "read repair": "{sender} has found a stale copy, so it sends the newest version to {targets} (read repair)",
-    "prepare": "{sender} asks {targets} for the current value, and for a promise to reject older proposals",
-    "accept": "{sender} proposes a value to {targets}, and waits for a majority to accept it",
-    "which keys?": "{sender} finds that its Merkle tree differs from that of {targets}, and asks for the keys under "
-    "the differing leaves",
+    "prepare": "{sender} starts a vote: it asks {targets} for their values, and to ignore all earlier votes on the key",
+    "accept": "{sender} asks {targets} to accept the value that it now stores, and waits for a majority",
+    "which keys?": "{sender} compares Merkle trees with {targets}: the top hashes differ, so it follows only the "
+    "differing branches, and asks for their keys",
 }
 ROUTINES = {  # Messages that repeat, by label. Each sender's are described once between two actions.
-    "fetch": "{senders} start{s} to fetch partitions from their other owners.",
+    "fetch": "{senders} start{s} to fetch partitions from their current owners.",
     "ping for me": "Before deciding, {senders} ask{s} other nodes to ping the silent node.",
 }
 SOURCES = {  # Why a node stores a copy, by the label of a message that has just arrived.
@@ -48,6 +49,7 @@ SOURCES = {  # Why a node stores a copy, by the label of a message that has just
 }
 OPINIONS = {
     "new": "{observers} learn{s} about {names}.",
+    "new suspect": "{observers} learn{s} about {names}, and wait{s} for a heartbeat to turn suspect into alive.",
     "alive": "{observers} now see{s} {names} as alive.",
     "suspect": "{observers} no longer hear{s} from {names}, and suspect{s} a failure.",
     "unreachable": "{observers} cannot reach {names}, but another node can, so it is only unreachable, not down.",
@@ -83,9 +85,8 @@ def marked(name: str) -> str:
 
 def describe_start(setup: Setup) -> Sentence:
     nodes = "1 node is" if setup.nodes == 1 else f"{setup.nodes} nodes are"
-    return Sentence(
-        f"{nodes} ready: each key is stored on N={setup.n}, a get waits for R={setup.r} and a put for W={setup.w}."
-    )
+    replicas = f"N={setup.n} replica{'s' * (setup.n > 1)}"
+    return Sentence(f"{nodes} ready: each key has {replicas}, a get waits for R={setup.r} and a put for W={setup.w}.")
 
 
 def describe_fault(action: Action, frame: Frame) -> Sentence:
@@ -122,12 +123,12 @@ def describe_outcome(request: Request, now_ms: int, setup: Setup) -> Sentence:
         )
         return Sentence(f"{subject} fails {after}: {reason or error}.", "failure", action.key)
     quorum = f"R={setup.r}" if action.kind == "get" else f"W={setup.w}"
-    quorum = "a majority of the owners" if setup.bucket == "linearizable" else f"{quorum} of {setup.n} replicas"
+    quorum = "a majority of the owners" if setup.bucket == "linearizable" else f"{quorum} of the replicas"
     if action.kind != "get":
-        return Sentence(f"{subject} succeeds {after}, confirmed by {quorum}.", "success", action.key)
+        return Sentence(f"{subject} succeeds {after}, confirmed by {quorum}.", "result", action.key)
     values = [format_value(value) for value in request.future.result().siblings]
     found = "the siblings " * (len(values) > 1) + joined(values or ["no value"])
-    return Sentence(f"{subject} returns {found} {after}, read from {quorum}.", "success", action.key)
+    return Sentence(f"{subject} returns {found} {after}, read from {quorum}.", "result", action.key)
 
 
 def describe_sends(flights: list[Flight], frame: Frame) -> Iterator[Sentence]:
@@ -168,7 +169,9 @@ def describe_members(before: Frame, after: Frame) -> Iterator[Sentence]:
     for observer, members in after.members.items():
         known = before.members.get(observer, {})
         changes = {
-            name: state if name in known else "new" for name, state in members.items() if state != known.get(name)
+            name: state if name in known else "new suspect" if state == "suspect" else "new"
+            for name, state in members.items()
+            if state != known.get(name)
         }
         for state in OPINIONS:
             if names := tuple(name for name in changes if changes[name] == state and name != observer):
@@ -180,9 +183,9 @@ def describe_members(before: Frame, after: Frame) -> Iterator[Sentence]:
 def describe_ring(before: Frame, after: Frame) -> Iterator[Sentence]:
     old, new = before.ring, after.ring
     gains = [set(now) - set(then) for then, now in zip(old.owners, new.owners, strict=True)]
-    if moved := sum(map(bool, gains)):
-        receivers = listed(sorted(set().union(*gains)))
-        yield Sentence(f"The ring changes: {moved} of {len(gains)} partitions move to {receivers}, and the rest stay.")
+    if moved := sum(map(len, gains)):
+        receivers, total = listed(sorted(set().union(*gains))), sum(map(len, new.owners))
+        yield Sentence(f"The ring changes: {moved} of the {total} replicas of partitions move to {receivers}.")
     elif new.step == "taking" != old.step:
         yield Sentence("Rebalancing begins: the old owners keep serving, and writes also go to the new owners.")
     if new.step == "rest" != old.step:
@@ -196,7 +199,7 @@ def _change(key: str, old: Copy | None, new: Copy | None, source: str, setup: Se
     if old and (old.values, old.vector) == (new.values, new.vector):
         if added := sorted({*new.hints} - {*old.hints}):
             return "keep", f"a hint that {listed(added)} missed the write of {key}"
-        return "discard", f"the hint for {listed(sorted({*old.hints} - {*new.hints}))}, which now has {key}"
+        return "discard", f"the hint for {listed(sorted({*old.hints} - {*new.hints}))}, which has caught up on {key}"
     hint = f" with a hint for {listed(new.hints)}" if new.hints else ""
     if len(new.values) > 1 == len(set(new.values)):
         return (
@@ -204,7 +207,7 @@ def _change(key: str, old: Copy | None, new: Copy | None, source: str, setup: Se
             f"{len(new.values)} versions of {new.values[0]}{hint}{source}: they are concurrent or retried writes",
         )
     if len(new.values) > 1:
-        rule = "gets return only the latest" if setup.bucket == "lww" else "they are siblings"
+        rule = f"gets return only the latest, {new.values[-1]}" if setup.bucket == "lww" else "they are siblings"
         return "store", f"{joined(new.values)}{hint}{source}: no writer saw the other's value, so {rule}"
     return "store", f"{new.values[0] if new.values else 'a tombstone'} under {key}{hint}{source}"
 

@@ -133,7 +133,7 @@ class Recorder:
         player = self._player
         before, after = self._frame, self._inspect()
         self._frame = after
-        self._label_read_repairs(sent, arrived)
+        self._refine_labels(sent, arrived)
         if before != after:
             self._add(narration.describe_members(before, after))
             self._add(narration.describe_ring(before, after))
@@ -147,14 +147,16 @@ class Recorder:
         self._add(narration.describe_outcome(request, player.time_ms, player.setup) for request in ended)
         self._pending = [request for request in self._pending if not request.future.done()]
 
-    def _label_read_repairs(self, sent: list[Flight], arrived: list[Flight]) -> None:
-        """A repair is the same message as a write. It differs in following the response of a replica to a get."""
-        requests = self._player.requests
-        if requests and requests[-1].action.kind == "get":
-            readers = {flight.target for flight in arrived if flight.label == "copy"}
-            for flight in sent:
-                if flight.label == "write" and flight.sender in readers:
-                    flight.label = "read repair"
+    def _refine_labels(self, sent: list[Flight], arrived: list[Flight]) -> None:
+        """Relabel the messages whose meaning depends on a message that their sender has just received."""
+        requests, received = self._player.requests, {(flight.target, flight.label) for flight in arrived}
+        is_reading = bool(requests) and requests[-1].action.kind == "get"
+        lacks_hints = "hinted_handoff" in self._player.setup.without
+        for flight in sent:
+            if is_reading and flight.label == "write" and (flight.sender, "copy") in received:
+                flight.label = "read repair"
+            elif lacks_hints and flight.label == "refused" and (flight.sender, "write + hint") in received:
+                flight.label = "no hints"
 
     def _add(self, sentences: Iterable[Sentence]) -> None:
         self.steps += map(self._step_of, sentences)

@@ -18,7 +18,7 @@ export class Playback {
     const keys = { Home: moves.first, ArrowLeft: moves.back, ArrowRight: moves.next, End: () => Infinity };
     for (const [id, move] of Object.entries(moves)) byId(id).addEventListener("click", () => this.stopAt(move()));
     byId("position").addEventListener("input", ({ target }) => this.stopAt(Number(target.value)));
-    byId("play").addEventListener("click", () => this.#animation === null ? this.play(this.isAtEnd ? 0 : this.index) : this.stopAt(this.index));
+    byId("play").addEventListener("click", () => this.isPlaying ? this.stopAt(this.index) : this.play(this.isAtEnd ? 0 : this.index));
     document.addEventListener("keydown", event => {
       const isTaken = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || event.target.matches("input:not([type=checkbox]), select");
       if (isTaken || !Object.hasOwn(keys, event.key)) return;
@@ -27,6 +27,7 @@ export class Playback {
     });
   }
 
+  get isPlaying() { return this.#animation !== null; }
   get isAtEnd() { return this.index === this.#steps.length - 1; }
 
   load(steps) {

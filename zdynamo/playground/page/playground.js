@@ -100,9 +100,11 @@ function go(fragment) {
 
 /** Continue the run from the current step with some actions, until at least `waitMs` later. */
 function act(actions, waitMs = 0) {
-  playback.stop();
   change(async () => {
-    const { run, steps } = recording, index = playback.index, { at_ms: atMs, actions: kept } = steps[index];
+    const { run, steps } = recording, current = steps[playback.index];
+    // If the last action is still playing, the new one follows its effects instead of racing them.
+    const { at_ms: atMs, actions: kept } = playback.isPlaying && current.actions === run.actions.length ? steps.at(-1) : current;
+    playback.stop();
     const added = actions.map(action => ({ ...action, at_ms: atMs }));
     await edit({ setup: run.setup, actions: [...run.actions.slice(0, kept), ...added], end_ms: atMs + waitMs });
     playback.play(recording.steps.findIndex(step => added.length ? step.actions > kept : step.at_ms > atMs));

@@ -44,11 +44,13 @@ export class View {
     this.#partitions = new Map(Object.entries(recording.partitions));
     this.#stage.arrange(Object.keys(recording.frames.at(-1).processes));
     offer(byId("key"), [...this.#partitions.keys()]);
+    byId("copies").classList.toggle("lww", recording.run.setup.bucket === "lww");
+    byId("story").classList.toggle("below-ring", recording.run.actions.some(action => action.kind === "join"));
     byId("key-label").hidden = !this.#partitions.size;
     byId("position").max = recording.steps.length - 1;
     list.append(...recording.steps.slice(kept).map(step =>
       html(`li.${step.tone}`, {}, html("span.number", {}, milliseconds(step.at_ms)), sentenceOf(step))));
-    setText(byId("budget"), `${milliseconds(recording.run.end_ms)} used of ${milliseconds(recording.time_ms_max)}`);
+    setText(byId("budget"), `${milliseconds(recording.run.end_ms)} of at most ${milliseconds(recording.time_ms_max)}`);
   }
 
   show(index) {
