@@ -105,13 +105,15 @@ class Recorder:
             self._add([narration.describe_fault(action, self._frame)])
 
     def _run_to(self, end_ms: int) -> None:
-        while self.time_ms < end_ms:
+        for _ in range(self.time_ms, end_ms, HOP_MS):
             self._advance()
 
     def _advance(self) -> None:
         player = self._player
         player.sim.run(HOP_MS)
         now_ms = player.time_ms
+        if now_ms % QUIET_MS and not (self._messages or self._travelling or self._pending):
+            return
         sent = [flight_of(each, player.start_ms, self._frame) for each in self._messages if each.kind in LABELS]
         self._messages.clear()
         landed = [flight for flight in self._travelling if flight.arrives_ms <= now_ms]
