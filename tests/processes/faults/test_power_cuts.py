@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -38,3 +39,30 @@ def test_a_power_cut_of_all_nodes_loses_only_unsynced_writes(tmp_path, durabilit
     assert (verdict["lost"] > 0) == loses_writes
     assert verdict["promises"]["no-crash"] == verdict["promises"]["convergence"] == 0
     assert [POWER_CUT in (tmp_path / "run" / f"{name}.log").read_text() for name in "abc"] == [loses_writes] * 3
+
+
+def test_a_power_cut_also_stops_the_redis_gateways(tmp_path):
+    plan = tmp_path / "plan.toml"
+    redis = "linearizable = { redis_workers = 3 }\nnode.redis = { timeout_ms = 500 }"
+    plan.write_text(PLAN.format(durability="always").replace("[0.2, 0.2]", "[4, 4]") + redis)
+
+    command = [sys.executable, CHAOS, "--plan", plan, "--seed", "1", "--json", "--keep", tmp_path / "run"]
+    verdict = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
+
+    assert (verdict["faults"], verdict["promises"]["linearizable"]) == ({"power-cut": 1}, 0)
+    assert [name for name in "abc" if "redis.isolated" in (tmp_path / "run" / f"{name}.log").read_text()] == []
+
+
+def test_a_disk_that_cannot_be_created_is_reported_and_the_others_are_removed(tmp_path):
+    mkfs = tmp_path / "mkfs.ext4"
+    mkfs.write_text(
+        f'#!/bin/sh\ncase "$2" in */b.img) echo no space >&2; exit 1;; esac\nexec {shutil.which(mkfs.name)} "$@"\n'
+    )
+    mkfs.chmod(0o755)
+    environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "TMPDIR": str(tmp_path)}
+
+    command = [sys.executable, CHAOS, "--plan", "power-cuts"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    assert (done.returncode, done.stderr.splitlines()[1:]) == (1, ["zdynamo: mkfs.ext4 failed: no space"])
+    assert list(tmp_path.iterdir()) == [mkfs]

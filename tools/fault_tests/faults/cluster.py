@@ -14,6 +14,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Literal
 
+import psutil
 from harness.background import background_thread
 from harness.cluster import KillableCluster, kill, leave, owners_in
 from harness.disks import records_on
@@ -83,6 +84,7 @@ class ChaosCluster(KillableCluster):
             self.hosts = stack.enter_context(Hosts(all_names, self.network.clients)) if "hosts" in needs else None
             if "machines" in needs:  # An unmount must reach the nodes, which have their own mount namespaces.
                 run_tool("mount", "--make-rshared", "/")
+            stack.callback(self._unmount)
             for child in self.children:
                 self._prepare(child)
             if self._lossy_links:
@@ -144,9 +146,6 @@ class ChaosCluster(KillableCluster):
         self._observer.close()
         if self._relay:
             self._relay.close()
-        self.disks.unmount()
-        for machine in self._machines.values():
-            machine.close()
         self._cleanup.close()
 
     def impair(self, links: Iterable[ImpairedLink]) -> None:
@@ -253,14 +252,16 @@ class ChaosCluster(KillableCluster):
         self.lost_disks += 1
 
     def cut_power(self, names: Sequence[str]) -> None:
-        """Freeze the nodes and discard their unsynced writes. Unlike a kill, this closes no connection."""
+        """Freeze the nodes and sidecars, and discard unsynced writes. Unlike a kill, this closes no connection."""
         for name in names:
             self.pause(name)
+            self._signal_sidecars(name, signal.SIGSTOP)
         for name in names:
             self._machines[name].cut_power()
 
     def restore_power(self, names: Sequence[str]) -> None:
         for name in names:
+            self._signal_sidecars(name, signal.SIGKILL)
             self.kill_node(name)
             self._machines[name].reboot()
             self.restart_node(name)
@@ -355,6 +356,18 @@ class ChaosCluster(KillableCluster):
         process = self.child(name).process
         if process and process.poll() is None:
             process.send_signal(number)
+
+    def _signal_sidecars(self, name: str, number: signal.Signals) -> None:
+        process = self.child(name).process
+        if process and process.poll() is None:
+            for sidecar in psutil.Process(process.pid).children(recursive=True):
+                with suppress(psutil.NoSuchProcess):
+                    sidecar.send_signal(number)
+
+    def _unmount(self) -> None:
+        self.disks.unmount()
+        for machine in self._machines.values():
+            machine.close()
 
     def _clock_of(self, name: str) -> Path:
         return self._folder / f"{name}.clock"

@@ -79,6 +79,7 @@ class PowerCut(Fault):
     def inject(self, targets: Targets) -> ActiveFault:
         cluster, victims = targets.cluster, targets.zone() if self.of == "zone" else targets.all_nodes()
         cluster.cut_power(victims)
-        others = [name for name in [*cluster.names, *cluster.network.clients] if name not in victims]
+        clients = (cluster.hosts or cluster.network).clients  # Only the hosts list the address of the Redis clients.
+        others = [name for name in [*cluster.names, *clients] if name not in victims]
         links = both_ways(victims, others, Impairment(cut="silent"))
         return ActiveFault(f"power cut of {' '.join(victims)}", lambda: cluster.restore_power(victims), links=links)
