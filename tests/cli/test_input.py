@@ -14,7 +14,7 @@ from zdynamo.backup.jsonl import escape_for_terminal, text_line
 from zdynamo.cli.commands.kv import INPUT_BYTES_MAX
 from zdynamo.client.api.validation import check_ttl
 from zdynamo.config.options import BucketSettings
-from zdynamo.devtools.local_cluster import free_ports, node_names
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import Refused
 from zdynamo.security.tokens import credentials_of, grant_of
 
@@ -88,18 +88,6 @@ def test_a_key_with_control_characters_is_escaped_only_on_a_terminal():
 
 def test_a_dump_line_is_escaped_for_a_terminal():
     assert escape_for_terminal('{"key":"é\x9b"}\n'.encode()) == '{"key":"é\\u009b"}\n'.encode()
-
-
-@pytest.mark.parametrize(
-    ("existing", "count", "expected"),
-    [("", None, "a b c"), ("a c", None, "a b c"), ("db1 db2", None, "db1 db2"), ("db1", 2, "db1 a"), ("a b", 1, "a")],
-)
-def test_local_starts_existing_nodes_before_new_ones(tmp_path, existing, count, expected):
-    for name in existing.split():
-        (tmp_path / name).mkdir()
-        (tmp_path / name / "membership.json").write_text("{}")
-
-    assert node_names(tmp_path, count) == expected.split()
 
 
 def test_load_applies_the_lines_of_a_file_in_order(run, db, tmp_path):

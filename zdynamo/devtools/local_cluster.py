@@ -11,23 +11,19 @@ import socket
 import string
 import subprocess
 import time
-from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-import msgspec
-
 from zdynamo.admin.rpc import topology_of
 from zdynamo.errors import ConfigError, RequestError, ZdynamoError
 from zdynamo.gateway.tls import unverified_context
-from zdynamo.protocol.cluster import MemberRecord
 from zdynamo.system.addresses import PORT_MAX
 from zdynamo.system.processes import command
 
 HOST = "127.0.0.1"
-DEFAULT_COUNT = 3
 PORTS_PER_NODE = 10  # Spacing between the nodes' client ports.
 PORTS_USED = 4  # Client, peer, gossip and HTTP.
 STARTING_SECONDS = 30.0  # How long ports stay reserved for a starting cluster.
@@ -171,16 +167,18 @@ class LocalCluster:
         redis_port: int = 0,
         tls: bool = False,
         zones: Sequence[str] = (),
+        slots: Sequence[int] = (),
     ) -> None:
         """Define the nodes without starting them.
 
         HTTP is off by default, so that sidecars do not disturb benchmarks. If `redis_port` is not zero, the nodes serve
         Redis on consecutive ports from that one. Set `tls` if the nodes are configured with a certificate. `zones`
-        has the zone of each node, if any.
+        has the zone of each node, if any. `slots` has the position of each node's ports, if they are not consecutive.
         """
-        self.children = [Child(name, port + PORTS_PER_NODE * at, folder) for at, name in enumerate(names[:nodes])]
+        slots = slots or range(nodes)
+        self.children = [Child(names[at], port + PORTS_PER_NODE * slot, folder) for at, slot in enumerate(slots)]
         for at, child in enumerate(self.children):
-            child.redis_port = redis_port + at if redis_port else 0
+            child.redis_port = redis_port + slots[at] if redis_port else 0
             child.tls = tls
             child.zone = zones[at] if zones else ""
         self._memory = memory
@@ -258,16 +256,16 @@ class LocalCluster:
         return False
 
 
-def check_ports(nodes: int, port: int, redis_port: int = 0) -> None:
+def check_ports(slots: Sequence[int], port: int, redis_port: int = 0) -> None:
     """Check that the cluster's ports are free. Otherwise another cluster's responses could be mistaken for its own.
 
     Raises:
         ConfigError: The Redis ports are out of range, or overlap the other ports.
         ClusterFailed: A port is in use.
     """
-    node_ports, redis_ports = list(_ports(nodes, port)), range(redis_port, redis_port + nodes) if redis_port else ()
-    if redis_port + nodes - 1 > PORT_MAX:
-        remedy = f"use at most {PORT_MAX + 1 - nodes}"
+    node_ports, redis_ports = list(_ports(slots, port)), [redis_port + slot for slot in slots if redis_port]
+    if redis_port + max(slots) > PORT_MAX:
+        nodes, remedy = len(slots), f"use at most {PORT_MAX - max(slots)}"
         raise ConfigError(f"--redis-port is {redis_port}, but each of the {nodes} nodes needs a port: {remedy}")
     for shared in (number for number in redis_ports if number in node_ports):
         raise ConfigError(f"--redis-port is {redis_port}, but the nodes also use port {shared}: choose another range")
@@ -278,60 +276,9 @@ def check_ports(nodes: int, port: int, redis_port: int = 0) -> None:
             )
 
 
-def node_names(folder: Path, count: int | None) -> list[str]:
-    """Return the names of the nodes to run in a directory: the existing ones, then new ones up to `count`.
-
-    If `count` is None, return all existing nodes, or three new ones. Nodes with the default names keep their positions,
-    and therefore their ports, so that a node whose directory was deleted is rebuilt. Removed nodes are skipped.
-    """
-    existing = sorted(path.parent.name for path in folder.glob(f"*/{IDENTITY}"))
-    members, removed = saved_names(folder)
-    removed &= set(existing)
-    existing = [name for name in existing if name not in removed]
-    letters = [name for name in string.ascii_lowercase if name not in removed]
-    if not existing:
-        return letters[: count or DEFAULT_COUNT]
-    defaults = letters[: count or len(members) or DEFAULT_COUNT]
-    if set(existing) <= set(defaults):
-        return defaults
-    return [*existing, *(name for name in letters if name not in existing)][: count or len(existing)]
-
-
 def new_zones(nodes: int, count: int) -> list[str]:
     """Return the zone of each node, if the nodes take turns among `count` zones."""
     return [f"site-{at % count + 1}" for at in range(nodes)]
-
-
-def saved_zones(names: Sequence[str], folder: Path) -> list[str]:
-    """Return the zone in which each node last ran. A new node gets the zone with the fewest nodes."""
-    records = sorted(_saved_records(folder), key=lambda record: (record.status != "removed", record.version))
-    saved = {record.name: record.zone for record in records}
-    zones = {name: saved[name] for name in names if name in saved}
-    for name in names:
-        sizes = Counter(zones.values())
-        zones.setdefault(name, min(sorted(sizes), key=sizes.__getitem__, default=""))
-    return [zones[name] for name in names]
-
-
-def saved_names(folder: Path) -> tuple[set[str], set[str]]:
-    """Return the names of the current and the removed members, according to the data directories in `folder`."""
-    records = _saved_records(folder)
-    removed_ids = {record.id for record in records if record.status == "removed"}
-    members = {record.name for record in records if record.id not in removed_ids}
-    return members, {record.name for record in records} - members
-
-
-def _saved_records(folder: Path) -> list[MemberRecord]:
-    return [record for path in folder.glob(f"*/{IDENTITY}") for record in _saved_members(path.parent)]
-
-
-def _saved_members(data: Path) -> list[MemberRecord]:
-    from zdynamo.compat.membership_file import decode_membership
-
-    try:
-        return list(decode_membership((data / IDENTITY).read_bytes(), data)[1].records)
-    except (msgspec.DecodeError, ValueError, OSError):  # The node reports the damage when it starts.
-        return []
 
 
 def check_folders(names: Sequence[str], folder: Path) -> None:
@@ -354,7 +301,7 @@ def free_ports(nodes: int) -> int:
     for _ in range(100):
         base = random.randrange(20_000, 32_000, PORTS_PER_NODE)  # Below the ephemeral port range.
         guards = _guarded(nodes, base)
-        if len(guards) == nodes and all(_is_free(port) for port in _ports(nodes, base)):
+        if len(guards) == nodes and all(_is_free(port) for port in _ports(range(nodes), base)):
             _guards.append((time.monotonic(), guards))
             return base
         _release_ports(guards)
@@ -378,8 +325,8 @@ def _release_ports(guards: list[int]) -> None:
         os.close(guard)
 
 
-def _ports(nodes: int, base: int) -> Iterator[int]:
-    return (base + PORTS_PER_NODE * node + step for node in range(nodes) for step in range(PORTS_USED))
+def _ports(slots: Iterable[int], base: int) -> Iterator[int]:
+    return (base + PORTS_PER_NODE * slot + step for slot in slots for step in range(PORTS_USED))
 
 
 def _is_free(port: int) -> bool:

@@ -329,9 +329,9 @@ def test_local_checks_that_all_its_ports_are_free() -> None:
     port = free_ports(1)
     refused = pytest.raises(ClusterFailed, match=f"^port {port + 2} on 127.0.0.1 is in use: ")
     with socket.create_server(("127.0.0.1", port + 2)), refused:
-        check_ports(1, port)
+        check_ports([0], port)
 
-    check_ports(1, port)
+    check_ports([0], port)
 
 
 def test_a_port_in_use_is_named_in_a_one_line_error(cluster: Local) -> None:
@@ -380,13 +380,14 @@ def test_the_command_that_local_prints_restarts_a_dead_node(tmp_path: Path) -> N
             again.terminate()
 
 
-def test_local_with_a_cluster_key_needs_no_token_to_become_ready(tmp_path: Path) -> None:
+@pytest.mark.parametrize("flag", ["--config={config}", "--key={key}"])
+def test_local_with_a_cluster_key_needs_no_token_to_become_ready(tmp_path: Path, flag: str) -> None:
     key, config = tmp_path / "cluster.key", tmp_path / "node.toml"
     write_key(key)
     config.write_text(f'[security]\nkeys = ["{key}"]\n')
     token = zdynamo("token", "shop", f"--key={key}", "--write=default").stdout.decode().strip()
 
-    with local("--memory", f"--config={config}", f"--port={free_ports(1)}", nodes=1) as started:
+    with local("--memory", flag.format(config=config, key=key), f"--port={free_ports(1)}", nodes=1) as started:
         done = zdynamo("put", "k", "v", "-w1", ZDYNAMO_NODES=started.addresses[0], ZDYNAMO_TOKEN=token)
 
     assert done.returncode == 0, done.stderr

@@ -1,6 +1,7 @@
 """The procedures for the loss of most or all nodes, on nodes that do not have the default names."""
 
 import json
+import shutil
 
 import pytest
 from harness.cluster import kill, states_at, wait_until
@@ -9,7 +10,8 @@ from support.local import local
 from support.processes import all_own
 
 from zdynamo import Client
-from zdynamo.devtools.local_cluster import free_ports, node_names
+from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.devtools.local_plan import Saved
 
 pytestmark = pytest.mark.slow
 
@@ -78,14 +80,19 @@ def test_the_last_backup_is_restored_after_the_clock_was_set_back_and_rejoining_
     assert not any((tmp_path / name).stat().st_mode & 0o007 for name in ("backups", "rejoining", "db1"))
 
 
-def test_a_local_cluster_restarts_without_the_node_that_left(tmp_path):
-    flags = (f"--data={tmp_path / 'data'}", f"--port={free_ports(4)}")
+def test_a_local_cluster_keeps_its_members_and_ports_after_a_leave_and_a_lost_directory(tmp_path):
+    port = free_ports(4)
+    flags = (f"--data={tmp_path / 'data'}", f"--port={port}")
     with local("--nodes=4", *flags) as cluster:
         cluster.json("put", "greeting", "hello")
         assert cluster.run("leave", "b").returncode == 0
-        wait_until(lambda: node_names(tmp_path / "data", None) == ["a", "c", "d"])
+        wait_until(lambda: Saved(tmp_path / "data").names == ["a", "c", "d"])
         notice = next(line for line in cluster.process.stderr if "node b " in line)
         assert notice.endswith("; it is no longer a member of the cluster\n")
+        before = {(each["name"], each["address"], each["id"]) for each in cluster.json("members")}
+    shutil.rmtree(tmp_path / "data" / "c")
 
-    with local(*flags) as cluster:
+    with local(*flags, f"--redis-port={port + 4}") as cluster:
+        assert {(each["name"], each["address"], each["id"]) for each in cluster.json("members")} == before
+        assert [node["redis"] for node in cluster.nodes] == [f"redis://127.0.0.1:{port + at}" for at in (4, 6, 7)]
         assert cluster.json("get", "greeting")["value"] == "hello"

@@ -22,7 +22,7 @@ from fault_tests.workloads.drop_workers import read_dropped_bucket
 from fault_tests.workloads.linearizable_workers import read_linearizable_keys
 from fault_tests.workloads.type_workers import read_typed_keys
 from zdynamo.client import Client
-from zdynamo.devtools.local_cluster import node_names
+from zdynamo.devtools.local_plan import Saved
 
 FOLDER = "backups"
 READY_SECONDS = 120.0  # Timeout for the restored nodes to start, and again to deliver their hints.
@@ -39,7 +39,7 @@ def verify_restore(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]]
     """Restore the last backup to a new cluster and record each key's values. Raises: ClusterFailed, RequestError."""
     restored = folder / "restored"
     run_zdynamo("restore", folder / FOLDER, "--data", restored)
-    names = node_names(restored, None)
+    names = Saved(restored).names
     with ChaosCluster(
         nodes=len(names), names=names, clients=1, folder=restored, seed=0, settings=settings, zones=plan.zones,
         needs={"sidecars"} if plan.has_sidecars else set(),

@@ -8,7 +8,6 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from string import ascii_lowercase
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -22,6 +21,7 @@ from zdynamo.system.processes import program, signal_name
 if TYPE_CHECKING:
     from zdynamo.config.options import Config
     from zdynamo.devtools.local_cluster import Child, LocalCluster
+    from zdynamo.devtools.local_plan import Plan
 
 WATCH_SECONDS = 0.2
 SIDECAR_SECONDS = 60.0  # Startup timeout of the HTTP sidecars, and of the Redis sidecars and their buckets.
@@ -60,6 +60,10 @@ ZonesOption = Annotated[
     int | None,
     Option("--zones", metavar="N", min=1, max=26, help="Spread the nodes over N zones. Default: the zones in --data."),
 ]
+KeysOption = Annotated[
+    list[str] | None,
+    Option("--key", metavar="FILE", help="A cluster key from zdynamo keygen, for all nodes; repeatable."),
+]
 
 
 def local(
@@ -71,10 +75,13 @@ def local(
     redis_port: RedisPortOption = None,
     zones: ZonesOption = None,
     as_json: JsonOption = False,
+    key: KeysOption = None,
 ) -> None:
     """Run a cluster on this machine, until Ctrl-C.
 
-    Data persists across restarts with the same --data directory. A node that exits is reported but not restarted.
+    With the same --data and --port, nodes keep their data and ports across restarts, and a node whose directory was
+    deleted is rebuilt from the others. A member whose directory is elsewhere, or a node that exits, is reported but
+    not started.
 
     Example: zdynamo local --nodes 3; for three sites: zdynamo local --nodes 6 --zones 3
     """
@@ -82,21 +89,23 @@ def local(
         raise typer.BadParameter("cannot be combined with --memory, which stores nothing on disk", param_hint="--data")
     from zdynamo.devtools.local_cluster import LocalCluster, check_folders, check_ports
 
-    settings = _load_settings(config)
+    settings = _load_settings(config, key)
     http, tls = settings.node.http == "process", bool(settings.security.http_certificate)
     redis_port = settings.node.redis_port if redis_port is None else redis_port
-    names, node_zones = _choose_nodes(None if memory else data or DEFAULT_DATA, nodes, zones, settings)
-    nodes = len(names)
+    plan, node_zones = _choose_nodes(None if memory else data or DEFAULT_DATA, nodes, zones, port, settings)
+    names, slots = list(plan.slots), list(plan.slots.values())
     with as_usage(ConfigError):
-        check_ports(nodes, port, redis_port)
+        check_ports(slots, port, redis_port)
     folder = Path(tempfile.mkdtemp(prefix="zdynamo-")) if memory else data or DEFAULT_DATA
     if not memory:
         check_folders(names, folder)
-    flags = _shared_flags(config, settings, redis_port, nodes)
+    flags = _shared_flags(config, key, settings, redis_port, slots)
     cluster = LocalCluster(
-        nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http, names=names,
-        redis_port=redis_port, tls=tls, zones=node_zones,
+        nodes=len(names), port=port, folder=folder, memory=memory, flags=flags, http=http, names=names,
+        redis_port=redis_port, tls=tls, zones=node_zones, slots=slots,
     )  # fmt: skip
+    for text in plan.notes:
+        note(text)
     signal.signal(signal.SIGINT, signal.default_int_handler)  # Background jobs of scripts start with SIGINT ignored.
     try:
         with cluster:
@@ -108,16 +117,19 @@ def local(
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _shared_flags(config: Path | None, settings: "Config", redis_port: int, nodes: int) -> tuple[str, ...]:
+def _shared_flags(
+    config: Path | None, keys: list[str] | None, settings: "Config", redis_port: int, slots: list[int]
+) -> tuple[str, ...]:
     """Return the flags that every node gets in addition to its identity."""
     from zdynamo.config.options import REDIS_GATEWAYS_MAX
     from zdynamo.devtools.local_cluster import HOST
 
     flags = [f"--config={config}"] if config else []
+    flags += [f"--key={key}" for key in keys or ()]
     if settings.node.redis_port and not redis_port:
         flags.append("--redis-port=0")
     if redis_port and not settings.redis.gateways:
-        gateways = (f"{HOST}:{redis_port + at}" for at in range(min(nodes, REDIS_GATEWAYS_MAX)))
+        gateways = (f"{HOST}:{redis_port + slot}" for slot in slots[:REDIS_GATEWAYS_MAX])
         flags.append(f"--redis-gateway={','.join(gateways)}")
     return tuple(flags)
 
@@ -138,30 +150,29 @@ def _start(cluster: "LocalCluster", folder: Path, settings: "Config", *, as_json
 
 
 def _choose_nodes(
-    folder: Path | None, nodes: int | None, zones: int | None, settings: "Config"
-) -> tuple[list[str], list[str]]:
-    """Return the name and the zone of each node. `folder` is None if the nodes store nothing."""
-    from zdynamo.devtools.local_cluster import DEFAULT_COUNT, new_zones, node_names, saved_zones
+    folder: Path | None, nodes: int | None, zones: int | None, port: int, settings: "Config"
+) -> tuple["Plan", list[str]]:
+    """Return the nodes to run, and the zone of each. `folder` is None if the nodes store nothing."""
+    from zdynamo.devtools.local_cluster import new_zones
+    from zdynamo.devtools.local_plan import Saved, plan_nodes, saved_zones
 
-    def names_of(count: int | None) -> list[str]:
-        return node_names(folder, count) if folder else list(ascii_lowercase[: count or DEFAULT_COUNT])
-
-    names = names_of(nodes)
+    saved = Saved(folder)
+    plan = plan_nodes(saved, nodes, port)
     if not zones:
-        return names, saved_zones(names, folder) if folder and not settings.node.zone else []
+        return plan, [] if settings.node.zone else saved_zones(list(plan.slots), saved)
     if nodes and zones > nodes:
         raise typer.BadParameter(f"each zone needs a node: use at most {nodes}, or raise --nodes", param_hint="--zones")
-    names = names if zones <= len(names) else names_of(zones)
-    return names, new_zones(len(names), zones)
+    plan = plan if zones <= len(plan.slots) else plan_nodes(saved, zones, port)
+    return plan, new_zones(len(plan.slots), zones)
 
 
-def _load_settings(config: Path | None) -> "Config":
+def _load_settings(config: Path | None, key_files: list[str] | None) -> "Config":
     from zdynamo.config.loading import load
     from zdynamo.security.keys import read_keys
     from zdynamo.security.tokens import VARIABLE, visitor_token
 
     with as_usage(ConfigError):
-        settings = load(config, os.environ, {})
+        settings = load(config, os.environ, {"security.keys": key_files or None}, {"security.keys": "--key"})
         keys = read_keys(settings.security.keys, "security.keys")
     os.environ[VARIABLE] = visitor_token(keys)  # For the readiness checks. The user's token may be for another cluster.
     return settings
@@ -245,10 +256,9 @@ def _watch(cluster: "LocalCluster", flags: tuple[str, ...], *, memory: bool) -> 
 
 
 def _restart_hint(child: "Child", flags: tuple[str, ...]) -> str:
-    from zdynamo.devtools.local_cluster import saved_names
+    from zdynamo.devtools.local_plan import Saved
 
-    _, removed = saved_names(child.data.parent)
-    if child.name in removed:
+    if Saved(child.data.parent).is_removed(child.name):
         return "it is no longer a member of the cluster"
     identity = ("--name", child.name, "--port", str(child.port), "--data", str(child.data))
     redis = ("--redis-port", str(child.redis_port)) if child.redis_port else ()
