@@ -1,6 +1,7 @@
 """`dump --all` and `load` carry every bucket to another cluster."""
 
 import json
+import shlex
 
 import pytest
 from support.deadlines import SETUP_MS
@@ -19,7 +20,7 @@ BUCKETS = {
     "visits": {"conflict": "counter"},
     "carts": {"conflict": "set", "expiry_ms": HOUR_MS},
     "profiles": {"conflict": "map"},
-    "unused": {"w": 1},
+    "unused": {"w": 1, "pr": 1, "pw": 1},
 }
 
 
@@ -113,7 +114,17 @@ def test_a_misspelt_bucket_gets_a_suggestion(source):
 
     assert (misspelt.returncode, misspelt.stdout) == (0, "")
     assert "no keys and no settings: try --bucket orders" in misspelt.stderr
-    assert unused.stderr == "zdynamo: 0 keys dumped from bucket unused\n"
+    assert unused.stderr.startswith("zdynamo: 0 keys dumped from bucket unused\n")
+
+
+def test_the_dump_of_one_bucket_names_the_command_that_recreates_its_settings(source):
+    with ipc_cluster(1, partitions=4) as target:
+        for name in BUCKETS:
+            command = source.run("dump", "--bucket", name, *PATIENT).stderr.partition("run: zdynamo ")[2]
+            assert target.run(*shlex.split(command), f"--timeout-ms={SETUP_MS}").returncode == 0
+
+        assert target.run("bucket", "list", "--json").stdout == source.run("bucket", "list", "--json").stdout
+    assert "settings" not in source.run("dump", "--bucket", "orders", *PATIENT).stderr
 
 
 def test_no_key_is_loaded_after_invalid_settings_that_precede_their_bucket_name(source, tmp_path):

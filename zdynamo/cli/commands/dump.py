@@ -26,6 +26,7 @@ from zdynamo.errors import RequestError, Unreachable
 from zdynamo.keyspace import DEFAULT_BUCKET
 
 if TYPE_CHECKING:
+    from zdynamo.client import BucketInfo
     from zdynamo.client.io.loop import LoopClient
 
 
@@ -65,6 +66,7 @@ def dump(
             written = await write_keys(client, bucket, os.fsencode(prefix), after, throttle=not full_speed, r=r)
             advice = "" if written or after else await _advice_if_unknown(client, bucket, r)
             note(f"{counted(written, 'key')} dumped from bucket {bucket}{advice}")
+            await _note_settings(client, bucket)
 
     asyncio.run(write())
 
@@ -131,6 +133,29 @@ def _print_lines(lines: Iterable[bytes]) -> None:
 
     sys.stdout.buffer.writelines(map(escape_for_terminal, lines) if sys.stdout.isatty() else lines)
     sys.stdout.buffer.flush()
+
+
+async def _note_settings(client: "LoopClient", bucket: str) -> None:
+    """Print the command that recreates the bucket's settings, unless they are the defaults."""
+    with suppress(RequestError):  # The dump has succeeded.
+        for info in await client.buckets():
+            if info.name == bucket and (flags := _creation_flags(info)):
+                arguments = [*flags, "--", bucket] if bucket.startswith("-") else [bucket, *flags]
+                command = f"zdynamo bucket create {shlex.join(arguments)}"
+                note(f"the dump omits the bucket's settings; to recreate them before a load, run: {command}")
+
+
+def _creation_flags(info: "BucketInfo") -> list[str]:
+    values = {
+        "--consistency": info.consistency != "eventual" and info.consistency,
+        "--conflict": info.conflict != "siblings" and info.conflict,
+        "--expiry": info.expiry_ms and f"{info.expiry_ms}ms",
+        "-r": info.r,
+        "-w": info.w,
+        "--pr": info.pr,
+        "--pw": info.pw,
+    }
+    return [word for flag, value in values.items() if value for word in (flag, str(value))]
 
 
 async def _advice_if_unknown(client: "LoopClient", bucket: str, r: int) -> str:
