@@ -4,9 +4,11 @@ from msgspec.structs import replace
 from support.nodes import LoneNode, request_id, responses, view
 from support.tombstones import TOMBSTONE, VALUE, keys_of, node_with
 
+from zdynamo.core.ring.layout import amended
+from zdynamo.core.ring.ring import ring_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import ClientLimits, DescribeCluster, DescribeNode, NodeDescription, Topology
-from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
 
 
 def topology(node: LoneNode) -> Topology:
@@ -73,3 +75,28 @@ def test_a_node_counts_the_keys_that_have_a_value() -> None:
     node = node_with((first, VALUE), (second, VALUE), (deleted, TOMBSTONE))
 
     assert node.describe().statistics.store.keys == 2
+
+
+def test_the_probes_of_one_iteration_share_a_description() -> None:
+    node = LoneNode()
+
+    first, second = responses(node.submit(*(DescribeNode(request_id(number), "") for number in (1, 2))))
+    node.monotonic_ms += 5
+    (later,) = responses(node.submit(DescribeNode(request_id(3), "")))
+
+    assert (first.request, second.request) == (request_id(1), request_id(2))
+    assert first.counters is second.counters
+    assert later.uptime_ms == first.uptime_ms + 5
+
+
+def test_a_description_looks_up_the_ring_at_most_once_while_members_are_down() -> None:
+    """A lookup hashes every partition, so one for each partition made probes overload the node."""
+    bucket = ClusterBucket(Bucket("locks"), "linearizable", "active")
+    layout = amended(view().layout, (bucket,), tuple((name, 1) for name in "abc"), ())
+    node = LoneNode(view(layout=layout, down="bc"))
+    before = ring_of.cache_info()
+
+    found = [notices(node) for _ in range(3)]
+
+    assert all("no voting majority" in "".join(each) for each in found)
+    assert ring_of.cache_info().hits - before.hits <= 1

@@ -13,7 +13,6 @@ from zdynamo.core.records.lifetimes import as_read
 from zdynamo.core.records.record import Record, Sibling, digest_of
 from zdynamo.core.records.register import register_in
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.ring.ring import ring_of
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import is_storage_key, partition_of_storage_key, storage_key
 from zdynamo.protocol.client import Explain, Explained, ReplicaState, SiblingState
@@ -89,7 +88,7 @@ class Explanations(Service):
     def _placement_of(self, request: Explain, key: bytes, placement: Placement) -> Explained:
         """Return a response with the key's placement and bucket settings, but no replica states."""
         partition = partition_of_storage_key(key)
-        owners, fallbacks = placement.readers_of(key), ring_of(placement.view.layout).fallbacks(partition)
+        owners, fallbacks = placement.readers_of(key), placement.ring.fallbacks(partition)
         settings = replace(self._buckets.of(request.bucket), name=request.bucket)
         return Explained(request.request, partition, owners, fallbacks, settings, ())
 

@@ -2,6 +2,8 @@
 
 from collections.abc import Callable, Iterator, Sequence
 
+from msgspec.structs import replace
+
 from zdynamo import __version__
 from zdynamo.core.admin.request_metrics import BOUNDS_US, DurationRecorder, RequestStatistics
 from zdynamo.core.component import Component, Handlers
@@ -38,6 +40,7 @@ class Status(Service):
         self._hints = hints
         self._awaited = awaited
         self._started_at_ms = now.monotonic_ms
+        self._described: tuple[Now, NodeDescription] | None = None
 
     def handlers(self) -> Handlers:
         return {DescribeCluster: self.describe_cluster, DescribeNode: self.describe_node}
@@ -54,6 +57,16 @@ class Status(Service):
         return [Reply(client, topology)]
 
     def describe_node(self, client: bytes, request: DescribeNode, placement: Placement, now: Now) -> list[Effect]:
+        """Reply with a description that all requests of this event-loop iteration share.
+
+        Clients send this request to probe a node that is slow, and it is never shed. If each one were costly, the
+        probes alone would keep the node overloaded.
+        """
+        if self._described is None or self._described[0] is not now:
+            self._described = now, self._describe(placement, now)
+        return [Reply(client, replace(self._described[1], request=request.request))]
+
+    def _describe(self, placement: Placement, now: Now) -> NodeDescription:
         view, store, counters = placement.view, self._store, dict(self._counters)
         for component in self._components:
             counters |= component.statistics(placement, now)
@@ -66,12 +79,11 @@ class Status(Service):
         )  # fmt: skip
         clock = self._clock
         wall_ms, latest_wall_ms = (clock.wall_ms, clock.latest_wall_ms) if clock.is_trusted else (0, 0)
-        description = NodeDescription(
-            request.request, view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
+        return NodeDescription(
+            b"", view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
             now.monotonic_ms - self._started_at_ms, self._hints(now), statistics, __version__, NEWEST_LEVEL, view.level,
             self._replica.votes.not_voting(placement), wall_ms, self._round_trips.describe(placement), latest_wall_ms,
         )  # fmt: skip
-        return [Reply(client, description)]
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
         rate = self._throttle.transfers.rate(now.monotonic_ms)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.ring.majorities import MissingMajorities, missing_majorities, voting_sets
+from zdynamo.core.ring.majorities import MissingMajorities, missing_majorities
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import NotVoting
@@ -33,6 +33,7 @@ class Voters(Service):
         super().__init__(context)
         self._timer = context.timers.add(self._announce)
         self._announcements: dict[NodeId, Announcement] = {}
+        self._counted: tuple[Placement, dict[NodeId, tuple[int, ...]], MissingMajorities] | None = None
 
     def handlers(self) -> Handlers:
         return {NotVoting: self.on_announcement}
@@ -58,9 +59,9 @@ class Voters(Service):
         }
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        missing, layout = self._missing_majorities(placement, now), placement.view.layout
+        missing, ring = self._missing_majorities(placement, now), placement.ring
         if missing.down:
-            owners = {owner for number in missing.down for each in voting_sets(layout, number) for owner in each}
+            owners = {owner for number in missing.down for each in ring.voting_sets(number) for owner in each}
             down = ", ".join(sorted(placement.name_of(owner) for owner in owners if placement.is_down(owner)))
             cause = f"owners are down: start {down}" if down else "new owners are not admitted yet"
             yield f"{len(missing.down)} partitions have no voting majority because {cause}"
@@ -78,7 +79,10 @@ class Voters(Service):
         }
         announced[placement.me] = self._replica.votes.not_voting(placement)
         not_voting = {node: announced.get(node, ()) for node in placement.members if node not in placement.down}
-        return missing_majorities(placement.view.layout, not_voting, placement.view.removed)
+        if self._counted is None or self._counted[:2] != (placement, not_voting):  # Clients ask most during a failure.
+            missing = missing_majorities(placement.view.layout, not_voting, placement.view.removed)
+            self._counted = placement, not_voting, missing
+        return self._counted[2]
 
     def _announce(self, placement: Placement, now: Now) -> list[Effect]:
         """Send the partitions to all peers, and repeat until an empty list has been sent."""

@@ -31,7 +31,7 @@ from zdynamo.core.pending import answer
 from zdynamo.core.records.register import decode_register, encode_register
 from zdynamo.core.records.terms import clock_term
 from zdynamo.core.replica.merkle import succession_of
-from zdynamo.core.ring.majorities import majority_of, voting_sets
+from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
@@ -128,7 +128,7 @@ class Proposer(Service):
         return effects
 
     def _voters_of(self, partition: int, placement: Placement) -> VoterSet:
-        replica_sets = tuple(tuple(sorted(owners)) for owners in voting_sets(placement.view.layout, partition))
+        replica_sets = tuple(tuple(sorted(owners)) for owners in placement.ring.voting_sets(partition))
         if replica_sets not in self._voter_sets:
             self._voter_sets[replica_sets] = VoterSet(replica_sets, placement)
         return self._voter_sets[replica_sets]

@@ -19,7 +19,7 @@ from zdynamo.core.pending import answer
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.records.register import decode_register
-from zdynamo.core.ring.majorities import is_majority, majority_of, voting_sets
+from zdynamo.core.ring.majorities import is_majority, majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import split_storage_key
@@ -57,7 +57,7 @@ class RegisterListings(Listings):
 
     def _query(self, listing: Listing, placement: Placement, now: Now) -> list[Effect]:
         request, key_range, me = listing.request, listing.range, placement.me
-        sets = voting_sets(placement.view.layout, request.partition)
+        sets = placement.ring.voting_sets(request.partition)
         listing.needed = majority_of(sets[0])
         listing.waiting = {owner for owners in sets for owner in owners if not placement.is_down(owner)} | {me}
         self._pending.add(listing, self)
@@ -107,7 +107,7 @@ class RegisterListings(Listings):
     def _fail_if_impossible(self, listing: Listing, placement: Placement) -> list[Effect]:
         if listing.answered or _is_quorum(listing.waiting | listing.responses.keys(), listing, placement):
             return []
-        sets = voting_sets(placement.view.layout, listing.request.partition)
+        sets = placement.ring.voting_sets(listing.request.partition)
         absent = placement.names(sorted(set().union(*sets) - listing.responses.keys() - listing.waiting))
         return self._refuse(listing, f"no vote from: {absent}")
 
@@ -159,4 +159,4 @@ class RegisterListings(Listings):
 
 
 def _is_quorum(nodes: set[NodeId], listing: Listing, placement: Placement) -> bool:
-    return all(is_majority(nodes, each) for each in voting_sets(placement.view.layout, listing.request.partition))
+    return all(is_majority(nodes, each) for each in placement.ring.voting_sets(listing.request.partition))

@@ -1,4 +1,4 @@
-"""The majorities of linearizable buckets: which owners form them, and which partitions lack one."""
+"""The majorities of linearizable buckets: what counts as one, and which partitions lack one."""
 
 from collections.abc import Collection, Container, Mapping, Sequence
 from typing import NamedTuple
@@ -21,13 +21,6 @@ class MissingMajorities(NamedTuple):
 def consistency_of(bucket: str, layout: Layout) -> Consistency:
     """Return the consistency model of the named bucket."""
     return next((each.consistency for each in layout.buckets if each.settings.name == bucket), "eventual")
-
-
-def voting_sets(layout: Layout, partition: int) -> list[tuple[NodeId, ...]]:
-    """Return the owner sets that each need a majority: the readers and, while they copy data, the new owners."""
-    ring = ring_of(layout)
-    incoming = ring.changing.get(partition) if layout.step == "taking" else None
-    return [ring.owners[partition], incoming] if incoming else [ring.owners[partition]]
 
 
 def majority_of(owners: Sequence[NodeId]) -> int:
@@ -54,8 +47,9 @@ def missing_majorities(
     abstentions = {node: frozenset(partitions) for node, partitions in not_voting.items() if node not in removed}
     if not any(abstentions.values()) and all(member.id in abstentions for member in layout.members):
         return missing
+    ring = ring_of(layout)
     for partition in range(len(layout.places)):
-        sets = voting_sets(layout, partition)
+        sets = ring.voting_sets(partition)
         voters = {node for node, partitions in abstentions.items() if partition not in partitions}
         if all(is_majority(voters, owners) for owners in sets):
             continue

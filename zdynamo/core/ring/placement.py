@@ -28,7 +28,7 @@ class Placement:
         self.down = frozenset(member.record.id for member in view.members if member.state in UNAVAILABLE)
         self.suspects = frozenset(member.record.id for member in view.members if member.state == "suspect")
         layout = view.layout
-        ring = self._ring = ring_of(layout)
+        ring = self.ring = ring_of(layout)
         self.layout = layout.number
         self.owners_since = layout.number - layout.amendments  # The first layout with these owners and this step.
         self.step = layout.step
@@ -81,7 +81,7 @@ class Placement:
         """Return a storage key's fallbacks in preference order, excluding this node and down or leaving members."""
         return tuple(
             node
-            for node in self._ring.fallbacks(partition_of_storage_key(key))
+            for node in self.ring.fallbacks(partition_of_storage_key(key))
             if node != self.me and not self.is_down(node) and self.members[node].record.status != "leaving"
         )
 

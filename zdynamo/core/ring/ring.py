@@ -22,7 +22,13 @@ class Ring:
                 tuple(dict.fromkeys((*owners, *self.changing.get(partition, ()))))
                 for partition, owners in enumerate(self.owners)
             )
+        self._incoming = self.changing if layout.step == "taking" else {}
         self._fallbacks: dict[int, tuple[NodeId, ...]] = {}
+
+    def voting_sets(self, partition: int) -> list[tuple[NodeId, ...]]:
+        """Return the owner sets that each need a majority: the readers and, while they copy data, the new owners."""
+        incoming = self._incoming.get(partition)
+        return [self.owners[partition], incoming] if incoming else [self.owners[partition]]
 
     def fallbacks(self, partition: int) -> tuple[NodeId, ...]:
         """Return the layout's members that do not own the partition, in an order specific to the partition."""
@@ -37,6 +43,7 @@ class Ring:
 
 @lru_cache(maxsize=16)  # Every new view needs a ring, but layouts rarely change.
 def ring_of(layout: Layout) -> Ring:
+    """Return the ring of a layout. This hashes every partition, so never call it for each partition or request."""
     return Ring(layout)
 
 
