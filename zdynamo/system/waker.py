@@ -23,7 +23,7 @@ class Waker:
     def wake(self) -> None:
         try:  # noqa: SIM105 - `suppress` would double the cost.
             os.write(self._far_end, b"!")
-        except BlockingIOError:  # The pipe is full, so the reader wakes anyway.
+        except OSError:  # The pipe is full, so the reader wakes anyway. Or it is closed, so there is no reader.
             pass
 
     def drain(self) -> None:
@@ -33,5 +33,6 @@ class Waker:
     def __del__(self, getpid: Callable[[], int] = os.getpid, close: Callable[[int], None] = os.close) -> None:
         """Close the pipe. The functions are bound early, because interpreter shutdown clears module globals."""
         if self._pid == getpid():  # A forked child may have closed and reused the descriptors.
+            far_end, self._far_end = self._far_end, -1  # Another finalizer of the same cycle may still call `wake`.
             close(self.fd)
-            close(self._far_end)
+            close(far_end)
