@@ -112,7 +112,7 @@ class Database:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             call = self._context.client.send(trial, self._context.timeout_ms, partial(complete, future, _check_trial))
             await future
-            if call.attempts_open == 1:
+            if call.attempts_open == 1 or call.last is None:  # An attempt that was only slow has not failed.
                 return
         raise CommandError(TRIAL_FAILED)
 
