@@ -11,6 +11,7 @@ from fault_tests.experiment.history import (
     BackupSpan,
     Call,
     DropCheck,
+    Failover,
     FinalValues,
     Header,
     Line,
@@ -192,6 +193,14 @@ def test_coverage_counts_verified_and_restored_operations() -> None:
 )
 def test_workload_without_progress_fails(lines: list[Line]) -> None:
     assert broken(*lines) == {"progress"}
+
+
+def test_sentinel_clients_must_fail_over() -> None:
+    reads = [Operation("redis:key", "get", at_ms, at_ms + 1, client="sentinel-0") for at_ms in range(10)]
+    lines = Header("", 0, 3, required=["sentinel get"]), *map(LinearizableCall, reads)
+
+    assert broken(*lines) == {"progress"}
+    assert broken(*lines, Failover("sentinel-0", "b:6380", 5)) == set()
 
 
 def test_release_plan_requires_every_workload() -> None:

@@ -27,6 +27,7 @@ from fault_tests.experiment.history import (
     BackupSpan,
     Call,
     DropCheck,
+    Failover,
     Line,
     LinearizableCall,
     LoadSpan,
@@ -119,7 +120,10 @@ def judge_coverage(
         for kind in coverage.keys() - {ARCHIVED, UPGRADING}:
             times = [load.from_ms, *sorted(ms for ms in ends[kind] if load.from_ms < ms < load.until_ms), load.until_ms]
             coverage[kind].longest_gap_s = round(max(later - earlier for earlier, later in pairwise(times)) / 1000, 1)
-    return coverage, [Violation("progress", what) for kind, each in coverage.items() for what in _problems(kind, each)]
+    problems = [what for kind, each in coverage.items() for what in _problems(kind, each)]
+    if any(kind.startswith(SENTINEL) for kind in required) and not any(isinstance(line, Failover) for line in lines):
+        problems.append("no Sentinel client changed its gateway, so failover was not tested")
+    return coverage, [Violation("progress", what) for what in problems]
 
 
 def _problems(kind: str, each: Coverage) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 import os
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -68,11 +69,15 @@ def reconfigure(cluster: ChaosCluster, plan: Plan, progress: Progress) -> None:
 
 
 def _rolling_restart(cluster: ChaosCluster, purpose: str, progress: Progress) -> None:
-    for name in cluster.names:
-        progress(description=f"{purpose} {name}")
+    """Restart one zone at a time, or one node at a time if there are no zones."""
+    groups = defaultdict[str, list[str]](list)
+    for child in cluster.children:
+        groups[child.zone or child.name].append(child.name)
+    for names in groups.values():
+        progress(description=f"{purpose} {' '.join(names)}")
         time.sleep(MIXED_SECONDS)
-        _run_until_accepted(cluster, "safe", "stop", name)
-        cluster.update_node(name)
+        _run_until_accepted(cluster, "safe", "stop", *names)
+        cluster.update_nodes(names)
         cluster.wait_ready(STEP_SECONDS)
 
 

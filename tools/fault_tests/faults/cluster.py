@@ -121,15 +121,16 @@ class ChaosCluster(KillableCluster):
             joins = ["--found"] if child is first else ["--seed", first.address]
             child.start(["--data", str(child.data), *joins, f"--min-members={self._min_members}", *self._flags])
 
-    def update_node(self, name: str) -> None:
-        """Stop a node, and start it with the current release and the current settings."""
-        self.terminate(name)
-        self._install(self.child(name), command("zdynamo"))
-        self._configure(self.child(name))
-        self.restart_node(name)
+    def update_nodes(self, names: Sequence[str]) -> None:
+        """Stop the nodes, and start them with the current release and the current settings."""
+        self.terminate(*names)
+        for name in names:
+            self._install(self.child(name), command("zdynamo"))
+            self._configure(self.child(name))
+            self.restart_node(name)
 
     def change_settings(self, settings: dict[str, dict[str, Any]]) -> None:
-        """Change settings of all nodes. They reach a running node with `update_node`."""
+        """Change settings of all nodes. They reach a running node with `update_nodes`."""
         for section, keys in settings.items():
             self._settings.setdefault(section, {}).update(keys)
 
