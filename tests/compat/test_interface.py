@@ -15,7 +15,7 @@ from support.redis_gateway import BUCKET_SETTINGS, redis_gateway
 from zdynamo.compat.names import FORMER_LOG_EVENTS
 
 SNAPSHOTS = Path(__file__).with_name("interface")
-SLOW_COMMANDS = "backup|bench|check-merge|compact|local|lock|restore|simulate"
+SLOW_COMMANDS = "backup|bench|bucket drop|check-merge|compact|local|lock|restore|simulate"
 MESSAGE = re.compile(r"(redis message .*) -> \w+")
 BOUND = re.compile(r"(.* [<>]=) (\S+)")
 KEYS_ARGUMENT = r"Client\.keys position 0 "  # Its meanings are tested in test_shims.py.

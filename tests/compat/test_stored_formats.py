@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from support.old_data import files_in, membership_in, open_node, open_store, unpack
 
 from zdynamo import __version__
-from zdynamo.backup.jsonl import KeyLine, LineSibling
+from zdynamo.backup.jsonl import BucketLine, KeyLine, LineSettings, LineSibling
 from zdynamo.backup.manifest import BackedUpFile, Manifest
 from zdynamo.cli.watch_state import SavedState
 from zdynamo.core.linearizable.commands import Status
@@ -74,6 +74,8 @@ STORED_FIELDS = {
     votes._Voter: "voter_id layout",
     KeyLine: "key bucket siblings context value type element_expires_ms ttl_ms",
     LineSibling: "value type written_ms expires_ms",
+    BucketLine: "bucket settings",
+    LineSettings: "consistency r w pr pw expiry_ms conflict",
     SavedState: "bucket known key prefix",
     Grant: "name reads writes until_s",
 }

@@ -71,6 +71,7 @@ COMMANDS = (
     "map ann --put city=Oslo --remove phone --bucket users", "get home --bucket views", "explain home --bucket views",
     "load {directory}/lines.jsonl", "delete --prefix loaded --yes", "bucket recover --accept-data-loss", "join c",
     "upgrade status", "upgrade finalize", "compact", "health", "check-merge zdynamo.merge:maximum --examples 5",
+    "expire expiring --ttl 2h", "bucket list --all", "lock job --holder --bucket exact", "bucket drop tags --yes",
 )  # fmt: skip
 WITHOUT_TIMEOUT = ("bench", "check-merge", "restore", "simulate")  # The other commands accept --timeout-ms.
 LINES = '{"key": "loaded", "value": 1}\n'  # The input of `load`.
