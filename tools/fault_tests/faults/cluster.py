@@ -22,7 +22,7 @@ from harness.hosts import Hosts
 from harness.observer import Observer
 
 from fault_tests.faults import namespaces
-from fault_tests.faults.mounts import FREE_MIN_MIB, SmallDisks, run_tool
+from fault_tests.faults.mounts import FREE_MIN_MIB, SmallDisks, share_mounts
 from fault_tests.faults.power import Machine
 from fault_tests.relay.links import SOURCE_VARIABLE, ImpairedLink, Impairment
 from fault_tests.relay.process import NODES_MAX, PORT, REDIS_PORT, LoopbackNetwork, RelayProcess
@@ -83,7 +83,7 @@ class ChaosCluster(KillableCluster):
         with ExitStack() as stack:
             self.hosts = stack.enter_context(Hosts(all_names, self.network.clients)) if "hosts" in needs else None
             if "machines" in needs:  # An unmount must reach the nodes, which have their own mount namespaces.
-                run_tool("mount", "--make-rshared", "/")
+                share_mounts()
             stack.callback(self._unmount)
             for child in self.children:
                 self._prepare(child)

@@ -57,6 +57,13 @@ def may_mount() -> bool:
     return NAMESPACE_VARIABLE in os.environ
 
 
+def share_mounts() -> None:
+    """Propagate mounts and unmounts to the namespaces that child processes create. Raises: ClusterFailed."""
+    if not may_mount():
+        raise ClusterFailed("refusing to change the machine's own mounts: run the plan with tools/chaos.py")
+    run_tool("mount", "--make-rshared", "/")
+
+
 def reexec_in_mount_namespace() -> None:
     """Re-execute the tool in a private mount namespace. Return only if no namespace can be created."""
     for flags in (["--mount"], ["--user", "--map-root-user", "--mount"]):
