@@ -294,7 +294,7 @@ def test_zero_sized_run_is_rejected(flag: str) -> None:
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        ("nodse = 3", "nodse is unknown; use one of: about, at_once, backs_up, calm_s"),
+        ("nodse = 3", "nodse is unknown; use one of: about, after_upgrade, at_once, backs_up"),
         ("[load]\nrtae = 3", "load.rtae is unknown; use one of: archive, clients"),
         ("[load.mix]\nnwe = 3", "load.mix.nwe is unknown; use one of: blind, delete"),
         ("[faults.kil]", "faults.kil is unknown; use one of: blink, bridge"),
