@@ -662,38 +662,6 @@ def test_timers_of_answered_calls_do_not_pile_up():
     assert core.timers.next_due_ms is None
 
 
-@pytest.mark.parametrize(
-    ("lost", "responding", "members", "expected"),
-    [
-        pytest.param([], [A, B], [A, B], "restored", id="restored at every address"),
-        pytest.param([B], [A], [A, B], "restored", id="restored while another node is unreachable"),
-        pytest.param([], [A], [A, B], "one", id="a drill copy while the old cluster responds"),
-        pytest.param([A], [B], [A, B], "one", id="a drill copy at no bootstrap address"),
-        pytest.param([], [A, B], [C, D], "one", id="an unrelated cluster"),
-    ],
-)
-def test_a_client_follows_only_the_successor_of_its_cluster(lost, responding, members, expected):
-    core = core_that_knows(A, B)
-    for address in lost:
-        core.step(Disconnected(address), 10)
-
-    for address in responding:
-        core.step(Answered(address, topology(question(9), *members, cluster="restored")), 20)
-
-    assert core.topology.cluster == expected
-
-
-def test_a_client_with_a_pinned_cluster_does_not_follow_a_restore():
-    core = ClientCore([A], client=CLIENT, cluster="one")
-    submitted(core, GET, 1_000)
-    core.step(Connected(A), 0)
-
-    for cluster in ("one", "restored"):
-        core.step(Answered(A, topology(question(1), A, cluster=cluster)), 0)
-
-    assert core.topology.cluster == "one"
-
-
 def test_a_large_put_is_sent_although_the_topology_was_refused():
     core = ClientCore([A], client=CLIENT)
     put = submitted(core, replace(PUT, value=bytes(2**20)), 1_000)

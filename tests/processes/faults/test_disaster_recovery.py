@@ -6,6 +6,7 @@ import shutil
 import pytest
 from harness.cluster import kill, states_at, wait_until
 from support.cli import as_text, zdynamo
+from support.deadlines import SETUP_MS
 from support.local import local
 from support.processes import all_own
 
@@ -62,10 +63,12 @@ def test_a_client_follows_a_cluster_that_is_restored_at_its_addresses(cluster, n
         for node in cluster:
             kill(node)
         run("restore", "backups", "--data=restored")
-        restored = [nodes.restart(node, data=tmp_path / "restored" / node.name) for node in cluster]
-        wait_until(lambda: all_own(restored))
+        seed, *others = cluster
+        others = [nodes.restart(node, data=tmp_path / "restored" / node.name) for node in others]
+        wait_until(lambda: all(states_at(node) for node in others))
+        nodes.restart(seed, data=tmp_path / "restored" / seed.name)  # The get begins while this node is starting.
 
-        assert db.get("greeting").value == "hello"
+        assert db.get("greeting", deadline_ms=SETUP_MS).value == "hello"
 
 
 def test_the_last_backup_is_restored_after_the_clock_was_set_back_and_rejoining_warns(cluster, tmp_path):

@@ -41,7 +41,6 @@ from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.engine.timers import Timers
 from zdynamo.client.engine.window import Window, collect
 from zdynamo.protocol.client import (
-    OTHER_CLUSTER,
     Absent,
     ClientAnswer,
     ConditionFailed,
@@ -66,7 +65,6 @@ from zdynamo.system.addresses import endpoint
 
 IN_FLIGHT_MAX = 10_000  # Above this many calls, or IN_FLIGHT_BYTES_MAX of values, new calls fail as overloaded.
 IN_FLIGHT_BYTES_MAX = 256 * 2**20
-OTHER_CLUSTER_RETRIES = 6  # About half a second, in which the client checks whether its cluster was restored.
 CONNECT_WAIT_MS = 1_000  # How long a call waits for the first connection while every bootstrap node is unreachable.
 
 WITH_CONTEXT = frozenset({Found, Absent, Done, ConditionFailed})
@@ -365,7 +363,7 @@ class ClientCore:
         if link is None:
             return []
         link.on_connected()
-        link.failed, link.cluster = False, ""
+        link.failed, link.cluster, link.is_unrelated = False, "", False
         if self._routes.has_zones:
             self._health.measure_new([link], self._failover.calls, now_ms)
         effects = self._discovery.refresh(now_ms) if self.topology is None and self._calls else []
@@ -507,6 +505,8 @@ class ClientCore:
         sent_at_ms = link.outstanding.get(call.id, now_ms)
         if not call.bound_to:
             link.outstanding.pop(call.id, None)
+        if type(answer) is Refused and self._discovery.is_temporary_mismatch(answer, call.bound_to):
+            answer = replace(answer, retry=True)
         call.last, call.failed_at_ms = answer, now_ms
         if not isinstance(answer, OutcomeUnknown):
             call.attempts_open -= 1
@@ -523,10 +523,7 @@ class ClientCore:
         is_linearizable = self._routes.is_linearizable(call.request)
         match answer:
             case Refused(retry=True):
-                return self._discovery.refresh_soon(now_ms) + self._back_off(call, now_ms)
-            case Refused(reason=reason) if reason.startswith(OTHER_CLUSTER) and not self._discovery.is_pinned:
-                if call.backoffs < OTHER_CLUSTER_RETRIES:
-                    return self._discovery.identify_nodes(now_ms) + self._back_off(call, now_ms)
+                return self._discovery.on_refusal(answer, now_ms) + self._back_off(call, now_ms)
             case Overloaded(retry_after_ms=retry_after_ms):
                 effects = self._retry_later(call, max(BACKOFF_MS, retry_after_ms), now_ms)
                 if is_linearizable:  # Return to the same owner, because a second proposer would add to the load.

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from zdynamo.client.engine.events import Connect, Disconnect, Effect, Send
 from zdynamo.client.engine.health import HealthMonitor
 from zdynamo.client.engine.routing import Link, Routes
-from zdynamo.protocol.client import DescribeCluster, Topology
+from zdynamo.protocol.client import OTHER_CLUSTER, DescribeCluster, Refused, Topology
 
 REFRESH_MS = 5_000  # Interval between topology refreshes while the client is in use.
 REFRESH_RETRY_MS = 1_000  # Retry interval for an unanswered refresh.
@@ -19,8 +19,8 @@ class Discovery:
     def __init__(self, routes: Routes, health: HealthMonitor, new_id: Callable[[], bytes], cluster: str) -> None:
         """Follow the cluster with the ID `cluster`, or if that is empty, the first one found and its successors."""
         self.cluster = cluster
-        self.is_pinned = bool(cluster)
         self.refresh_at_ms = -1  # A call submitted after this time triggers a refresh.
+        self._is_pinned = bool(cluster)
         self._routes = routes
         self._health = health
         self._new_id = new_id
@@ -45,7 +45,21 @@ class Discovery:
     def refresh_soon(self, now_ms: int) -> list[Effect]:
         return self.refresh(now_ms) if now_ms - self._refreshed_at_ms >= REFRESH_SOON_MS else []
 
-    def identify_nodes(self, now_ms: int) -> list[Effect]:
+    def is_temporary_mismatch(self, refusal: Refused, bound_to: Link | None) -> bool:
+        """Return True if a node of another cluster has refused a call that a retry may still complete.
+
+        The other cluster may prove to be a successor once more nodes have reconnected, or another node may still belong
+        to the client's cluster. The refusal is final only if every node that could serve the call is unrelated.
+        """
+        if self._is_pinned or not refusal.reason.startswith(OTHER_CLUSTER):
+            return False
+        return not all(link.is_unrelated for link in ([bound_to] if bound_to else self._routes.nodes()))
+
+    def on_refusal(self, refusal: Refused, now_ms: int) -> list[Effect]:
+        """Request the topologies that may explain a retryable refusal."""
+        return self._identify_nodes(now_ms) if refusal.reason.startswith(OTHER_CLUSTER) else self.refresh_soon(now_ms)
+
+    def _identify_nodes(self, now_ms: int) -> list[Effect]:
         """Request the topology from every connected node that may belong to another cluster."""
         if now_ms - self._identified_at_ms < REFRESH_SOON_MS:
             return []
@@ -60,7 +74,9 @@ class Discovery:
         ignored while another node reports a majority, unless it has a newer layout.
         """
         routes, link.cluster = self._routes, topology.cluster
-        if self.cluster not in ("", topology.cluster) and (self.is_pinned or not routes.is_successor(topology)):
+        is_other = self.cluster not in ("", topology.cluster)
+        link.is_unrelated = is_other and not routes.is_copy(topology)
+        if is_other and (self._is_pinned or not routes.is_successor(topology)):
             return None
         link.on_topology(topology)
         known = routes.topology

@@ -30,6 +30,7 @@ class Link(NodeHealth, eq=False):
     failed: bool = False  # The last connection broke or could not be opened.
     problem: str = ""  # The cause, if more specific than an unreachable address.
     cluster: str = ""  # The cluster ID that the node has reported on the current connection.
+    is_unrelated: bool = False  # That cluster is neither the client's nor a restored copy of it.
     run_requests_left: int = 0
     run_bytes_left: int = 0
 
@@ -137,8 +138,7 @@ class Routes:
     def candidates(self, request: ClientRequest) -> list[Link]:
         """Return all members and bootstrap nodes, by health, and with the owners first among equals."""
         owners = self.owners(request)
-        links = [link for link in self.links.values() if link.member or link.bootstrap]
-        return sorted(links, key=lambda link: (link.rank, link not in owners))
+        return sorted(self.nodes(), key=lambda link: (link.rank, link not in owners))
 
     def quorum_probe(self, request: ClientRequest) -> ListKeys | None:
         """Return a read that needs the same replicas as the request, and transfers no value."""
@@ -158,6 +158,10 @@ class Routes:
             return partitions[request.partition]
         return ()
 
+    def nodes(self) -> list[Link]:
+        """Return the members and bootstrap nodes."""
+        return [link for link in self.links.values() if link.member or link.bootstrap]
+
     def up(self) -> list[Link]:
         """Return the members and bootstrap nodes that are connected."""
         return [link for link in self.links.values() if link.up and (link.member or link.bootstrap)]
@@ -169,14 +173,18 @@ class Routes:
         self._topology_requests += 1
         return sources[self._topology_requests % len(sources)] if sources else None
 
+    def is_copy(self, topology: Topology) -> bool:
+        """Return True if another cluster was restored from a backup of the known one, whose node IDs it has kept."""
+        known = self.topology
+        return known is not None and bool((known.layout.voters | set(known.removed)) & topology.layout.voters)
+
     def is_successor(self, topology: Topology) -> bool:
         """Return True if the known cluster is gone and this one, restored from its backup, has taken its place.
 
-        A restored cluster keeps the node IDs of its backup. A restore drill has them too, so the new cluster must also
-        respond at a bootstrap address, while every other known node is unreachable or belongs to it.
+        A restore drill is a copy too, so the new cluster must also respond at a bootstrap address, while every other
+        known node is unreachable or belongs to it.
         """
-        known = self.topology
-        if known is None or not (known.layout.voters | set(known.removed)) & topology.layout.voters:
+        if not self.is_copy(topology):
             return False
         reachable = [link for link in self.links.values() if link.opened and not link.failed]
         return any(link.bootstrap for link in reachable) and all(link.cluster == topology.cluster for link in reachable)
