@@ -105,6 +105,29 @@ async def test_a_trial_write_that_succeeds_only_as_a_retry_keeps_the_source(clus
     assert (code_of(reply), value) == ("TRYAGAIN", b"1")
 
 
+@pytest.mark.slow
+@in_event_loop
+async def test_a_trial_write_that_is_repeated_only_because_it_is_slow_allows_the_rename(cluster):
+    def is_first_trial_attempt(request):
+        return isinstance(request, Mutate) and request.expires_ms == DELETED.expires_ms and request.attempt == 1
+
+    def delay_trials_at(relay):
+        def script(request):
+            response = relay.forward(request)
+            return None if is_first_trial_attempt(request) else response
+
+        relay.script = script
+
+    with Relay(cluster) as one, Relay(cluster) as other:
+        delay_trials_at(one)
+        delay_trials_at(other)
+        async with unbound_server(f"{one.address},{other.address}", timeout_ms=10_000) as server:
+            _, reply, value = await send(server, "SET slow 1", "RENAME slow slow-to", "GET slow-to")
+
+    assert (reply, value) == (OK, b"1")
+    assert len([*filter(is_first_trial_attempt, one.received + other.received)]) == 1
+
+
 @in_event_loop
 async def test_the_trial_write_is_invisible(cluster, native):
     seen = []
