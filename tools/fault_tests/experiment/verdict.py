@@ -120,76 +120,79 @@ class Verdict(Struct, kw_only=True):
 def judge(lines: Sequence[Line]) -> Verdict:
     """Check a history against the guarantees, using the simulator's invariant checks."""
     header = next((line for line in lines if isinstance(line, Header)), Header("?", 0, 0))
-    calls = [line for line in lines if isinstance(line, Call)]
-    faults = [line for line in lines if isinstance(line, FaultRecord)]
-    injected = [fault for fault in faults if not fault.skipped]
-    load = next((line for line in lines if isinstance(line, LoadSpan)), None) or _span_of(calls)
-    convergence = next((line for line in lines if isinstance(line, Convergence)), NOT_CHECKED)
-    exits = [line for line in lines if isinstance(line, NodeExit)]
-    unreadable = [line for line in lines if isinstance(line, UnreadableKey)]
-    around = latency_around(calls, injected)
-    changes = [line for line in lines if isinstance(line, RebalanceSpan)]
-    changing = latency_within(calls, changes) if changes else None
-    calm = latency_within(calls, [line for line in lines if isinstance(line, QuietSpan)]) if changes else None
+    injected = [line for line in lines if isinstance(line, FaultRecord) and not line.skipped]
+    verdict = _measure(lines, header, injected)
     original, restored = split_at_restore(lines)
-    linearizable, violations = judge_linearizable(original)
-    types, type_violations = type_verdict.judge_types(original)
-    watches, watch_violations = watch_verdict.judge_watches(original)
-    resources, resource_violations = levelling.judge_resources(original)
-    drops = spread(round((line.end_ms - line.begin_ms) / 1000, 3) for line in lines if isinstance(line, DropCheck))
+    verdict.linearizable, violations = judge_linearizable(original)
+    verdict.types, type_violations = type_verdict.judge_types(original)
+    verdict.watches, watch_violations = watch_verdict.judge_watches(original)
+    verdict.resources, resource_violations = levelling.judge_resources(original)
     violations += [
         *check(history_of(lines)), *type_violations, *watch_violations, *drop_verdict.judge_drops(lines),
-        *resource_violations,
-        *_convergence(convergence, header, injected), *_unreadable(unreadable),
-        *_hints_drain(convergence), *_no_crash(exits), *_service(header, around),
-        *_left_over(lines), *_service_in_changes(header, changing, calm), *_resume(injected),
+        *resource_violations, *_convergence(verdict.convergence, header, injected),
+        *_unreadable([line for line in lines if isinstance(line, UnreadableKey)]), *_hints_drain(verdict.convergence),
+        *_no_crash([line for line in lines if isinstance(line, NodeExit)]), *_service(header, verdict.around),
+        *_left_over(lines), *_service_in_changes(header, verdict.changing, verdict.calm), *_resume(injected),
     ]  # fmt: skip
     after_restore = _check_restored(lines, restored)
-    coverage, stalls = judge_coverage(header.required, lines, violations, after_restore)
+    verdict.coverage, stalls = judge_coverage(header.required, lines, violations, after_restore)
     violations += after_restore + stalls
     count = Counter(each.promise for each in violations)
-    checked = [
-        *GUARANTEES, *(linearizable_verdict.GUARANTEES if linearizable else ()),
-        *(type_verdict.GUARANTEES if types else ()), *(watch_verdict.GUARANTEES if watches else ()),
-        *([drop_verdict.GUARANTEE] if drops else ()),
-        *(["progress"] if coverage else ()), *([levelling.GUARANTEE] if resources and resources.is_judged else ()),
-    ]  # fmt: skip
-    puts = sum(call.kind == "put" and call.outcome == "ok" for call in calls)
+    verdict.promises = {name: count[name] for name in [*_checked_guarantees(verdict), *count]}
+    verdict.violations = [_describe(each) for each in violations[:VIOLATIONS_MAX]]
+    verdict.found -= count["no-lost-write"]
+    verdict.phantom = sum(each.promise == "one-answer" and " shows " in each.what for each in violations)
+    return verdict
+
+
+def _measure(lines: Sequence[Line], header: Header, injected: Sequence[FaultRecord]) -> Verdict:
+    """Return the statistics of a history, as a verdict without violations."""
+    calls = [line for line in lines if isinstance(line, Call)]
+    load = next((line for line in lines if isinstance(line, LoadSpan)), None) or _span_of(calls)
+    changes = [line for line in lines if isinstance(line, RebalanceSpan)]
     return Verdict(
         plan=header.plan,
         seed=header.seed,
-        promises={name: count[name] for name in [*checked, *count]},
-        violations=[_describe(each) for each in violations[:VIOLATIONS_MAX]],
+        promises={},
+        violations=[],
         faults=dict(sorted(Counter(fault.kind for fault in injected).items())),
-        skipped=dict(Counter(fault.skipped for fault in faults if fault.skipped)),
-        ended=[line.what for line in exits],
+        skipped=dict(Counter(line.skipped for line in lines if isinstance(line, FaultRecord) and line.skipped)),
+        ended=[line.what for line in lines if isinstance(line, NodeExit)],
         operations=len(calls),
         acknowledged=sum(call.kind != "get" and call.outcome == "ok" for call in calls),
-        found=puts - count["no-lost-write"],
-        phantom=sum(each.promise == "one-answer" and " shows " in each.what for each in violations),
+        found=sum(call.kind == "put" and call.outcome == "ok" for call in calls),
+        phantom=0,
         failed=failures(calls),
-        unreadable=[f"{line.bucket}/{line.key}: {line.why}" for line in unreadable],
+        unreadable=[f"{line.bucket}/{line.key}: {line.why}" for line in lines if isinstance(line, UnreadableKey)],
         longest_without_service_s=round(longest_gap_ms(calls, load) / 1000, 3),
         longest_without_service_of_one_worker_s=round(longest_worker_gap_ms(calls, load) / 1000, 3),
         latency=latency_of(calls),
-        around=around,
+        around=latency_around(calls, injected),
         changes=changes,
-        changing=changing,
-        calm=calm,
+        changing=latency_within(calls, changes) if changes else None,
+        calm=latency_within(calls, [line for line in lines if isinstance(line, QuietSpan)]) if changes else None,
         detected=spread(fault.detected_s for fault in injected),
         not_detected=sum(fault.detected_s is None and fault.waited for fault in injected),
         rejoined=spread(fault.rejoined_s for fault in injected),
-        convergence=convergence,
+        convergence=next((line for line in lines if isinstance(line, Convergence)), NOT_CHECKED),
         seconds=(load.until_ms - load.from_ms) / 1000,
-        linearizable=linearizable,
         upgrade=next((line for line in lines if isinstance(line, UpgradeSpan)), None),
-        types=types,
-        watches=watches,
-        drops=drops,
+        drops=spread(round((line.end_ms - line.begin_ms) / 1000, 3) for line in lines if isinstance(line, DropCheck)),
         failovers=sum(isinstance(line, Failover) for line in lines),
-        resources=resources,
-        coverage=coverage,
     )
+
+
+def _checked_guarantees(verdict: Verdict) -> list[str]:
+    """Return the guarantees that apply to the workloads of an experiment."""
+    return [
+        *GUARANTEES,
+        *(linearizable_verdict.GUARANTEES if verdict.linearizable else ()),
+        *(type_verdict.GUARANTEES if verdict.types else ()),
+        *(watch_verdict.GUARANTEES if verdict.watches else ()),
+        *([drop_verdict.GUARANTEE] if verdict.drops else ()),
+        *(["progress"] if verdict.coverage else ()),
+        *([levelling.GUARANTEE] if verdict.resources and verdict.resources.is_judged else ()),
+    ]
 
 
 def _check_restored(lines: Sequence[Line], restored: Sequence[Line]) -> list[Violation]:
