@@ -16,6 +16,7 @@ from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import (
+    OTHER_CLUSTER,
     Absent,
     Changes,
     DescribeCluster,
@@ -280,6 +281,19 @@ def test_the_subscriptions_follow_the_owners():
     script.run(1000)
 
     assert (sorted(script.polls), script.reads) == ([B, C, "tcp://d:client"], [b"k"])
+
+
+def test_a_watch_subscribes_again_as_soon_as_the_client_follows_a_restored_cluster():
+    script = synced({b"k": found(b"1")}, key="k")
+    script.results[b"k"] = Refused(ID, OTHER_CLUSTER, retry=True)
+    script.unsubscribable["tcp://mapped:1"] = Refused(ID, OTHER_CLUSTER)
+    for address in (A, B, C):
+        script.finish_poll(address, Refused(ID, OTHER_CLUSTER))
+    assert (script.run(2_000), script.polls) == ([], {})
+
+    script.topology, script.results[b"k"] = replace(TOPOLOGY, cluster="restored"), found(b"restored")
+
+    assert (script.run(2_000), sorted(script.polls)) == ([("put", b"k")], [A, B, C])
 
 
 def test_failed_reads_are_retried_and_make_the_watch_stale_but_never_delete():

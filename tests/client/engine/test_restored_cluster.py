@@ -1,11 +1,11 @@
 """A client whose addresses lead to a cluster with another ID: a restored cluster, a drill copy or an unrelated one."""
 
 import pytest
-from client.engine.test_core import CLIENT, GET, A, B, C, D, call, core_that_knows, question, submitted, topology
+from client.engine.test_core import CLIENT, GET, PUT, A, B, C, D, call, core_that_knows, question, submitted, topology
 
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connected, Disconnected, Send, Tick
-from zdynamo.protocol.client import OTHER_CLUSTER, Absent, DescribeCluster, Refused
+from zdynamo.protocol.client import OTHER_CLUSTER, Absent, DescribeCluster, Done, Put, Refused
 
 MEMBERS = {"one": (A, B), "restored": (A, B), "unrelated": (C, D)}
 STARTING = "starting"
@@ -18,11 +18,11 @@ def respond(cluster, request):
         return Refused(request.request, OTHER_CLUSTER + cluster)
     if isinstance(request, DescribeCluster):
         return topology(request.request, *MEMBERS[cluster], cluster=cluster)
-    return Absent(request.request, b"")
+    return Done(request.request, b"") if isinstance(request, Put) else Absent(request.request, b"")
 
 
-def run_get(core, starts, *, only_at=""):
-    """Break all connections, then return the outcome of a get with a deadline of 3 s, and its duration.
+def run_call(core, starts, request=GET, *, only_at=""):
+    """Break all connections, then return the outcome of a call with a deadline of 3 s, and its duration.
 
     `starts` maps a time to the addresses that connect at that time, and the cluster that then responds at each.
     """
@@ -31,7 +31,7 @@ def run_get(core, starts, *, only_at=""):
     clusters = {}
     for now_ms in range(0, 3_001, 10):
         events = [*map(Connected, starts.get(now_ms, ()))]
-        events.append(Tick() if now_ms else call(GET, 3_000, only_at=only_at))
+        events.append(Tick() if now_ms else call(request, 3_000, only_at=only_at))
         clusters |= starts.get(now_ms, {})
         while events:
             for effect in core.step(events.pop(0), now_ms):
@@ -39,7 +39,7 @@ def run_get(core, starts, *, only_at=""):
                     return effect.outcome, now_ms
                 if isinstance(effect, Send):
                     events.append(Answered(effect.address, respond(clusters[effect.address], effect.message)))
-    raise AssertionError("the get did not complete by its deadline")
+    raise AssertionError("the call did not complete by its deadline")
 
 
 @pytest.fixture
@@ -79,52 +79,73 @@ def test_a_client_with_a_pinned_cluster_does_not_follow_a_restore():
     assert core.topology.cluster == "one"
 
 
-@pytest.mark.parametrize("only_at", ["", B])
+@pytest.mark.parametrize(("message", "only_at", "success"), [(GET, "", Absent), (GET, B, Absent), (PUT, "", Done)])
 @pytest.mark.parametrize("seed_at_ms", [0, 500, 2_500])
-def test_a_call_waits_until_a_restored_cluster_responds_at_the_bootstrap_address(core, seed_at_ms, only_at):
+def test_a_call_waits_for_a_restored_cluster_at_the_bootstrap_address(core, seed_at_ms, message, only_at, success):
     starts = {0: {B: "restored"}}
     starts.setdefault(seed_at_ms, {})[A] = "restored"
 
-    outcome, _ = run_get(core, starts, only_at=only_at)
+    outcome, _ = run_call(core, starts, message, only_at=only_at)
+
+    assert (type(outcome), core.topology.cluster) == (success, "restored")
+
+
+def test_an_unrelated_node_at_the_address_of_a_member_does_not_prevent_following_a_restore(core):
+    outcome, _ = run_call(core, {0: {A: "restored", B: "unrelated"}})
 
     assert (type(outcome), core.topology.cluster) == (Absent, "restored")
 
 
 def test_a_call_that_was_retried_while_the_nodes_started_follows_a_restore(core):
-    outcome, _ = run_get(core, {0: {A: STARTING, B: STARTING}, 2_000: {A: "restored", B: "restored"}})
+    outcome, _ = run_call(core, {0: {A: STARTING, B: STARTING}, 2_000: {A: "restored", B: "restored"}})
 
     assert (type(outcome), core.topology.cluster) == (Absent, "restored")
 
 
 def test_a_call_that_reaches_only_a_copy_of_its_cluster_fails_with_a_retryable_refusal(core):
-    outcome, _ = run_get(core, {0: {B: "restored"}})
+    outcome, _ = run_call(core, {0: {B: "restored"}})
 
     assert (outcome.reason, outcome.retry, core.topology.cluster) == (OTHER_CLUSTER + "restored", True, "one")
 
 
 @pytest.mark.parametrize("other", ["restored", "unrelated"])
 def test_a_call_waits_for_its_own_cluster_if_another_one_has_taken_the_address_of_a_member(core, other):
-    outcome, _ = run_get(core, {0: {B: other}, 2_000: {A: "one"}})
+    outcome, _ = run_call(core, {0: {B: other}, 2_000: {A: "one"}})
 
     assert (type(outcome), core.topology.cluster) == (Absent, "one")
 
 
-@pytest.mark.parametrize(("at_a", "only_at"), [("unrelated", ""), ("one", B)])
-def test_a_call_fails_after_one_retry_if_all_of_its_nodes_belong_to_an_unrelated_cluster(core, at_a, only_at):
-    outcome, duration_ms = run_get(core, {0: {A: at_a, B: "unrelated"}}, only_at=only_at)
+@pytest.mark.parametrize(
+    ("clusters", "only_at"),
+    [
+        pytest.param({A: "unrelated", B: "unrelated"}, "", id="at every address"),
+        pytest.param({A: "unrelated"}, "", id="at the bootstrap address, while no member is reachable"),
+        pytest.param({A: "one", B: "unrelated"}, B, id="at the only address of the call"),
+    ],
+)
+def test_a_call_that_can_reach_only_an_unrelated_cluster_fails_finally_after_one_retry(core, clusters, only_at):
+    outcome, duration_ms = run_call(core, {0: clusters}, only_at=only_at)
 
     assert (outcome.reason, outcome.retry, duration_ms) == (OTHER_CLUSTER + "unrelated", False, 10)
 
 
 def test_a_client_follows_a_restore_after_an_unrelated_cluster_has_used_the_addresses(core):
-    run_get(core, {0: {A: "unrelated", B: "unrelated"}})
+    run_call(core, {0: {A: "unrelated", B: "unrelated"}})
 
-    outcome, _ = run_get(core, {0: {B: "restored"}, 500: {A: "restored"}})
+    outcome, _ = run_call(core, {0: {B: "restored"}, 500: {A: "restored"}})
 
     assert (type(outcome), core.topology.cluster) == (Absent, "restored")
 
 
-def test_a_call_of_a_client_with_a_pinned_cluster_fails_at_the_first_refusal():
-    outcome, duration_ms = run_get(ClientCore([A], client=CLIENT, cluster="one"), {0: {A: "restored"}})
+@pytest.mark.parametrize("clusters", [{A: "restored", B: "restored"}, {A: "restored"}])
+def test_a_client_with_a_pinned_cluster_fails_finally_if_it_reaches_only_another_one(clusters):
+    outcome, duration_ms = run_call(ClientCore([A, B], client=CLIENT, cluster="one"), {0: clusters})
 
-    assert (outcome.reason, outcome.retry, duration_ms) == (OTHER_CLUSTER + "restored", False, 0)
+    assert (outcome.reason, outcome.retry, duration_ms) == (OTHER_CLUSTER + "restored", False, 10)
+
+
+@pytest.mark.parametrize("other", ["restored", "unrelated"])
+def test_a_client_with_a_pinned_cluster_passes_over_a_node_of_another_one(other):
+    outcome, _ = run_call(ClientCore([A, B], client=CLIENT, cluster="one"), {0: {A: other, B: "one"}})
+
+    assert type(outcome) is Absent

@@ -363,7 +363,7 @@ class ClientCore:
         if link is None:
             return []
         link.on_connected()
-        link.failed, link.cluster, link.is_unrelated = False, "", False
+        link.failed, link.cluster, link.is_foreign = False, "", False
         if self._routes.has_zones:
             self._health.measure_new([link], self._failover.calls, now_ms)
         effects = self._discovery.refresh(now_ms) if self.topology is None and self._calls else []

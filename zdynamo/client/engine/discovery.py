@@ -48,12 +48,12 @@ class Discovery:
     def is_temporary_mismatch(self, refusal: Refused, bound_to: Link | None) -> bool:
         """Return True if a node of another cluster has refused a call that a retry may still complete.
 
-        The other cluster may prove to be a successor once more nodes have reconnected, or another node may still belong
-        to the client's cluster. The refusal is final only if every node that could serve the call is unrelated.
+        Another node may still belong to the client's cluster, and a successor may yet respond at a bootstrap address.
         """
-        if self._is_pinned or not refusal.reason.startswith(OTHER_CLUSTER):
+        if not refusal.reason.startswith(OTHER_CLUSTER):
             return False
-        return not all(link.is_unrelated for link in ([bound_to] if bound_to else self._routes.nodes()))
+        nodes = [link for link in ([bound_to] if bound_to else self._routes.nodes()) if not link.is_foreign]
+        return any(not link.failed or (link.bootstrap and not self._is_pinned) for link in nodes)
 
     def on_refusal(self, refusal: Refused, now_ms: int) -> list[Effect]:
         """Request the topologies that may explain a retryable refusal."""
@@ -75,8 +75,8 @@ class Discovery:
         """
         routes, link.cluster = self._routes, topology.cluster
         is_other = self.cluster not in ("", topology.cluster)
-        link.is_unrelated = is_other and not routes.is_copy(topology)
-        if is_other and (self._is_pinned or not routes.is_successor(topology)):
+        link.is_foreign = is_other and (self._is_pinned or not routes.is_copy(topology))
+        if is_other and (link.is_foreign or not routes.is_successor(topology)):
             return None
         link.on_topology(topology)
         known = routes.topology

@@ -30,7 +30,7 @@ class Link(NodeHealth, eq=False):
     failed: bool = False  # The last connection broke or could not be opened.
     problem: str = ""  # The cause, if more specific than an unreachable address.
     cluster: str = ""  # The cluster ID that the node has reported on the current connection.
-    is_unrelated: bool = False  # That cluster is neither the client's nor a restored copy of it.
+    is_foreign: bool = False  # That cluster is not the client's, and can never become its successor.
     run_requests_left: int = 0
     run_bytes_left: int = 0
 
@@ -164,7 +164,7 @@ class Routes:
 
     def up(self) -> list[Link]:
         """Return the members and bootstrap nodes that are connected."""
-        return [link for link in self.links.values() if link.up and (link.member or link.bootstrap)]
+        return [link for link in self.nodes() if link.up]
 
     def topology_source(self) -> Link | None:
         """Choose the node for the next topology request, round-robin, preferring healthy nodes."""
@@ -182,11 +182,11 @@ class Routes:
         """Return True if the known cluster is gone and this one, restored from its backup, has taken its place.
 
         A restore drill is a copy too, so the new cluster must also respond at a bootstrap address, while every other
-        known node is unreachable or belongs to it.
+        known node is unreachable, is foreign or belongs to it.
         """
         if not self.is_copy(topology):
             return False
-        reachable = [link for link in self.links.values() if link.opened and not link.failed]
+        reachable = [link for link in self.links.values() if link.opened and not (link.failed or link.is_foreign)]
         return any(link.bootstrap for link in reachable) and all(link.cluster == topology.cluster for link in reachable)
 
     def learn(self, topology: Topology) -> list[Link]:

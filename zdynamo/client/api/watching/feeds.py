@@ -70,6 +70,11 @@ class Feeds:
         self._is_supported = topology.level.active >= WATCH_LEVEL
         self._impatient_at_ms = min(self._impatient_at_ms, now_ms + PATIENCE_MS * self._is_supported)
 
+    def retry_now(self) -> None:
+        """End the delays that follow failed polls."""
+        for feed in self._feeds.values():
+            feed.retry_at_ms = 0
+
     @property
     def is_degraded(self) -> bool:
         """True if a change may go unreported, because it can happen on nodes without a subscription."""

@@ -158,6 +158,7 @@ class Watcher:
             self._request_resync(now_ms)
         if self._topology and self._topology.cluster != topology.cluster:
             self._layout = 0
+            self._feeds.retry_now()  # Its nodes have refused the polls that named the previous cluster.
         self._topology = topology
         self._feeds.follow(topology, now_ms)
 
