@@ -59,7 +59,7 @@ class BaseClient:
             *addresses: Public node addresses (`HOST:PORT`), as separate arguments, a list or a comma-separated string.
                 One reachable node is enough. Defaults to the environment variable `ZDYNAMO_NODES`.
             deadline_ms: The default time limit for a call.
-            cluster: The required cluster ID. If empty, any cluster is accepted.
+            cluster: The required cluster ID. If empty, the client uses the first cluster that it reaches.
             hedge_after_ms: The delay before a pending get is also sent to a second node. If zero, the delay follows the
                 node's measured latency.
             token: The access token for a cluster that has a key. Defaults to `ZDYNAMO_TOKEN`. Space-separated tokens

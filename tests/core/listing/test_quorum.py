@@ -608,7 +608,10 @@ REFUSALS = [
     ({"bucket": ""}, "the bucket's name has 0 bytes: use 1 to 255"),
     ({"r": 4}, "r is 4: use 1 to 3, the replication factor, or 0 for the default"),
     ({"deadline_ms": 0}, "the deadline is 0 ms: use 1 to 1000"),
-    ({"cluster": "other"}, "this node is of cluster cluster-of-tests, the other of other: check the address"),
+    (
+        {"cluster": "other"},
+        "this node is of cluster cluster-of-tests, but the request is for cluster other: check the address",
+    ),
 ]
 
 
