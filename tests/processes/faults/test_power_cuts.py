@@ -53,6 +53,18 @@ def test_a_power_cut_also_stops_the_redis_gateways(tmp_path):
     assert [name for name in "abc" if "redis.isolated" in (tmp_path / "run" / f"{name}.log").read_text()] == []
 
 
+def test_a_backup_that_follows_a_power_cut_waits_for_the_recovery(tmp_path):
+    plan = tmp_path / "plan.toml"
+    steps = PLAN.format(durability="interval").replace("steps = 1", "steps = 2").replace("[1.5, 1.5]", "[0, 0]")
+    plan.write_text(steps + "backs_up = true")
+
+    command = [sys.executable, CHAOS, "--plan", plan, "--seed", "1", "--json"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert done.stdout, done.stderr  # The exit code is 1 in any case, because unsynced writes are lost.
+    assert json.loads(done.stdout)["faults"] == {"power-cut": 2}
+
+
 def test_a_disk_that_cannot_be_created_is_reported_and_the_others_are_removed(tmp_path):
     mkfs = tmp_path / "mkfs.ext4"
     mkfs.write_text(

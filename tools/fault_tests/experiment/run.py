@@ -113,6 +113,7 @@ class Experiment:
     def _back_up(self) -> None:
         if self._plan.backs_up:
             self._progress(description="backing up")
+            self._wait_until(self._cluster.has_recovered, "some nodes have not recovered their data")
             back_up(self._cluster, self._folder, self._recorder)
 
     def _soak(self, until_s: float) -> None:
