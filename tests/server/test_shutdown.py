@@ -2,6 +2,7 @@
 
 import io
 import os
+import socket
 import sys
 import threading
 import time
@@ -17,13 +18,14 @@ from support.clusters import WITHIN_S, RawClient, eventually, get, leak_checked_
 from zdynamo.core.membership.events import Profile, SavedMembership
 from zdynamo.core.membership.membership import Membership
 from zdynamo.core.settings import MembershipTiming
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import ConfigError, StoreFailed
 from zdynamo.protocol.client import Done, Found, OutcomeUnknown, Overloaded, Refused
 from zdynamo.protocol.cluster import Addresses, Constants
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
 from zdynamo.server.net.sockets import external_socket
-from zdynamo.server.server import Server
+from zdynamo.server.server import STOP_S, Server
 from zdynamo.server.threads.channels import Channels, offer
 from zdynamo.server.threads.router import STOP, NodeFailed, Router
 from zdynamo.storage.memory import MemoryStore
@@ -45,6 +47,17 @@ class BreakingStore(MemoryStore):
         if any(value and self._mark in value for value in self._staged.values()):
             raise self._error
         super().commit()
+
+
+class StalledStore(MemoryStore):
+    """A store whose sync waits until `may_sync` is set."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.may_sync = threading.Event()
+
+    def sync(self) -> None:
+        self.may_sync.wait()
 
 
 A = Shape(nodes=1).config("a", "inproc://a", found=True)
@@ -133,6 +146,26 @@ def test_a_node_under_load_stops_in_time_with_at_most_one_response_per_request(s
             client.close()
 
     assert {type(answer) for answer in found} == {Found}
+
+
+def test_a_stopping_node_disconnects_its_clients_before_it_waits_for_the_disk() -> None:
+    store, port = StalledStore(), free_ports(1)
+    node, storage = replace(A.node, host="127.0.0.1", port=port), replace(A.storage, flush_interval_ms=3_600_000)
+    server = Server(replace(A, node=node, storage=storage), store=store)
+    server.start()
+    stopping = threading.Thread(target=server.stop)
+
+    with socket.create_connection(("127.0.0.1", port), STOP_S - 1) as connection:
+        assert connection.recv(1)  # The node has accepted the connection.
+        stopping.start()
+        try:
+            while connection.recv(64):  # Raises TimeoutError if the connection stays open.
+                pass
+        finally:
+            store.may_sync.set()
+            stopping.join()
+
+    assert server.context.closed
 
 
 @pytest.mark.parametrize("repeat", [0, *(pytest.param(number, marks=pytest.mark.slow) for number in range(1, 5))])

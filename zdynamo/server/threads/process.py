@@ -104,6 +104,7 @@ class Processor:
                 self._run_turn()
                 if self._stop_at_ms is not None:
                     self._report_if_drained(self._stop_at_ms)
+            self._clients.close(LINGER_MS)  # Clients fail over now, instead of sending requests that nothing reads.
             self._node.commit_clean_stop()
             self._node.store.sync()
         finally:
