@@ -9,14 +9,14 @@ import json
 import os
 import select
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import ExitStack
 
 from harness.redis_connection import RedisConnection, RedisError
 from harness.sample_data import text_of
 
 from zdynamo import Client
-from zdynamo.errors import ZdynamoError
+from zdynamo.errors import OutcomeUnknown, ZdynamoError
 
 BATCH = 8
 PACE_S = 0.01
@@ -28,6 +28,8 @@ class Load:
     def __init__(self, prefix, db):
         self.prefix, self.db = prefix, db
         self.expected, self.failures, self.requests = defaultdict(dict), [], 0
+        self.totals = {}  # The sum of each counter's increments.
+        self.unconfirmed = Counter()  # The part of each total whose outcome is unknown.
 
     def expect(self, bucket, key, value, *, requests=1):
         self.expected[bucket][key] = text_of(value)
@@ -58,9 +60,13 @@ class Load:
         self.expect("exact", key, len(numbers))
         db.compare_and_set(f"{key}/swap", number, version=db.get(f"{key}/swap", bucket="exact").version, bucket="exact")
         self.expect("exact", f"{key}/swap", number, requests=2)
-        db.counter_add(key, 1, bucket="views")
+        try:
+            db.counter_add(key, 1, bucket="views")
+        except OutcomeUnknown:  # An increment without an ID is not retried if its node stops while it is in transit.
+            self.unconfirmed[key] += 1
         db.counter_add(key, 100, bucket="views", id=str(number))
-        self.expect("views", key, 101 * len(numbers), requests=2)
+        self.totals[key] = 101 * len(numbers)
+        self.requests += 2
         db.set_update(key, add=[number], remove=[number - 3], bucket="tags")
         self.expect("tags", key, numbers[-3:])
         db.map_update(key, {"last": number, f"new {number}": True}, remove=[f"new {number - 1}"], bucket="users")
@@ -98,7 +104,8 @@ def main(prefix, redis_port, *addresses):
                     load.use_redis(redis, *step)
             except (ZdynamoError, RedisError) as error:
                 load.failures.append(f"round {number}: {error!r}")
-    print(json.dumps({"expected": load.expected, "failures": load.failures, "requests": load.requests}))
+    fields = ("expected", "totals", "unconfirmed", "failures", "requests")
+    print(json.dumps({name: getattr(load, name) for name in fields}))
 
 
 if __name__ == "__main__":

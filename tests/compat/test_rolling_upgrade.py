@@ -42,6 +42,7 @@ class MixedCluster:
         self.ports = {name: first_port + PORTS_PER_NODE * index for index, name in enumerate(NAMES)}
         self.seeds = [f"127.0.0.1:{self.ports[name]}" for name in NAMES[:3]]
         self.nodes, self.loads, self.environment = {}, {}, {}
+        self.stops = 0
         (directory / "node.toml").write_text(CONFIG)
         self.flags = ["--config=node.toml", "--min-members=3", *(f"--seed={seed}" for seed in self.seeds)]
         if with_key:
@@ -73,6 +74,7 @@ class MixedCluster:
     def stop(self, name):
         wait_until(lambda: self.command("safe", "stop", name).returncode == 0, WAIT_S)
         self.nodes[name].terminate()
+        self.stops += 1
         assert self.nodes.pop(name).wait(WAIT_S) == 0
 
     def restart(self, name, python):
@@ -142,7 +144,7 @@ def cluster(request, tmp_path):
         yield cluster
 
 
-def test_a_0_3_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_without_a_failed_request(tmp_path):
+def test_a_0_3_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_under_load(tmp_path):
     with cluster_under_load("0.3", tmp_path, with_key=True) as cluster:
         cluster.restart("db1", CURRENT)
         assert "db2 runs zdynamo 0.3.0: upgrade it to 0.4" in cluster.command("upgrade", "finalize").stderr
@@ -275,5 +277,8 @@ def check_load(cluster):
         for bucket, expected in report["expected"].items():
             stored = cluster.db.get_many(expected, bucket=bucket, deadline_ms=60_000)
             assert {key: text_of(found.value) for key, found in stored.items()} == expected
+        assert sum(report["unconfirmed"].values()) <= cluster.stops  # The program sends one request at a time.
+        for key, total in report["totals"].items():
+            assert total - report["unconfirmed"].get(key, 0) <= cluster.db.get(key, bucket="views").value <= total
     logs = "".join(file.read_text() for file in cluster.directory.glob("*.log"))
     assert not re.findall(r"\w+\.malformed|message\.unknown", logs)
