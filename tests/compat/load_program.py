@@ -9,7 +9,8 @@ import json
 import os
 import select
 import sys
-from collections import Counter, defaultdict
+import time
+from collections import defaultdict
 from contextlib import ExitStack
 
 from harness.redis_connection import RedisConnection, RedisError
@@ -29,7 +30,7 @@ class Load:
         self.prefix, self.db = prefix, db
         self.expected, self.failures, self.requests = defaultdict(dict), [], 0
         self.totals = {}  # The sum of each counter's increments.
-        self.unconfirmed = Counter()  # The part of each total whose outcome is unknown.
+        self.unconfirmed = []  # The key, start time and end time of each increment with an unknown outcome.
 
     def expect(self, bucket, key, value, *, requests=1):
         self.expected[bucket][key] = text_of(value)
@@ -60,10 +61,11 @@ class Load:
         self.expect("exact", key, len(numbers))
         db.compare_and_set(f"{key}/swap", number, version=db.get(f"{key}/swap", bucket="exact").version, bucket="exact")
         self.expect("exact", f"{key}/swap", number, requests=2)
+        began = time.monotonic()
         try:
             db.counter_add(key, 1, bucket="views")
         except OutcomeUnknown:  # An increment without an ID is not retried if its node stops while it is in transit.
-            self.unconfirmed[key] += 1
+            self.unconfirmed.append((key, began, time.monotonic()))
         db.counter_add(key, 100, bucket="views", id=str(number))
         self.totals[key] = 101 * len(numbers)
         self.requests += 2

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
@@ -26,6 +27,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 NAMES = ("db1", "db2", "db3", "db4", "db5")
 WAIT_S = 90
+NOTICE_S = 1  # Time for the clients to notice that a node has exited.
 ROUNDS_PER_STEP = 10  # Each load program completes this many rounds after every step.
 CURRENT = sys.executable
 CONFIG = """
@@ -42,7 +44,7 @@ class MixedCluster:
         self.ports = {name: first_port + PORTS_PER_NODE * index for index, name in enumerate(NAMES)}
         self.seeds = [f"127.0.0.1:{self.ports[name]}" for name in NAMES[:3]]
         self.nodes, self.loads, self.environment = {}, {}, {}
-        self.stops = 0
+        self.stops = []  # The start and end times of each stop.
         (directory / "node.toml").write_text(CONFIG)
         self.flags = ["--config=node.toml", "--min-members=3", *(f"--seed={seed}" for seed in self.seeds)]
         if with_key:
@@ -73,9 +75,10 @@ class MixedCluster:
 
     def stop(self, name):
         wait_until(lambda: self.command("safe", "stop", name).returncode == 0, WAIT_S)
+        began = time.monotonic()
         self.nodes[name].terminate()
-        self.stops += 1
         assert self.nodes.pop(name).wait(WAIT_S) == 0
+        self.stops.append((began, time.monotonic() + NOTICE_S))
 
     def restart(self, name, python):
         self.stop(name)
@@ -277,8 +280,16 @@ def check_load(cluster):
         for bucket, expected in report["expected"].items():
             stored = cluster.db.get_many(expected, bucket=bucket, deadline_ms=60_000)
             assert {key: text_of(found.value) for key, found in stored.items()} == expected
-        assert sum(report["unconfirmed"].values()) <= cluster.stops  # The program sends one request at a time.
-        for key, total in report["totals"].items():
-            assert total - report["unconfirmed"].get(key, 0) <= cluster.db.get(key, bucket="views").value <= total
+        check_counters(cluster, report["totals"], report["unconfirmed"])
     logs = "".join(file.read_text() for file in cluster.directory.glob("*.log"))
     assert not re.findall(r"\w+\.malformed|message\.unknown", logs)
+
+
+def check_counters(cluster, totals, unconfirmed):
+    """Check that a stop leaves at most one increment of a client unconfirmed, which counts once or not at all."""
+    stops = iter(cluster.stops)
+    for _, began, ended in unconfirmed:
+        assert any(began <= stop_ended and stop_began <= ended for stop_began, stop_ended in stops)
+    keys = [key for key, _, _ in unconfirmed]
+    for key, total in totals.items():
+        assert total - keys.count(key) <= cluster.db.get(key, bucket="views").value <= total

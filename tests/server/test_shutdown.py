@@ -17,6 +17,7 @@ from support.clusters import WITHIN_S, RawClient, eventually, get, leak_checked_
 
 from zdynamo.core.membership.events import Profile, SavedMembership
 from zdynamo.core.membership.membership import Membership
+from zdynamo.core.replica import startup_check
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import ConfigError, StoreFailed
@@ -50,14 +51,16 @@ class BreakingStore(MemoryStore):
 
 
 class StalledStore(MemoryStore):
-    """A store whose sync waits until `may_sync` is set."""
+    """A store whose commit of the clean-stop mark waits until `may_finish` is set."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.may_sync = threading.Event()
+        self.may_finish = threading.Event()
 
-    def sync(self) -> None:
-        self.may_sync.wait()
+    def commit(self) -> None:
+        if startup_check._load_session(self).clean:
+            self.may_finish.wait()
+        super().commit()
 
 
 A = Shape(nodes=1).config("a", "inproc://a", found=True)
@@ -150,8 +153,7 @@ def test_a_node_under_load_stops_in_time_with_at_most_one_response_per_request(s
 
 def test_a_stopping_node_disconnects_its_clients_before_it_waits_for_the_disk() -> None:
     store, port = StalledStore(), free_ports(1)
-    node, storage = replace(A.node, host="127.0.0.1", port=port), replace(A.storage, flush_interval_ms=3_600_000)
-    server = Server(replace(A, node=node, storage=storage), store=store)
+    server = Server(replace(A, node=replace(A.node, host="127.0.0.1", port=port)), store=store)
     server.start()
     stopping = threading.Thread(target=server.stop)
 
@@ -162,7 +164,7 @@ def test_a_stopping_node_disconnects_its_clients_before_it_waits_for_the_disk() 
             while connection.recv(64):  # Raises TimeoutError if the connection stays open.
                 pass
         finally:
-            store.may_sync.set()
+            store.may_finish.set()
             stopping.join()
 
     assert server.context.closed
