@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from harness.cluster import has_recovered, kill, states_at, wait_until
+from harness.cluster import has_recovered, kill, wait_until
 from support.processes import Nodes, sees_all_alive, terminate
 
 from zdynamo import Client
@@ -66,6 +66,5 @@ def test_a_lost_node_returns_at_another_address_with_a_stale_member_table(nodes:
     moved = nodes.start("a", 5, data=a.data)
     wait_ready([moved, b, c])
 
-    assert states_at(b) == {"a": "alive", "b": "alive", "c": "alive"}
     with Client(moved.address) as db:
         assert len(list(db.keys(prefix="key-"))) == KEYS

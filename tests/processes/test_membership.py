@@ -3,12 +3,13 @@
 from pathlib import Path
 
 import pytest
-from harness.cluster import kill, members_of, states_at, wait_until
+from harness.cluster import REQUEST_MS, kill, members_of, states_at, wait_until
 from support.processes import Nodes, Trio, all_own, sees_all_alive, terminate
 
 from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import Child
+from zdynamo.protocol.cluster import MemberRecord
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +43,7 @@ def test_a_chain_of_seeds_converges_to_one_member_table(nodes: Nodes) -> None:
         chain.append(nodes.start(f"e{place}", place, f"--seed={chain[-1].address}"))
 
     wait_until(lambda: all(sees_all_alive(node, chain) for node in chain))
-    tables = [sorted((member.record for member in members_of(node)), key=lambda record: record.id) for node in chain]
+    tables = [_records(node) for node in chain]
     assert all(table == tables[0] for table in tables)
 
 
@@ -69,7 +70,7 @@ def test_a_killed_node_is_marked_down_by_both_peers(nodes: Nodes) -> None:
 
 
 def test_a_node_restarted_with_its_data_directory_is_the_same_member(trio: Trio) -> None:
-    before = {member.record.name: member.record for member in members_of(trio.first)}
+    before = _records(trio.first)
     kill(trio.third)
 
     trio.third = trio.nodes.restart(trio.third)  # The saved member table replaces seeds.
@@ -79,19 +80,19 @@ def test_a_node_restarted_with_its_data_directory_is_the_same_member(trio: Trio)
             _generation(node, "c") > before["c"].generation and sees_all_alive(node, trio.all) for node in trio.all
         )
     )
-    after = {member.record.name: member.record for member in members_of(trio.first)}
+    after = _records(trio.first)
     assert [after[name].id for name in "abc"] == [before[name].id for name in "abc"]
 
 
 def test_a_node_that_restarts_at_another_port_is_one_member(trio: Trio) -> None:
-    before = {member.record.name: member.record.id for member in members_of(trio.first)}
+    before = {name: record.id for name, record in _records(trio.first).items()}
     terminate(trio.third)
 
     trio.third = trio.nodes.start("c", 5)
 
     moved = trio.third.address
     wait_until(lambda: all(sees_all_alive(node, trio.all) and _address(node, "c") == moved for node in trio.all))
-    assert {member.record.name: member.record.id for member in members_of(trio.second)} == before
+    assert {name: record.id for name, record in _records(trio.second).items()} == before
 
 
 def test_a_node_restarted_at_its_address_with_an_empty_directory_is_one_member(trio: Trio, tmp_path: Path) -> None:
@@ -121,8 +122,8 @@ def test_a_node_of_another_cluster_is_refused_with_the_reason_in_both_logs(nodes
 
     wait_until(lambda: all(f"belongs to cluster {clusters[1]}" in node.log.read_text() for node in (moved, ours[1])))
     assert f"the peer belongs to {clusters[0]}" in moved.log.read_text()
-    assert set(states_at(moved)) == {"x", "y"}
-    assert set(states_at(ours[1])) == {"a", "b"}
+    assert set(_records(moved)) == {"x", "y"}
+    assert set(_records(ours[1])) == {"a", "b"}
 
 
 def test_a_joining_node_takes_over_its_share_of_the_data(nodes: Nodes) -> None:
@@ -148,6 +149,14 @@ def _pair(nodes: Nodes, first: str, first_place: int, second: str, second_place:
 def _cluster(node: Child) -> str:
     wait_until(lambda: bool(members_of(node)))
     return topology_of(node.address, deadline_ms=2000).cluster
+
+
+def _records(node: Child) -> dict[str, MemberRecord]:
+    """Return the node's member records by name. Unlike `members_of`, this waits for a slow node."""
+    members = topology_of(node.address, REQUEST_MS).members
+    records = {member.record.name: member.record for member in members}
+    assert len(records) == len(members)
+    return records
 
 
 def _generation(node: Child, name: str) -> int:

@@ -54,9 +54,9 @@ def wires() -> Iterator[Wires]:
         yield Wires(stack)
 
 
-def arrives(far: socket.socket) -> bytes:
-    """Return the data received within `SILENCE_S`, or empty bytes."""
-    far.settimeout(SILENCE_S)
+def arrives(far: socket.socket, within_s: float = TIMEOUT_S) -> bytes:
+    """Return the data received in time, or empty bytes."""
+    far.settimeout(within_s)
     try:
         return far.recv(1000)
     except TimeoutError:
@@ -84,7 +84,7 @@ def test_silent_cut_delays_all_data_until_it_heals(wires: Wires) -> None:
     near.sendall(b"waits")
     held = wires.connect()
     held.sendall(b"waits as well")
-    nothing = arrives(far)
+    nothing = arrives(far, SILENCE_S)
 
     wires.relay.impair([])
 
@@ -101,7 +101,7 @@ def test_one_way_cut_leaves_the_reverse_direction_open(wires: Wires) -> None:
     near.sendall(b"stuck")
     far.sendall(b"passes")
 
-    assert (arrives(far), arrives(near)) == (b"", b"passes")
+    assert (arrives(far, SILENCE_S), arrives(near)) == (b"", b"passes")
 
 
 def test_cut_does_not_affect_other_links(wires: Wires) -> None:
@@ -154,7 +154,7 @@ def test_stall_delays_data_without_losing_it(wires: Wires) -> None:
     near, far = wires.connected()
     wires.relay.impair([ImpairedLink("a", "b", Impairment(stalls_per_s=1_000, stall_ms=60_000))])
     near.sendall(b"soon")
-    while arrives(far):  # The first stall starts at a random time within milliseconds.
+    while arrives(far, SILENCE_S):  # The first stall starts at a random time within milliseconds.
         near.sendall(b"late")
 
     wires.relay.impair([])

@@ -235,8 +235,9 @@ def test_with_two_of_three_down_a_request_exits_with_4_and_local_names_the_dead_
 
         assert cluster.process.stderr
         output = [cluster.process.stderr.readline() for _ in range(3)]
-        assert "node b" in output[1] and "was killed by SIGKILL" in output[1]
-        assert "node c" in output[2]
+        first, second = sorted(output[1:])  # Either node may exit first.
+        assert "node b" in first and "was killed by SIGKILL" in first
+        assert "node c" in second
         assert cluster.process.poll() is None
 
 

@@ -1,6 +1,7 @@
 """`zdynamo health`, the health check of the container image, against a real node."""
 
 import json
+import os
 import signal
 
 import pytest
@@ -40,6 +41,7 @@ def test_health_follows_a_secured_node_without_http(nodes, tmp_path, disabled_by
     wait_until(lambda: zdynamo("health", "--ready", f"--config={config}").returncode == 0)
     assert as_text(zdynamo("health", f"--config={config}")).stdout == "healthy\n"
     node.process.send_signal(signal.SIGSTOP)
+    os.waitpid(node.process.pid, os.WUNTRACED)  # The signal takes effect asynchronously.
     assert zdynamo("health", f"--config={config}", "--timeout-ms=200").returncode == 1
 
 

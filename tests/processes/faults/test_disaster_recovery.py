@@ -50,7 +50,7 @@ def test_a_lone_survivor_is_dumped_and_backed_up_and_its_backup_becomes_a_cluste
     assert complete.name in run("restore", "backups", "--data=restored", code=1).stderr
     assert "partial" in run("restore", str(partial), "--data=restored").stderr
 
-    with local(f"--data={tmp_path / 'restored'}", f"--port={free_ports(1)}") as restored:
+    with local(f"--data={tmp_path / 'restored'}", f"--port={free_ports(3)}") as restored:
         wait_until(lambda: [member["state"] for member in restored.json("members")].count("down") == 2)
         for node in lost:
             assert restored.run("remove", node.name, "--force", "--yes").returncode == 0

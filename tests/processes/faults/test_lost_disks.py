@@ -3,7 +3,7 @@
 import shutil
 
 import pytest
-from harness.cluster import description_of, has_recovered, kill, wait_until
+from harness.cluster import has_recovered, kill, node_status, wait_until
 from support.processes import Nodes, Trio, sees_all_alive, terminate
 
 from zdynamo.client import Client
@@ -106,7 +106,5 @@ def test_a_cleanly_stopped_node_skips_recovery(trio: Trio, end: str) -> None:
     trio.third = trio.nodes.restart(trio.third)
     wait_until(lambda: all(sees_all_alive(node, trio.all) for node in trio.all))
 
-    described = description_of(trio.third)
-    assert described is not None
-    assert "partitions.recovering" not in described.counters
+    assert "partitions.recovering" not in node_status(trio.third).counters
     assert has_all_keys_locally(trio.third)
