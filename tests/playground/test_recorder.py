@@ -96,7 +96,7 @@ def test_continuing_a_run_equals_replaying_it():
 
 
 @pytest.mark.parametrize(
-    ("at_ms", "kept_ms"), [(400, [200, 410]), (500, [200, 510]), (300, [400, 310]), (100, [200, 110])]
+    ("at_ms", "kept_ms"), [(400, [200, 0, 410]), (500, [200, 0, 510]), (300, [400, 0, 310]), (100, [400, 200, 110])]
 )
 def test_an_action_continues_the_nearest_kept_cluster_and_equals_a_replay(at_ms, kept_ms):
     put, recorders = action(0, "put", "a", "x", "1"), Recorders()

@@ -171,10 +171,10 @@ class Recorder:
 
 
 class Recorders:
-    """Keeps a cluster at the end of the last run and one at its middle, so that no rewind replays more than half."""
+    """Keeps a cluster at the start, middle and end of the last run, so that no rewind replays more than half."""
 
     def __init__(self) -> None:
-        self.kept = deque[Recorder](maxlen=2)
+        self.kept = deque[Recorder](maxlen=3)
         self._lock = Lock()
 
     def record(self, run: Run) -> Recording:
@@ -183,11 +183,11 @@ class Recorders:
             return recorder.record(run)
 
     def prepare_rewind(self, run: Run) -> None:
-        """Bring a cluster to the middle of a recorded run."""
-        middle_ms = run.end_ms // 2 // HOP_MS * HOP_MS
-        half = Run(run.setup, tuple(action for action in run.actions if action.at_ms < middle_ms), middle_ms)
-        with self._nearest(half) as recorder:
-            recorder.play(half)
+        """Bring a cluster to the middle of a recorded run, and another to its start."""
+        for end_ms in (run.end_ms // 2 // HOP_MS * HOP_MS, 0):
+            part = Run(run.setup, tuple(action for action in run.actions if action.at_ms < end_ms), end_ms)
+            with self._nearest(part) as recorder:
+                recorder.play(part)
 
     @contextmanager
     def _nearest(self, run: Run) -> Iterator[Recorder]:
