@@ -19,6 +19,7 @@ from zdynamo.protocol.client import (
 from zdynamo.protocol.codec import decode_answers, encode
 from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import own_credentials
+from zdynamo.system.connections import bound_silence, set_options
 
 RESPONSE_SECONDS = 0.5
 Response = TypeVar("Response", bound=ClientAnswer)
@@ -40,7 +41,8 @@ class Observer:
         dealer = self._dealers[name] = self._context.socket(zmq.DEALER)
         dealer.linger = 0
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # Do not queue requests for a disconnected node.
-        dealer.setsockopt(zmq.RECONNECT_IVL, 20)
+        bound_silence(dealer)
+        set_options(dealer, {zmq.RECONNECT_IVL: 20, zmq.RECONNECT_IVL_MAX: 0})  # Backoff would inflate recovery times.
         set_curve_client(dealer, self._credential.port_key)
         dealer.connect(f"tcp://{address}")
 

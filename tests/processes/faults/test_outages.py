@@ -52,6 +52,7 @@ def test_replication_and_gossip_resume_after_an_outage(tmp_path, outage_s, tcp_r
         wait_until(cluster.has_resumed)
 
         hosts.impair(hosts.links_of("c", CUT, clients=True))
+        assert not cluster.has_resumed()  # This query also puts the observer's connection to c into backoff.
         time.sleep(outage_s)
         hosts.heal()
 
