@@ -1,5 +1,6 @@
 """The playground's HTTP server. It serves the page and the presets, and replays the runs that the page posts."""
 
+import time
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
@@ -16,6 +17,7 @@ from zdynamo.playground.runs import RUN_BYTES_MAX, InvalidRun, decode_run
 HOST = "127.0.0.1"
 JSON = "application/json"
 DISCARD_BYTES_MAX = 4 * 2**20  # Read of an oversized run, so that the browser receives the error. No URL is longer.
+DRAW_S = 0.08  # The browser draws a recording within this time, unless the server competes with it for a core.
 
 
 class PlaygroundServer(ThreadingHTTPServer):
@@ -80,6 +82,7 @@ class Handler(BaseHTTPRequestHandler):
         except InvalidRun as error:
             raise Problem(400, "invalid_run", str(error)) from None
         self._respond(200, msgspec.json.encode(recording), JSON)
+        time.sleep(DRAW_S)
         self.server.recorders.prepare_rewind(recording.run)  # While the reader watches the result.
 
     def _check_host(self) -> None:
