@@ -1,7 +1,8 @@
 """The simulated network, which delays, reorders, drops and duplicates messages.
 
 Links model TCP connections. A stalled link buffers messages and delivers them late, or loses them if the stall outlasts
-the heartbeat timeout. A cut link loses them immediately. Each message has its own delay, which causes reordering.
+the heartbeat timeout. A cut link loses them immediately. Each message has its own delay, which causes reordering,
+unless the simulation uses the ordered connections of `connections.py`.
 
 On a link with limited bandwidth, each connection transmits its messages one after the other. The chunks of large
 messages use a separate connection, which delivers in order unless the link is stalled.
@@ -10,15 +11,17 @@ Machines in different zones may be distant. Half of the zones' round trip is the
 """
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from random import Random
 from typing import Any
 
+from zdynamo.simulation.connections import OneWayLink as OneWayLink
+from zdynamo.simulation.connections import OrderedConnections
 from zdynamo.simulation.event_queue import EventQueue
 
 QUEUE_MAX = 1_000  # Messages buffered on a stalled link. Beyond this, the sender sees a full queue.
 STALL_TIMEOUT_MS = 4_000  # How long they stay buffered: the heartbeat interval of 1 s plus its timeout of 3 s.
 
-OneWayLink = tuple[str, str]  # Sender and target.
 Span = tuple[int, int]  # Minimum and maximum, in milliseconds.
 DEFAULT_DELAY_MS: Span = (1, 5)  # The default message delay.
 
@@ -37,6 +40,7 @@ class Network:
         self._zone_of = zone_of
         self.round_trips_ms: dict[tuple[str, str], int] = {}  # By pair of zones, in either order. Not a fault.
         self.delay_ms = DEFAULT_DELAY_MS
+        self.ordered: OrderedConnections | None = None
         self.loss = 0.0
         self.duplication = 0.0
         self.cut: set[OneWayLink] = set()
@@ -57,10 +61,16 @@ class Network:
             return True
         if link in self.cut or (self.loss and self._random.random() < self.loss):
             return True
-        self._events.at(self._arrival_ms(link), deliver, *arguments)
+        self._dispatch(link, deliver, arguments)
         if self.duplication and self._random.random() < self.duplication:
-            self._events.at(self._arrival_ms(link), deliver, *arguments)
+            self._dispatch(link, deliver, arguments)
         return True
+
+    def _dispatch(self, link: OneWayLink, deliver: Callable[..., None], arguments: tuple[Any, ...]) -> None:
+        if self.ordered:
+            self.ordered.carry(link, self._arrival_ms(link), partial(deliver, *arguments))
+        else:
+            self._events.at(self._arrival_ms(link), deliver, *arguments)
 
     def transmit(self, link: OneWayLink, size: int, deliver: Callable[[], None], *, is_bulk: bool) -> None:
         """Deliver a message after its transmission time. It is lost if that alone exceeds the heartbeat timeout."""
@@ -104,7 +114,7 @@ class Network:
         for link in sorted(links):  # Set order differs between processes.
             for sent_ms, deliver, arguments in self._held.pop(link, ()):
                 if sent_ms >= oldest_ms:
-                    self._events.at(self._arrival_ms(link), deliver, *arguments)
+                    self._dispatch(link, deliver, arguments)
 
     def heal(self) -> None:
         """Remove all network faults."""
@@ -117,6 +127,8 @@ class Network:
 
     def delayed_ms(self) -> int:
         """Return a random arrival time for a message sent now to or from a client."""
+        if self.ordered:  # The client's own connection adds the delay.
+            return self._events.time_ms
         return self._events.time_ms + self._random_delay(self.delay_ms)
 
     def distance_ms(self, sender: str, target: str) -> int:

@@ -49,7 +49,7 @@ FUTURE_MS = 3_000
 # Some runs set these so low that nodes are right to refuse calls. Availability is checked with their defaults.
 REFUSING_LIMITS = ("requests_max", "hint_count_max", "receipt_ms", "receipts_max")
 
-RunKind = Literal["eventual", "linearizable", "convergent", "drops"]
+RunKind = Literal["eventual", "linearizable", "convergent", "drops", "sequential"]
 
 
 class RunPlan(Struct, frozen=True, kw_only=True):
@@ -72,6 +72,7 @@ class RunResult(Struct, kw_only=True):
     virtual_ms: int
     coverage: Counter[str] = field(default_factory=Counter)  # Rare events, and what the checks verified.
     history: list[Operation] = []  # The operations of a linearizable run.
+    latencies_ms: Counter[int] = field(default_factory=Counter)  # The calls of a sequential run, by duration.
 
 
 class Run(ABC):
@@ -171,7 +172,7 @@ class Run(ABC):
         try:
             yield
         except Exception as error:
-            self.violations.append(Violation("no-crash", _describe_error(error)))
+            self.violations.append(Violation("no-crash", describe_error(error)))
 
     def _begin_faults(self, for_ms: int) -> None:
         """Inject faults for a period, and start the upgrade and the backup during it."""
@@ -308,7 +309,7 @@ def _with_small_pages(limits: NodeLimits, random: Random) -> NodeLimits:
     return replace(limits, page_bytes=2 * page_records * RECORD_BYTES, range_records=range_records)
 
 
-def _describe_error(error: Exception) -> str:
+def describe_error(error: Exception) -> str:
     """Format an exception and its source location as one line."""
     place = traceback.extract_tb(error.__traceback__)[-1]
     return (

@@ -8,14 +8,16 @@ from zdynamo.simulation.drops.run import DropRun
 from zdynamo.simulation.eventual.run import RandomRun
 from zdynamo.simulation.linearizable.run import LinearizableRun
 from zdynamo.simulation.run_base import Run, RunKind, RunPlan, RunResult
+from zdynamo.simulation.sequential.run import SequentialRun
 
 __all__ = ["RandomRun", "RunPlan", "RunResult", "run", "story"]
 
-RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run]] = {
+RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run | SequentialRun]] = {
     "eventual": RandomRun,
     "linearizable": LinearizableRun,
     "convergent": ConvergentRun,
     "drops": DropRun,
+    "sequential": SequentialRun,
 }
 
 

@@ -1,7 +1,7 @@
 """Runs client scripts: generators that yield calls and pauses, like the client's own multi-step operations."""
 
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Protocol
 
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.engine.calls import Call
@@ -9,11 +9,16 @@ from zdynamo.client.engine.outcomes import Outcome, raw_outcome
 from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Done, Found
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.simulator import Simulation
-from zdynamo.simulation.virtual_driver import VirtualDriver
 
 RETRY_MS = 100
 
 Observer = Callable[[ClientRequest], Callable[[Outcome], None]]  # Receives a request, and then its outcome.
+
+
+class Submitter(Protocol):
+    """A client, or an object that chooses a client for each call."""
+
+    def submit(self, *calls: Call[Any]) -> None: ...
 
 
 class Scripts:
@@ -23,9 +28,9 @@ class Scripts:
         self._simulation = simulation
         self._running: list[Steps] = []
         self.beat_ms = 0  # If set, calls wait for a multiple of this time, so that clients send them together.
-        self._held: dict[VirtualDriver, list[Call[Any]]] = {}
+        self._held: dict[Submitter, list[Call[Any]]] = {}
 
-    def start(self, steps: Steps, driver: VirtualDriver, observer: Observer | None = None) -> None:
+    def start(self, steps: Steps, driver: Submitter, observer: Observer | None = None) -> None:
         self._running.append(steps)
         self._resume(steps, driver, observer, None)
 
@@ -40,7 +45,7 @@ class Scripts:
         if self._running:
             yield Violation("progress", f"{len(self._running)} clients are still waiting for a successful response")
 
-    def _resume(self, steps: Steps, driver: VirtualDriver, observer: Observer | None, outcome: Outcome | None) -> None:
+    def _resume(self, steps: Steps, driver: Submitter, observer: Observer | None, outcome: Outcome | None) -> None:
         simulation = self._simulation
         try:
             step = steps.send(outcome)

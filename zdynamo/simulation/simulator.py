@@ -20,6 +20,7 @@ from zdynamo.protocol.cluster import Addresses, NodeId
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.levels import NEWEST, level_of
 from zdynamo.protocol.peer import Forward, PeerMessage
+from zdynamo.simulation.connections import OrderedConnections
 from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.event_queue import EventQueue
 from zdynamo.simulation.network import Network
@@ -77,6 +78,7 @@ class Simulation:
         self.without_power: set[str] = set()  # The peers of these machines see no connection reset.
         self._waiting: dict[tuple[bytes, bytes], Callable[[ClientAnswer], None]] = {}  # by client and request
         self._client_count = 0
+        self._host_count = 0
 
     @property
     def time_ms(self) -> int:
@@ -107,6 +109,16 @@ class Simulation:
             self.on_start(node)
         node.start()
         return node
+
+    def order_connections(self) -> OrderedConnections:
+        """Make every link of a node or client deliver in order from now on, and return the connections."""
+        self.network.ordered = OrderedConnections(self._events, self.random, self._is_paused)
+        return self.network.ordered
+
+    def add_client_host(self) -> str:
+        """Return a new name for a client's end of its links."""
+        self._host_count += 1
+        return f"{CLIENT}{self._host_count}"
 
     def buckets_of(self, name: str) -> tuple[Section, ...]:
         return self.other_buckets.get(name, self.buckets)
@@ -162,8 +174,13 @@ class Simulation:
 
     def resume(self, name: str) -> None:
         """Resume a paused node, like SIGCONT. Do nothing if it has exited."""
-        if name in self.nodes and self.nodes[name].paused:
+        if self._is_paused(name):
             self.nodes[name].resume()
+            if self.network.ordered:
+                self.network.ordered.on_node_resumed(name)
+
+    def _is_paused(self, name: str) -> bool:
+        return name in self.nodes and self.nodes[name].paused
 
     def lose_disk(self, name: str) -> None:
         self.disks.pop(name, None)

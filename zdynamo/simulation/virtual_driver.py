@@ -42,20 +42,27 @@ class VirtualDriver(Driver):
         routes: Callable[[Iterable[str]], Routes] = Routes,
         cluster: str = "",
         clock_offset_ms: int = 0,
+        hedge_after_ms: int | None = None,
     ) -> None:
-        """Bootstrap from the nodes in `names`. If `beside` is set, share that node's zone and network links."""
+        """Bootstrap from the nodes in `names`. If `beside` is set, share that node's zone and network links.
+
+        `hedge_after_ms` is the client option of that name. By default, it is chosen at random.
+        """
+        self.clock_offset_ms = clock_offset_ms  # The error of the client's wall clock.
         id = random.getrandbits(64).to_bytes(8, "big")
         super().__init__(
             ClientCore(
                 (address_of(name) for name in names),
                 client=id,
                 cluster=cluster,
-                wall_ms=lambda: START_WALL_MS + simulation.time_ms + clock_offset_ms,
+                wall_ms=lambda: START_WALL_MS + simulation.time_ms + self.clock_offset_ms,
                 routes=routes,
-                hedge_after_ms=random.choice((0, HEDGE_AFTER_MS)),
+                hedge_after_ms=random.choice((0, HEDGE_AFTER_MS)) if hedge_after_ms is None else hedge_after_ms,
             )
         )
         self.simulation = simulation
+        self.host = simulation.add_client_host()
+        self.on_send: Callable[[str, str, ClientRequest], None] | None = None  # Receives the host, node and request.
         self._random = random
         self.may_send_pieces = False  # Ignored: simulated client connections have unlimited bandwidth.
         self.poll_ms = POLL_MS
@@ -94,8 +101,18 @@ class VirtualDriver(Driver):
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         name = name_of(address)
         if (self._beside, name) not in self.simulation.network.cut and name not in self.unreachable:
-            then = partial(self._travel, name, self._beside, self._answered, name, self._broken[name])
-            self._travel(self._beside, name, self.simulation.request_all, name, messages, then)
+            if self.on_send:
+                for message in messages:
+                    self.on_send(self.host, name, message)
+            receive = self._over_link(name, self.host, self._answered)
+            then = partial(self._travel, name, self._beside, receive, name, self._broken[name])
+            deliver = self._over_link(self.host, name, self.simulation.request_all)
+            self._travel(self._beside, name, deliver, name, messages, then)
+
+    def _over_link(self, sender: str, target: str, arrive: Callable[..., None]) -> Callable[..., Any]:
+        """Return a function that calls `arrive`, through this client's own link if connections are ordered."""
+        network = self.simulation.network
+        return partial(network.carry, sender, target, arrive) if network.ordered else arrive
 
     def _travel(self, sender: str, target: str, arrive: Callable[..., None], *arguments: object) -> None:
         """Call `arrive` after the delay between the zones of two machines."""

@@ -1,5 +1,6 @@
 """The command `simulate`, which runs deterministic fault simulations."""
 
+import math
 import sys
 import time
 from collections import Counter
@@ -35,7 +36,8 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all, "
     "long-site-outage, long-site-isolate"
 )
-RUN_KINDS = ("eventual", "linearizable", "convergent", "drops")
+RUN_KINDS = ("eventual", "linearizable", "convergent", "drops", "sequential")
+PERCENTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999, "max": 1}
 CONSISTENCIES = ("mixed", *RUN_KINDS)
 MIXED_KINDS = (  # Indexed by the seed modulo 10.
     *("linearizable", "eventual", "eventual", "convergent", "eventual"),
@@ -62,7 +64,7 @@ def simulate(
             metavar="T",
             parser=duration_parser("s", 1, 86_400),
             help="Virtual seconds of load and short faults per run. Linearizable runs use 1/4, convergent runs 1/8,"
-            " and runs with drops 2/5.",
+            " runs with drops 2/5, and sequential runs 1/10.",
         ),
     ] = 20.0,
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,
@@ -73,7 +75,8 @@ def simulate(
             "--consistency",
             metavar="MODEL",
             help="eventual, linearizable, convergent (watches, counters, sets and maps), drops (buckets are dropped and"
-            " re-created), or mixed: of every ten seeds, five, two, two and one of these, respectively.",
+            " re-created), or mixed: of every ten seeds, five, two, two and one of these, respectively. sequential,"
+            " which is not in the mix, checks that calls that never overlap read the last write.",
         ),
     ] = "mixed",
     histories: Annotated[
@@ -189,6 +192,7 @@ def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
     from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS
     from zdynamo.simulation.faults.votes import LOST_MAJORITY, VOTE_KINDS
     from zdynamo.simulation.run_base import ALL_KINDS
+    from zdynamo.simulation.sequential.delays import SEQUENTIAL_FAULTS
 
     if texts is None:
         return tuple(ALL_KINDS)
@@ -200,6 +204,9 @@ def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
             raise typer.BadParameter(
                 f"unknown fault {name!r}: use none, or any of {', '.join(ALL_KINDS)}", param_hint="--faults"
             )
+        if consistency == "sequential" and name not in SEQUENTIAL_FAULTS:
+            problem = f"the fault {name} does not apply to sequential runs: use {', '.join(SEQUENTIAL_FAULTS)}"
+            raise typer.BadParameter(problem, param_hint="--faults")
         is_linearizable_only = name in (LOST_MAJORITY, MINORITY_CLOCKS) and consistency not in ("mixed", "linearizable")
         if is_linearizable_only or (name in VOTE_KINDS and consistency == "eventual"):
             problem = f"the fault {name} does not apply to {consistency} runs: use --consistency linearizable"
@@ -226,6 +233,8 @@ def _show(done: "list[RunResult]", cpu_s: float) -> None:
     for kind in RUN_KINDS:
         if rows := [(name, f"{number:,}") for name, number in _coverage(done, kind).items()]:
             show_table((kind.upper(), "COUNT"), rows, right=("COUNT",))
+    if rows := [(name, f"{ms:,}") for name, ms in _latency_percentiles(done).items()]:
+        show_table(("LATENCY", "VIRTUAL MS"), rows, right=("VIRTUAL MS",))
     sys.stdout.flush()
 
 
@@ -279,6 +288,14 @@ def _coverage(done: "list[RunResult]", kind: str) -> dict[str, int]:
     return dict(sorted(totals.items()))
 
 
+def _latency_percentiles(done: "list[RunResult]") -> dict[str, int]:
+    """Return the percentiles of the duration of calls in virtual milliseconds, if any run has measured them."""
+    durations_ms = sorted(ms for result in done for ms in result.latencies_ms.elements())
+    if not durations_ms:
+        return {}
+    return {name: durations_ms[math.ceil(share * len(durations_ms)) - 1] for name, share in PERCENTILES.items()}
+
+
 def _document(
     done: "list[RunResult]", failed: "list[RunResult]", cpu_s: float, fault_names: list[str] | None
 ) -> dict[str, Any]:
@@ -291,6 +308,7 @@ def _document(
         "operations": {f"{kind} {outcome}": number for (kind, outcome), number in sorted(operations.items())},
         "faults": dict(sorted(faults.items())),
         **{kind: _coverage(done, kind) for kind in RUN_KINDS},
+        "latency_ms": _latency_percentiles(done),
         "failed": [
             {
                 "seed": result.plan.seed,

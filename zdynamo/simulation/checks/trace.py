@@ -27,7 +27,7 @@ class Versions:
         """Record the changes of a commit that affect this key."""
         if self._key in staged:
             stored = staged[self._key]
-            version = "no record" if stored is None else _format_record(decode_record(stored[BIRTH_BYTES:]))
+            version = "no record" if stored is None else format_record(decode_record(stored[BIRTH_BYTES:]))
             self.lines.append((time_ms, f"  {name} stores {version}"))
 
 
@@ -46,7 +46,7 @@ def format_trace(operations: list[Operation], faults: list[FaultRecord], version
         yield f"{time_ms:>8} {line}"
 
 
-def _format_record(record: Record) -> str:
+def format_record(record: Record) -> str:
     """Format a record's siblings and version vector compactly."""
     siblings = ", ".join(map(_format_sibling, record.siblings)) or "no sibling"
     clock = " ".join(f"{actor % 997}/{birth}..{counter}" for actor, birth, counter in record.clock.entries)

@@ -1,0 +1,116 @@
+"""The faults of a sequential run. They delay messages and nodes, but lose nothing."""
+
+from collections.abc import Collection, Iterator
+from random import Random
+
+from zdynamo.simulation.connections import OneWayLink, OrderedConnections
+from zdynamo.simulation.faults.schedule import FaultRecord
+from zdynamo.simulation.simulator import Simulation
+
+PAUSE = "pause"  # Single pauses, and CPU starvation.
+DELAY = "delay"  # Stalls of single connections.
+SKEW = "skew"  # Node clocks that differ.
+SEQUENTIAL_FAULTS = (PAUSE, DELAY, SKEW)
+
+SHORT_MS = (30, 900)  # The duration of a pause, and of most stalls.
+LONG_STALL_MS = (1_000, 12_000)  # Some outlast the deadline of a call, and a round of reaping.
+LONG_STALL_RATIO = 0.15
+GAP_MS = (10, 250)  # Between the end of a pause and the next pause, and between the starts of two stalls.
+STARVED_MS = 60  # A starved node loses the CPU for this long on average,
+SCHEDULED_MS = 250  # and then has it for this long.
+STARVATION_RATIO = 0.4  # The share of runs in which all nodes are starved, instead of one being paused at a time.
+RETRY_STALL_RATIOS = (0, 0.05, 0.2)  # The share of retries whose connection stalls as they are sent.
+SKEW_RATIO = 0.3  # The share of runs in which node clocks differ.
+SKEW_MS_MAX = 40
+
+
+class Delays:
+    """Injects and logs the faults named in `allowed`. Each pause and stall ends on its own."""
+
+    def __init__(
+        self, simulation: Simulation, connections: OrderedConnections, random: Random, allowed: Collection[str]
+    ) -> None:
+        self._simulation = simulation
+        self._connections = connections
+        self._random = random
+        self._allowed = allowed
+        self._retry_stall_ratio = random.choice(RETRY_STALL_RATIOS) if DELAY in allowed else 0
+        self._until_ms = 0
+        self._stalled_until_ms: dict[str, int] = {}  # The end of the latest stall of each client, and "" for all nodes.
+        self.log: list[FaultRecord] = []
+
+    @property
+    def healed_at_ms(self) -> int:
+        return max((fault.end_ms for fault in self.log), default=0)
+
+    def skew_clocks(self, names: list[str]) -> None:
+        """In some runs, give each node a constant clock error."""
+        if SKEW in self._allowed and self._random.random() < SKEW_RATIO:
+            errors_ms = {name: self._random.randint(-SKEW_MS_MAX, SKEW_MS_MAX) for name in names}
+            self._simulation.clock_skew_ms.update(errors_ms)
+            what = ", ".join(f"{name} {error_ms:+} ms" for name, error_ms in errors_ms.items())
+            self.log.append(FaultRecord(SKEW, what, self._simulation.time_ms))
+
+    def begin(self, links: list[OneWayLink], until_ms: int) -> None:
+        """Pause nodes and stall some of `links`. No fault starts after `until_ms`."""
+        self._until_ms = until_ms
+        names = sorted(self._simulation.nodes)
+        if DELAY in self._allowed:
+            self._advance(self._stalls(links))
+        if PAUSE not in self._allowed:
+            return
+        if self._random.random() < STARVATION_RATIO:
+            for name in names:
+                self._advance(self._starvation(name))
+        else:
+            self._advance(self._pauses(names))
+
+    def on_retry(self, link: OneWayLink) -> None:
+        """Sometimes stall the connection of a retry, so that an earlier attempt completes the call."""
+        if self._simulation.time_ms < self._until_ms and self._random.random() < self._retry_stall_ratio:
+            self._stall(link)
+
+    def _advance(self, faults: Iterator[int]) -> None:
+        """Run a generator that injects faults, and yields the milliseconds to wait between them."""
+        if self._simulation.time_ms < self._until_ms:
+            self._simulation.at(self._simulation.time_ms + next(faults), self._advance, faults)
+
+    def _pauses(self, names: list[str]) -> Iterator[int]:
+        while True:
+            yield self._random.randint(*GAP_MS)
+            yield self._pause(self._random.choice(names), self._duration_ms(*SHORT_MS))
+
+    def _starvation(self, name: str) -> Iterator[int]:
+        while True:
+            yield 1 + int(self._random.expovariate(1 / SCHEDULED_MS))
+            yield self._pause(name, 1 + int(self._random.expovariate(1 / STARVED_MS)))
+
+    def _stalls(self, links: list[OneWayLink]) -> Iterator[int]:
+        while True:
+            yield self._random.randint(*GAP_MS)
+            self._stall(self._random.choice(links))
+
+    def _pause(self, name: str, for_ms: int) -> int:
+        """Pause a node, and return `for_ms`."""
+        simulation = self._simulation
+        end_ms = simulation.time_ms + for_ms
+        simulation.pause(name)
+        simulation.at(end_ms, simulation.resume, name)
+        self.log.append(FaultRecord(PAUSE, name, simulation.time_ms, end_ms))
+        return for_ms
+
+    def _stall(self, link: OneWayLink) -> None:
+        """Stall a link, but only one of each client and one between nodes at a time, so that calls can succeed."""
+        now_ms = self._simulation.time_ms
+        client = next((end for end in link if end not in self._simulation.nodes), "")
+        if now_ms < self._stalled_until_ms.get(client, 0):
+            return
+        is_long = self._random.random() < LONG_STALL_RATIO
+        for_ms = self._duration_ms(*(LONG_STALL_MS if is_long else SHORT_MS))
+        self._stalled_until_ms[client] = now_ms + for_ms
+        self._connections.stall(link, for_ms=for_ms)
+        self.log.append(FaultRecord(DELAY, " to ".join(link), now_ms, now_ms + for_ms))
+
+    def _duration_ms(self, low_ms: int, high_ms: int) -> int:
+        """Choose a log-uniform duration. Most retries occur as a fault starts, so short faults yield more of them."""
+        return int(low_ms * (high_ms / low_ms) ** self._random.random())

@@ -1,0 +1,175 @@
+"""A seeded run that checks one guarantee, with production settings and routing.
+
+If the calls on a key do not overlap, all succeed, and their quorums intersect, every get returns exactly the last
+write, however long any attempt is delayed.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from functools import partial
+from itertools import permutations
+from random import Random
+
+from zdynamo.core.buckets.catalog import Section
+from zdynamo.protocol.client import DataRequest
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.protocol.peer import Forward
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.cluster_invariants import Audit
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.checks.trace import format_trace
+from zdynamo.simulation.network import between
+from zdynamo.simulation.run_base import FORMING_MS, RunPlan, RunResult, describe_error
+from zdynamo.simulation.scripts import Scripts
+from zdynamo.simulation.sequential.delays import Delays
+from zdynamo.simulation.sequential.oracle import DEFAULT, LWW, MAPS, SETS, Oracle
+from zdynamo.simulation.sequential.recorder import Recorder
+from zdynamo.simulation.sequential.workload import Session
+from zdynamo.simulation.simulator import CLIENT, Simulation
+from zdynamo.simulation.virtual_driver import VirtualDriver
+
+PACE = 0.1  # The workload lasts this share of its time in an eventually consistent run.
+NODES = (3, 3, 3, 5)
+PARTITIONS = 8
+CLIENTS = 4
+SESSIONS = 12
+HOT_SESSIONS = 2
+CLIENT_CLOCK_ERRORS_MS = (0, -30, 30, -100, 100, -2_000, 2_000, -100_000, 100_000)
+MESSAGE_DELAYS_MS = ((1, 2), (1, 3), (1, 5))
+POLL_MS = 100
+SETTLING_MS = 1_500  # Late attempts take effect, and short TTLs pass, within this time after the last fault.
+FINISHING_MS = 600_000  # Time allowed for the last calls, and for the final reads.
+RETIRED_RATIO_MAX = 0.25  # A run fails if calls failed on a larger share of its keys.
+
+
+class SequentialRun:
+    """A cluster at the newest feature level, whose busy clients take turns on each key while attempts are delayed."""
+
+    def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
+        self.plan = plan
+        self._random = Random(plan.seed)
+        count = plan.nodes or self._random.choice(NODES)
+        self._names = [chr(ord("a") + number) for number in range(count)]
+        self.simulation = Simulation(self._random.getrandbits(64), partitions=PARTITIONS, min_members=count)
+        self._has_fallbacks = count > self.simulation.n
+        self.simulation.buckets = _bucket_sections(owners=2 if self._has_fallbacks else 0)
+        self.simulation.network.delay_ms = self._random.choice(MESSAGE_DELAYS_MS)
+        self.simulation.on_send = self._on_send
+        self._delays = Delays(self.simulation, self.simulation.order_connections(), self._fork(), plan.faults)
+        self._recorder = Recorder(self.simulation, versions_of)
+        self._scripts = Scripts(self.simulation)
+
+    def result(self) -> RunResult:
+        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
+        recorder = self._recorder
+        try:
+            if self._form():
+                self._exercise()
+        except Exception as error:
+            recorder.violations.append(Violation("no-crash", describe_error(error)))
+        recorder.violations += cluster_invariants.no_crash(self.simulation)
+        recorder.violations += cluster_invariants.answered_once(self.simulation)
+        return RunResult(
+            plan=self.plan,
+            violations=recorder.violations or list(_judged_enough(recorder.coverage)),
+            operations=recorder.operations,
+            faults=self._delays.log,
+            virtual_ms=self.simulation.time_ms,
+            coverage=recorder.coverage,
+            latencies_ms=recorder.latencies_ms,
+        )
+
+    def trace(self, key: Key | None) -> list[str]:
+        """Return the faults, and the events of the key that the run was created to trace, in chronological order."""
+        return list(format_trace([], self._delays.log, self._recorder.lines if key else []))
+
+    def _form(self) -> bool:
+        self._delays.skew_clocks(self._names)
+        first, *others = self._names
+        self.simulation.start(first)
+        for name in others:
+            self.simulation.start(name, first)
+        for name, disk in self.simulation.disks.items():
+            disk.store.watch = partial(self._recorder.on_commit, name)
+        return self._until(_ready, FORMING_MS)
+
+    def _exercise(self) -> None:
+        """Apply the workload under faults, wait for every delayed message, and read all keys again."""
+        simulation = self.simulation
+        until_ms = simulation.time_ms + int(self.plan.seconds * 1_000 * PACE)
+        oracle = Oracle()
+        clients = [self._connect(is_forwarded=self._has_fallbacks and number % 2 == 0) for number in range(CLIENTS)]
+        sessions = [Session(f"key{each}", clients, oracle, self._recorder, self._fork()) for each in range(SESSIONS)]
+        for number, session in enumerate(sessions):
+            self._scripts.start(session.work(until_ms, is_hot=number < HOT_SESSIONS), session)
+        client_links = sorted(between((client.host for client in clients), self._names))
+        self._delays.begin([*client_links, *permutations(self._names, 2)], until_ms)
+        simulation.run(until_ms - simulation.time_ms)
+        if not self._until(self._scripts.finished, FINISHING_MS):
+            return
+        simulation.run(max(0, self._delays.healed_at_ms - simulation.time_ms) + SETTLING_MS)
+        for session in sessions:
+            self._scripts.start(session.read_finally(), session)
+        self._until(self._scripts.finished, FINISHING_MS)
+
+    def _connect(self, *, is_forwarded: bool) -> VirtualDriver:
+        """Create a client. If `is_forwarded`, it reaches only two nodes, which forward the keys that they lack."""
+        reached = self._random.sample(self._names, 2) if is_forwarded else self._names
+        error_ms = self._random.choice(CLIENT_CLOCK_ERRORS_MS)
+        client = VirtualDriver(
+            self.simulation, tuple(reached), random=self._fork(), clock_offset_ms=error_ms, hedge_after_ms=0
+        )
+        client.unreachable = set(self._names) - set(reached)
+        client.on_send = self._on_send
+        self._recorder.lines.append((0, f"  {client.host} reaches {' '.join(reached)}; its clock is {error_ms:+} ms"))
+        return client
+
+    def _on_send(self, sender: str, target: str, message: object) -> None:
+        if sender == CLIENT:  # The client has already reported this request under its own name.
+            return
+        request = message.message if isinstance(message, Forward) else message
+        if not isinstance(request, DataRequest):
+            self._recorder.on_message(sender, target, message)
+            return
+        self._recorder.on_attempt(sender, target, request)
+        if getattr(request, "attempt", 1) > 1:
+            self._delays.on_retry((sender, target))
+
+    def _until(self, audit: Audit, at_most_ms: int) -> bool:
+        """Run until a check passes and return True. On timeout, record its violations and return False."""
+        end_ms = self.simulation.time_ms + at_most_ms
+        while any(audit(self.simulation)):
+            if self.simulation.time_ms >= end_ms:
+                self._recorder.violations += audit(self.simulation)
+                return False
+            self.simulation.run(POLL_MS)
+        return True
+
+    def _fork(self) -> Random:
+        return Random(self._random.getrandbits(64))
+
+
+def _bucket_sections(owners: int) -> tuple[Section, ...]:
+    """Return buckets whose quorums include this many owners. Sloppy quorums intersect only without fallbacks."""
+    bucket = partial(Bucket, pr=owners, pw=owners)
+    return (
+        bucket(DEFAULT),
+        bucket(LWW, conflict="lww"),
+        ClusterBucket(bucket(SETS, conflict="set"), state="creating"),
+        ClusterBucket(bucket(MAPS, conflict="map"), state="creating"),
+    )
+
+
+def _ready(simulation: Simulation) -> Iterator[Violation]:
+    yield from cluster_invariants.one_view(simulation)
+    yield from cluster_invariants.all_own(simulation)
+    yield from cluster_invariants.settled(simulation)
+    if any(node.node.buckets.awaited for node in simulation.nodes.values()):
+        yield Violation("progress", "the buckets were not created")
+
+
+def _judged_enough(coverage: Counter[str]) -> Iterator[Violation]:
+    """Check that most keys were judged until their final read, so that failing calls cannot make a run pass."""
+    if coverage["keys retired"] >= RETIRED_RATIO_MAX * coverage["keys"]:
+        yield Violation("judged-enough", f"calls failed on {coverage['keys retired']} of {coverage['keys']} keys")

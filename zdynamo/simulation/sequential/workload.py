@@ -1,0 +1,267 @@
+"""The sessions of a sequential run. Each key belongs to one session, which makes one call at a time."""
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Any
+
+from zdynamo.client.api.convergent import make_map_update, make_set_update
+from zdynamo.client.api.expire import Expire
+from zdynamo.client.api.update import Function, Pause, Steps, Update
+from zdynamo.client.api.validation import make_delete, make_get, make_put, make_touch
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import Outcome, answer_of, changed_by, context_of
+from zdynamo.client.values import encode_value, no_resolver, value_of
+from zdynamo.errors import RequestError, SiblingsFound
+from zdynamo.protocol.client import DataRequest, Modified
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.scripts import call
+from zdynamo.simulation.sequential.oracle import DEFAULT, LWW, MAPS, NEVER, SETS, Expiry, Oracle
+from zdynamo.simulation.sequential.recorder import Recorder
+from zdynamo.simulation.simulator import START_WALL_MS
+from zdynamo.simulation.virtual_driver import VirtualDriver
+
+DEADLINE_MS = 5_000  # The default of a client.
+BUCKETS = (DEFAULT, DEFAULT, DEFAULT, DEFAULT, LWW, LWW, SETS, MAPS)
+WRITES_PER_KEY = (2, 2, 3, 3, 4, 6, 10)  # Most keys have few writes, because each write hides the loss of earlier ones.
+HOT_WRITES_PER_KEY = (24, 40, 60)
+READ_RATIOS = (0, 0, 0.3, 1)  # The share of a key's writes that a get follows. Read repair can hide a fault.
+THINK_MS = (0, 10, 30, 60)  # The longest pause between two calls on a key that is not hot.
+ELEMENTS = ("x", "y", "z")
+DAY_MS = 86_400_000
+TTLS_MS = (0, DAY_MS, 2 * DAY_MS, 3 * DAY_MS)  # These outlast the run.
+SHORT_TTL_MS = 50
+SHORT_TTL_RATIO = 0.1  # The share of plain keys that finally expire.
+
+
+class WrongRead(Exception):
+    """A get contradicted the oracle. The only argument is the violation."""
+
+
+class KeyUser:
+    """Makes the calls on one key through several clients in turn, and applies each to the oracle when it returns."""
+
+    def __init__(
+        self, key: Key, clients: list[VirtualDriver], oracle: Oracle, recorder: Recorder, random: Random
+    ) -> None:
+        self._key = key
+        self._bucket, self._name = key
+        self._clients = clients
+        self._simulation = clients[0].simulation
+        self._oracle = oracle
+        self._recorder = recorder
+        self._random = random
+        self._ttls_ms = random.choice(((0,), TTLS_MS))
+        self._context = b""  # From the last put or a later get, if any.
+        self._call_count = 0
+        self._begin_ms = 0  # When the latest call started.
+        self._is_judged = True
+        self.client = clients[0]  # The client of the latest call.
+
+    def work(self, until_ms: int, *, is_hot: bool) -> Steps:
+        return self._judged(self._write_repeatedly(until_ms, is_hot=is_hot))
+
+    def read_finally(self) -> Steps:
+        """Read the key from all its owners."""
+        return self._judged(self._get(r=self._simulation.n))
+
+    def _judged(self, steps: Steps) -> Steps:
+        """Perform the steps, but make no call after a failed call or a violation."""
+        if not self._is_judged:
+            return
+        self._is_judged = False
+        try:
+            yield from steps
+        except WrongRead as error:
+            self._recorder.on_violation(*error.args)
+        except SiblingsFound:
+            self._recorder.on_violation(Violation("last-write", "a call raised SiblingsFound", self._key))
+        except RequestError:
+            self._recorder.coverage["keys retired"] += 1
+        else:
+            self._is_judged = True
+
+    def _write_repeatedly(self, until_ms: int, *, is_hot: bool) -> Steps:
+        random = self._random
+        writes = self._choose_writes()
+        read_ratio = random.choice(READ_RATIOS)
+        think_ms = 0 if is_hot else random.choice(THINK_MS)
+        for number in range(random.choice(HOT_WRITES_PER_KEY if is_hot else WRITES_PER_KEY)):
+            write = random.choice(writes) if number else writes[0]
+            yield from write()
+            yield Pause(random.randint(0, think_ms))
+            if random.random() < read_ratio:
+                yield from self._get()
+            if self._simulation.time_ms >= until_ms:
+                break
+        if self._bucket in (DEFAULT, LWW) and random.random() < SHORT_TTL_RATIO:
+            yield from self._expire(SHORT_TTL_MS)
+            self._oracle.delete(self._key)  # The value expires before the final read.
+
+    def _choose_writes(self) -> list[Callable[[], Steps]]:
+        """Choose the kinds of write for this key. The first one creates it."""
+        touches = [self._touch] if any(self._ttls_ms) else []
+        if self._bucket in (SETS, MAPS):
+            return [*[self._modify] * 4, self._delete, *touches]
+        others: list[Callable[[], Steps]] = [
+            self._delete,
+            self._delete,
+            self._put_with_context,
+            self._put_conditionally,
+            self._delete_with_context,
+            self._update,
+        ]
+        if touches:
+            others += [self._touch, self._expire, partial(self._put, "put with keep_ttl", keep_ttl=True)] * 2
+        return [self._put, *self._random.sample(others, self._random.choice((0, 1, 1, 2, 3, len(others))))]
+
+    def _get(self, r: int | None = None) -> Steps:
+        found = yield from self._call("get", _request(make_get(self._name, self._bucket, r=r), value_of))
+        self._recorder.coverage["gets judged"] += 1
+        if violation := self._oracle.judge(self._key, found):
+            raise WrongRead(violation)
+        self._context = found.context
+
+    def _current_context(self) -> Steps:
+        if not self._context:
+            yield from self._get()
+        return self._context or None
+
+    def _put(self, kind: str = "put", *, keep_ttl: bool = False, **options: Any) -> Steps:
+        value = f"v{self._call_count}"
+        ttl_ms = None if keep_ttl else self._random.choice(self._ttls_ms) or None
+        put = make_put(self._name, encode_value(value), self._bucket, ttl_ms=ttl_ms, keep_ttl=keep_ttl, **options)
+        self._context = yield from self._call(kind, _request(put, context_of), value=value, ttl_ms=ttl_ms)
+        self._oracle.put(self._key, value, self._oracle.expiry(self._key) if keep_ttl else self._expiry(ttl_ms))
+
+    def _put_with_context(self) -> Steps:
+        context = yield from self._current_context()
+        yield from self._put("put with context", context=context)
+
+    def _put_conditionally(self) -> Steps:
+        if self._oracle.value(self._key) is None:
+            yield from self._put("put if absent", if_absent=True)
+        else:
+            context = yield from self._current_context()
+            yield from self._put("put if unchanged", if_context=context)
+
+    def _delete(self, kind: str = "delete", context: bytes | None = None) -> Steps:
+        yield from self._call(kind, _request(make_delete(self._name, self._bucket, context=context), changed_by))
+        self._oracle.delete(self._key)
+        self._context = b""
+
+    def _delete_with_context(self) -> Steps:
+        context = yield from self._current_context()
+        yield from self._delete("delete with context", context)
+
+    def _update(self) -> Steps:
+        """Append to the value, so that the next get also shows a wrong read or a repeated write of the update."""
+        suffix = f"+{self._call_count}"
+
+        def append(value: str | None) -> str:
+            return (value or "") + suffix
+
+        ttl_ms = self._random.choice(self._ttls_ms)
+        yield from self._call("update", self._steps_of(Update, append, ttl_ms), suffix=suffix, ttl_ms=ttl_ms)
+        self._oracle.put(self._key, append(self._oracle.value(self._key)), self._expiry(ttl_ms))
+        self._context = b""
+
+    def _touch(self) -> Steps:
+        ttl_ms = self._random.choice(TTLS_MS)
+        touch = make_touch(self._name, self._bucket, ttl_ms=ttl_ms)
+        yield from self._call("touch", _request(touch, changed_by), ttl_ms=ttl_ms)
+        self._oracle.touch(self._key, self._expiry(ttl_ms))
+
+    def _expire(self, ttl_ms: int | None = None) -> Steps:
+        ttl_ms = ttl_ms or self._random.choice(TTLS_MS)
+        yield from self._call("expire", self._steps_of(Expire, lambda value: value, ttl_ms), ttl_ms=ttl_ms)
+        self._oracle.expire(self._key, self._expiry(ttl_ms))
+        self._context = b""
+
+    def _modify(self) -> Steps:
+        """Write or remove one or two members or fields."""
+        random = self._random
+        names = random.sample(ELEMENTS, random.randint(1, 2))
+        removed = [name for name in names if random.random() < 0.4]
+        written = {name: f"v{self._call_count}" for name in names if name not in removed}
+        ttl_ms = random.choice(self._ttls_ms)
+        if self._bucket == SETS:
+            modify = make_set_update(self._name, SETS, add=list(written), remove=removed, ttl_ms=ttl_ms)
+        else:
+            modify = make_map_update(self._name, MAPS, fields=written, remove=removed, ttl_ms=ttl_ms)
+        steps = _request(modify, partial(answer_of, expected=Modified))
+        yield from self._call(f"{modify.kind} update", steps, write=written, remove=removed, ttl_ms=ttl_ms)
+        self._oracle.modify(self._key, written, removed, self._expiry(ttl_ms))
+
+    def _call(self, kind: str, steps: Steps, **arguments: object) -> Steps:
+        """Perform and record one call on a random client, and return its result."""
+        self.client = self._random.choice(self._clients)
+        self._call_count += 1
+        self._begin_ms = self._simulation.time_ms
+        shown = "".join(f" {name}={value}" for name, value in arguments.items() if value)
+        self._recorder.on_call_started(self._key, self.client.host, kind + shown)
+        try:
+            result = yield from steps
+        except (RequestError, SiblingsFound) as error:
+            self._recorder.on_call_ended(self._key, kind, self._begin_ms, outcome=type(error).__name__)
+            raise
+        self._recorder.on_call_ended(self._key, kind, self._begin_ms, outcome="ok")
+        return result
+
+    def _steps_of(self, operation: type[Update], function: Function, ttl_ms: int) -> Steps:
+        return operation(
+            self._name,
+            function,
+            bucket=self._bucket,
+            resolver=no_resolver,
+            merges=lambda: False,
+            chance=self._random.random,
+            now_ms=lambda: self._simulation.time_ms,
+            deadline_ms=DEADLINE_MS,
+            ttl_ms=ttl_ms,
+        ).steps()
+
+    def _expiry(self, ttl_ms: int | None) -> Expiry:
+        """Return the expiry that the latest call has set, to the precision that `docs/consistency.md` guarantees."""
+        if not ttl_ms:
+            return NEVER
+        skew_ms = self._simulation.limits.clock_skew_ms
+        offset_ms = START_WALL_MS + ttl_ms
+        return Expiry(offset_ms + self._begin_ms - skew_ms, offset_ms + self._simulation.time_ms + skew_ms)
+
+
+class Session:
+    """Uses one new key after another. Sessions share their clients, so each client has several keys in flight."""
+
+    def __init__(
+        self, name: str, clients: list[VirtualDriver], oracle: Oracle, recorder: Recorder, random: Random
+    ) -> None:
+        self._name = name
+        self._clients = clients
+        self._oracle = oracle
+        self._recorder = recorder
+        self._random = random
+        self._users: list[KeyUser] = []  # The last one is making calls.
+
+    def submit(self, *calls: Call[Any]) -> None:
+        self._users[-1].client.submit(*calls)
+
+    def work(self, until_ms: int, *, is_hot: bool) -> Steps:
+        random = self._random
+        while self._clients[0].simulation.time_ms < until_ms:
+            key = random.choice(BUCKETS), f"{self._name}-{len(self._users):03}".encode()
+            clients = random.sample(self._clients, random.randint(1, len(self._clients)))
+            self._users.append(KeyUser(key, clients, self._oracle, self._recorder, random))
+            self._recorder.coverage["keys"] += 1
+            yield from self._users[-1].work(until_ms, is_hot=is_hot)
+            yield Pause(1)
+
+    def read_finally(self) -> Steps:
+        while self._users:
+            yield from self._users[-1].read_finally()
+            self._users.pop()
+
+
+def _request(request: DataRequest, read: Callable[[Outcome], Any]) -> Steps:
+    return read((yield call(request, DEADLINE_MS)))
