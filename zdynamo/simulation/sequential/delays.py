@@ -1,4 +1,8 @@
-"""The faults of a sequential run. They delay messages and nodes, but lose nothing."""
+"""The faults of a sequential run. They delay messages and nodes, but lose nothing.
+
+Clients soon avoid a silent node, so most retries occur as a fault starts. Sessions therefore start their keys in
+bursts, and most faults start during a burst.
+"""
 
 from collections.abc import Collection, Iterator
 from random import Random
@@ -12,16 +16,24 @@ DELAY = "delay"  # Stalls of single connections.
 SKEW = "skew"  # Node clocks that differ.
 SEQUENTIAL_FAULTS = (PAUSE, DELAY, SKEW)
 
+BURST_INTERVAL_MS = 300
+BURST_MS = 15  # The keys and faults of a burst start within this time.
 SHORT_MS = (30, 900)  # The duration of a pause, and of most stalls.
 LONG_STALL_MS = (1_000, 12_000)  # Some outlast the deadline of a call, and a round of reaping.
-LONG_STALL_RATIO = 0.15
-GAP_MS = (10, 250)  # Between the end of a pause and the next pause, and between the starts of two stalls.
+LONG_STALL_RATIO = 0.1
+LONG_RETRY_STALL_RATIO = 0.3
+STALLS_PER_BURST = (1, 3, 6)
 STARVED_MS = 60  # A starved node loses the CPU for this long on average,
 SCHEDULED_MS = 250  # and then has it for this long.
-STARVATION_RATIO = 0.4  # The share of runs in which all nodes are starved, instead of one being paused at a time.
-RETRY_STALL_RATIOS = (0, 0.05, 0.2)  # The share of retries whose connection stalls as they are sent.
+STARVATION_RATIO = 0.3  # The share of runs in which all nodes are starved, instead of one being paused at a time.
+RETRY_STALL_RATIOS = (0.05, 0.2, 0.5)  # The share of retries whose connection stalls as they are sent.
 SKEW_RATIO = 0.3  # The share of runs in which node clocks differ.
 SKEW_MS_MAX = 40
+
+
+def until_burst_ms(now_ms: int, random: Random) -> int:
+    """Return the time until a random moment of the next burst."""
+    return BURST_INTERVAL_MS - now_ms % BURST_INTERVAL_MS + random.randint(0, BURST_MS)
 
 
 class Delays:
@@ -36,7 +48,7 @@ class Delays:
         self._allowed = allowed
         self._retry_stall_ratio = random.choice(RETRY_STALL_RATIOS) if DELAY in allowed else 0
         self._until_ms = 0
-        self._stalled_until_ms: dict[str, int] = {}  # The end of the latest stall of each client, and "" for all nodes.
+        self._stalled_until_ms: dict[tuple[str, bool], int] = {}  # By client, or "" between nodes, and `is_retry`.
         self.log: list[FaultRecord] = []
 
     @property
@@ -56,7 +68,8 @@ class Delays:
         self._until_ms = until_ms
         names = sorted(self._simulation.nodes)
         if DELAY in self._allowed:
-            self._advance(self._stalls(links))
+            for _ in range(self._random.choice(STALLS_PER_BURST)):
+                self._advance(self._stalls(links))
         if PAUSE not in self._allowed:
             return
         if self._random.random() < STARVATION_RATIO:
@@ -68,7 +81,7 @@ class Delays:
     def on_retry(self, link: OneWayLink) -> None:
         """Sometimes stall the connection of a retry, so that an earlier attempt completes the call."""
         if self._simulation.time_ms < self._until_ms and self._random.random() < self._retry_stall_ratio:
-            self._stall(link)
+            self._stall(link, is_retry=True)
 
     def _advance(self, faults: Iterator[int]) -> None:
         """Run a generator that injects faults, and yields the milliseconds to wait between them."""
@@ -77,7 +90,7 @@ class Delays:
 
     def _pauses(self, names: list[str]) -> Iterator[int]:
         while True:
-            yield self._random.randint(*GAP_MS)
+            yield until_burst_ms(self._simulation.time_ms, self._random)
             yield self._pause(self._random.choice(names), self._duration_ms(*SHORT_MS))
 
     def _starvation(self, name: str) -> Iterator[int]:
@@ -87,7 +100,7 @@ class Delays:
 
     def _stalls(self, links: list[OneWayLink]) -> Iterator[int]:
         while True:
-            yield self._random.randint(*GAP_MS)
+            yield until_burst_ms(self._simulation.time_ms, self._random)
             self._stall(self._random.choice(links))
 
     def _pause(self, name: str, for_ms: int) -> int:
@@ -99,18 +112,21 @@ class Delays:
         self.log.append(FaultRecord(PAUSE, name, simulation.time_ms, end_ms))
         return for_ms
 
-    def _stall(self, link: OneWayLink) -> None:
-        """Stall a link, but only one of each client and one between nodes at a time, so that calls can succeed."""
+    def _stall(self, link: OneWayLink, *, is_retry: bool = False) -> None:
+        """Stall a link, unless that would leave too few for calls to succeed.
+
+        Each client, and the nodes together, have at most one random stall and one stall of a retry at a time.
+        """
         now_ms = self._simulation.time_ms
         client = next((end for end in link if end not in self._simulation.nodes), "")
-        if now_ms < self._stalled_until_ms.get(client, 0):
+        if now_ms < self._stalled_until_ms.get((client, is_retry), 0):
             return
-        is_long = self._random.random() < LONG_STALL_RATIO
+        is_long = self._random.random() < (LONG_RETRY_STALL_RATIO if is_retry else LONG_STALL_RATIO)
         for_ms = self._duration_ms(*(LONG_STALL_MS if is_long else SHORT_MS))
-        self._stalled_until_ms[client] = now_ms + for_ms
+        self._stalled_until_ms[client, is_retry] = now_ms + for_ms
         self._connections.stall(link, for_ms=for_ms)
         self.log.append(FaultRecord(DELAY, " to ".join(link), now_ms, now_ms + for_ms))
 
     def _duration_ms(self, low_ms: int, high_ms: int) -> int:
-        """Choose a log-uniform duration. Most retries occur as a fault starts, so short faults yield more of them."""
+        """Choose a log-uniform duration."""
         return int(low_ms * (high_ms / low_ms) ** self._random.random())

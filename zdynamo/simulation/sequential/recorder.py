@@ -59,8 +59,9 @@ class Recorder:
         attempt = getattr(request, "attempt", 1)
         if sender in self._simulation.nodes:
             self.coverage["writes forwarded"] += not isinstance(request, Get)
-        else:
-            self.coverage["write retries"] += attempt > 1
+        elif attempt > 1:
+            self.coverage["write retries"] += 1
+            self.coverage[f"write retries of {type(request).__name__}"] += 1
         if (request.bucket, request.key) == self._traced:
             self._traced_requests.add(request.request)
             name = f"{type(request).__name__} {_label(request.request)}"

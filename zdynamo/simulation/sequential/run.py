@@ -31,10 +31,9 @@ from zdynamo.simulation.virtual_driver import VirtualDriver
 
 PACE = 0.1  # The workload lasts this share of its time in an eventually consistent run.
 NODES = (3, 3, 3, 5)
-PARTITIONS = 8
-CLIENTS = 4
-SESSIONS = 12
-HOT_SESSIONS = 2
+PARTITIONS = 4
+CLIENTS = 3
+SESSIONS = 20
 CLIENT_CLOCK_ERRORS_MS = (0, -30, 30, -100, 100, -2_000, 2_000, -100_000, 100_000)
 MESSAGE_DELAYS_MS = ((1, 2), (1, 3), (1, 5))
 POLL_MS = 100
@@ -101,8 +100,8 @@ class SequentialRun:
         oracle = Oracle()
         clients = [self._connect(is_forwarded=self._has_fallbacks and number % 2 == 0) for number in range(CLIENTS)]
         sessions = [Session(f"key{each}", clients, oracle, self._recorder, self._fork()) for each in range(SESSIONS)]
-        for number, session in enumerate(sessions):
-            self._scripts.start(session.work(until_ms, is_hot=number < HOT_SESSIONS), session)
+        for session in sessions:
+            self._scripts.start(session.work(until_ms), session)
         client_links = sorted(between((client.host for client in clients), self._names))
         self._delays.begin([*client_links, *permutations(self._names, 2)], until_ms)
         simulation.run(until_ms - simulation.time_ms)

@@ -17,6 +17,7 @@ from zdynamo.protocol.client import DataRequest, Modified
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.scripts import call
+from zdynamo.simulation.sequential.delays import until_burst_ms
 from zdynamo.simulation.sequential.oracle import DEFAULT, LWW, MAPS, NEVER, SETS, Expiry, Oracle
 from zdynamo.simulation.sequential.recorder import Recorder
 from zdynamo.simulation.simulator import START_WALL_MS
@@ -24,10 +25,11 @@ from zdynamo.simulation.virtual_driver import VirtualDriver
 
 DEADLINE_MS = 5_000  # The default of a client.
 BUCKETS = (DEFAULT, DEFAULT, DEFAULT, DEFAULT, LWW, LWW, SETS, MAPS)
-WRITES_PER_KEY = (2, 2, 3, 3, 4, 6, 10)  # Most keys have few writes, because each write hides the loss of earlier ones.
+WRITES_PER_KEY = (2, 2, 2, 3, 3, 4, 6)  # Most keys have few writes, because each write hides the loss of earlier ones.
+HOT_RATIO = 0.03
 HOT_WRITES_PER_KEY = (24, 40, 60)
 READ_RATIOS = (0, 0, 0.3, 1)  # The share of a key's writes that a get follows. Read repair can hide a fault.
-THINK_MS = (0, 10, 30, 60)  # The longest pause between two calls on a key that is not hot.
+THINK_MS = (0, 0, 10, 60)  # The longest pause between two calls on a key that is not hot.
 ELEMENTS = ("x", "y", "z")
 DAY_MS = 86_400_000
 TTLS_MS = (0, DAY_MS, 2 * DAY_MS, 3 * DAY_MS)  # These outlast the run.
@@ -59,8 +61,8 @@ class KeyUser:
         self._is_judged = True
         self.client = clients[0]  # The client of the latest call.
 
-    def work(self, until_ms: int, *, is_hot: bool) -> Steps:
-        return self._judged(self._write_repeatedly(until_ms, is_hot=is_hot))
+    def work(self) -> Steps:
+        return self._judged(self._write_repeatedly())
 
     def read_finally(self) -> Steps:
         """Read the key from all its owners."""
@@ -82,8 +84,9 @@ class KeyUser:
         else:
             self._is_judged = True
 
-    def _write_repeatedly(self, until_ms: int, *, is_hot: bool) -> Steps:
+    def _write_repeatedly(self) -> Steps:
         random = self._random
+        is_hot = random.random() < HOT_RATIO
         writes = self._choose_writes()
         read_ratio = random.choice(READ_RATIOS)
         think_ms = 0 if is_hot else random.choice(THINK_MS)
@@ -93,8 +96,6 @@ class KeyUser:
             yield Pause(random.randint(0, think_ms))
             if random.random() < read_ratio:
                 yield from self._get()
-            if self._simulation.time_ms >= until_ms:
-                break
         if self._bucket in (DEFAULT, LWW) and random.random() < SHORT_TTL_RATIO:
             yield from self._expire(SHORT_TTL_MS)
             self._oracle.delete(self._key)  # The value expires before the final read.
@@ -247,15 +248,16 @@ class Session:
     def submit(self, *calls: Call[Any]) -> None:
         self._users[-1].client.submit(*calls)
 
-    def work(self, until_ms: int, *, is_hot: bool) -> Steps:
+    def work(self, until_ms: int) -> Steps:
         random = self._random
-        while self._clients[0].simulation.time_ms < until_ms:
+        simulation = self._clients[0].simulation
+        while simulation.time_ms < until_ms:
             key = random.choice(BUCKETS), f"{self._name}-{len(self._users):03}".encode()
             clients = random.sample(self._clients, random.randint(1, len(self._clients)))
             self._users.append(KeyUser(key, clients, self._oracle, self._recorder, random))
             self._recorder.coverage["keys"] += 1
-            yield from self._users[-1].work(until_ms, is_hot=is_hot)
-            yield Pause(1)
+            yield from self._users[-1].work()
+            yield Pause(until_burst_ms(simulation.time_ms, random))
 
     def read_finally(self) -> Steps:
         while self._users:
