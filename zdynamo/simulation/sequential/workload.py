@@ -33,6 +33,7 @@ THINK_MS = (0, 0, 10, 60)  # The longest pause between two calls on a key that i
 ELEMENTS = ("x", "y", "z")
 DAY_MS = 86_400_000
 TTLS_MS = (0, DAY_MS, 2 * DAY_MS, 3 * DAY_MS)  # These outlast the run.
+TOUCHED_RATIO = 0.3  # The share of plain keys with TTLs whose writes mostly change the TTL.
 SHORT_TTL_MS = 50
 SHORT_TTL_RATIO = 0.1  # The share of plain keys that finally expire.
 
@@ -105,6 +106,8 @@ class KeyUser:
         touches = [self._touch] if any(self._ttls_ms) else []
         if self._bucket in (SETS, MAPS):
             return [*[self._modify] * 4, self._delete, *touches]
+        if touches and self._random.random() < TOUCHED_RATIO:
+            return [self._put, self._touch, self._touch, self._expire]
         others: list[Callable[[], Steps]] = [
             self._delete,
             self._delete,

@@ -1,0 +1,84 @@
+"""The oracle of sequential runs accepts the last write of a key, and nothing else."""
+
+import pytest
+
+from zdynamo.client.values import Value
+from zdynamo.simulation.sequential.oracle import DEFAULT, MAPS, NEVER, SETS, Expiry, Oracle
+
+KEY = (DEFAULT, b"key")
+SOON = Expiry(100, 110)
+LATER = Expiry(200, 210)
+
+
+def verdict(oracle, siblings, expires_ms=0):
+    violation = oracle.judge(KEY, Value(siblings, b"", expires_ms=expires_ms))
+    return violation and str(violation)
+
+
+@pytest.mark.parametrize("wrong", [[], ["old"], ["old", "new"], ["new", "new"]])
+def test_only_the_last_value_is_accepted(wrong):
+    oracle = Oracle()
+
+    oracle.put(KEY, "old", SOON)
+    oracle.put(KEY, "new", NEVER)
+
+    assert verdict(oracle, ["new"]) is None
+    assert verdict(oracle, wrong) == f"last-write: a get returned {wrong} instead of ['new']"
+
+
+def test_a_deleted_key_stays_absent_when_its_ttl_is_changed():
+    oracle = Oracle()
+    oracle.put(KEY, "old", SOON)
+
+    oracle.delete(KEY)
+    oracle.touch(KEY, LATER)
+    oracle.expire(KEY, LATER)
+
+    assert verdict(oracle, []) is None
+    assert verdict(oracle, ["old"]) == "last-write: a get returned ['old'] instead of []"
+
+
+@pytest.mark.parametrize(
+    ("expiry", "expires_ms", "expected"),
+    [
+        (SOON, 100, None),
+        (SOON, 110, None),
+        (SOON, 99, "last-ttl: v expires 1 ms too early"),
+        (SOON, 111, "last-ttl: v expires 1 ms too late"),
+        (SOON, 0, "last-ttl: v has lost its TTL"),
+        (NEVER, 100, "last-ttl: v expires although it has no TTL"),
+    ],
+)
+def test_the_expiry_must_be_within_its_bounds(expiry, expires_ms, expected):
+    oracle = Oracle()
+
+    oracle.put(KEY, "v", expiry)
+
+    assert verdict(oracle, ["v"], expires_ms) == expected
+
+
+@pytest.mark.parametrize(
+    ("before", "requested", "touched"),
+    [(SOON, LATER, LATER), (LATER, SOON, LATER), (NEVER, SOON, NEVER), (SOON, NEVER, NEVER)],
+)
+def test_touch_only_extends_a_ttl_and_expire_replaces_it(before, requested, touched):
+    oracle = Oracle()
+    oracle.put(KEY, "v", before)
+
+    oracle.touch(KEY, requested)
+    after_touch = oracle.expiry(KEY)
+    oracle.expire(KEY, requested)
+
+    assert (after_touch, oracle.expiry(KEY)) == (touched, requested)
+
+
+@pytest.mark.parametrize(("bucket", "expected"), [(SETS, ["x", "y"]), (MAPS, {"x": 2, "y": 1})])
+def test_each_element_keeps_its_last_write_and_ttl(bucket, expected):
+    oracle = Oracle()
+    key = (bucket, b"key")
+
+    oracle.modify(key, {"z": 0}, removed=[], expiry=NEVER)
+    oracle.modify(key, {"y": 1, "x": 1}, removed=[], expiry=LATER)
+    oracle.modify(key, {"x": 2}, removed=["z"], expiry=SOON)
+
+    assert (oracle.value(key), oracle.expiry(key)) == (expected, LATER)

@@ -1,0 +1,70 @@
+"""Sequential runs are reproducible, provoke retries, and fail if reads are wrong or too few keys are judged."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from zdynamo.cli.main import main
+from zdynamo.protocol.peer import StoreReplica, StoreReplicas
+from zdynamo.simulation.runs import RunPlan, run, story
+from zdynamo.simulation.sequential.run import SequentialRun
+
+SHORT = RunPlan(seed=1, nodes=3, faults=(), seconds=1, kind="sequential")
+
+
+def test_the_report_counts_writes_retries_and_latency(capsys):
+    arguments = ["--consistency", "sequential", "--seeds", "1", "--seconds", "1", "--faults", "none", "--json"]
+
+    code = main(["simulate", *arguments])
+
+    document = json.loads(capsys.readouterr().out)
+    counts = document["sequential"]
+    assert (code, counts["write retries"], counts["keys retired"]) == (0, 0, 0)
+    assert counts["writes"] + counts["gets judged"] == sum(document["operations"].values())
+    assert counts["gets judged"] >= counts["keys"] > 0
+    assert 0 < document["latency_ms"]["p50"] < document["latency_ms"]["p99.9"] <= document["latency_ms"]["max"]
+
+
+def test_quorums_that_do_not_intersect_are_reported_with_the_calls_of_the_key():
+    weakened = SequentialRun(SHORT)
+    weakened.simulation.limits = replace(weakened.simulation.limits, r=1, w=1)
+    weakened.simulation.withheld = frozenset({StoreReplica, StoreReplicas})
+
+    violation = weakened.result().violations[0]
+
+    assert violation.promise == "last-write"
+    assert "Latest calls: " in violation.what and "get by client" in violation.what
+
+
+def test_a_run_whose_calls_fail_does_not_pass():
+    refusing = SequentialRun(SHORT)
+    refusing.simulation.limits = replace(refusing.simulation.limits, value_bytes_max=1)
+
+    assert [violation.promise for violation in refusing.result().violations] == ["judged-enough"]
+
+
+def test_the_trace_shows_the_calls_attempts_and_versions_of_a_key():
+    trace = "\n".join(story(SHORT, ("default", b"key0-000")))
+
+    for event in ("starts put", "sends attempt 1 of Put", "sends StoreReplica", "stores v0", "responds Done"):
+        assert event in trace
+
+
+@pytest.mark.slow
+def test_tracing_a_key_repeats_the_same_run():
+    plan = RunPlan(seed=2, kind="sequential")
+
+    assert SequentialRun(plan, ("default", b"key0-000")).result() == run(plan)
+
+
+@pytest.mark.slow
+def test_a_few_seeds_use_every_fault_and_retry_every_type_of_write():
+    results = [run(RunPlan(seed=seed, kind="sequential")) for seed in range(1, 11)]
+
+    counted = {name for result in results for name in +result.coverage}
+    assert {fault.name for result in results for fault in result.faults} == {"pause", "delay", "skew"}
+    assert {
+        "writes forwarded",
+        *(f"write retries of {each}" for each in ("Put", "Delete", "Touch", "Modify")),
+    } <= counted
