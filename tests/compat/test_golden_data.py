@@ -43,11 +43,12 @@ from zdynamo.core.records.record import decode_stored, encode_record
 from zdynamo.core.records.register import decode_register, encode_register, stamp_of
 from zdynamo.core.replica import hints, tombstones, votes
 from zdynamo.core.replica.partitions import Partitions
+from zdynamo.core.replica.time_queue import TimeQueue
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.client import Mutate
 from zdynamo.protocol.codec import decode_answers, encode
-from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.levels import TIME_INDEX_LEVEL, FeatureLevel
 from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import own_credentials
 
@@ -143,13 +144,20 @@ def test_owners_rounds_hints_and_tombstones_are_preserved(version):
             assert saved.generation == 1
             for key in (storage_key(b"default", key.encode(), 16) for key in DELETED):
                 if saved.node in saved.layout.owners[partition_of_storage_key(key)]:
-                    assert store.get(tombstones.BY_KEY + key) is not None
+                    assert is_indexed_as_deleted(store, key, saved.level.active)
             hint_counts[directory.name] = len(list(store.scan(hints.KEY, hints.KEY + b"\xff")))
             for number, partition in Partitions(store).items():
                 rounds[str(number)] = max(rounds.get(str(number), 0), partition.round)
 
     assert hint_counts == expected["hints"] and any(hint_counts.values())
     assert rounds.items() >= expected["rounds"].items() and all(expected["rounds"].values())
+
+
+def is_indexed_as_deleted(store, key, level):
+    if level < TIME_INDEX_LEVEL:
+        return store.get(tombstones.BY_KEY + key) is not None
+    entries = TimeQueue(store, tombstones.DELETED).scan(partition_of_storage_key(key), after=b"")
+    return key in {indexed for _, indexed, _ in entries}
 
 
 def test_a_level_1_membership_is_written_with_the_fields_of_0_2():

@@ -84,7 +84,7 @@ def test_the_interface_contains_the_interface_of_every_release(tmp_path, monkeyp
         facts += interface.output_facts(commands, str(tmp_path))
         facts += redis_interface.gateway_facts(redis.port, address)
 
-    assert_nothing_is_lost(facts, skipping=rf"^(json |exit `)({SLOW_COMMANDS})")
+    assert_nothing_is_lost(facts, skipping=rf"^(json |exit `)({SLOW_COMMANDS})|^json bucket \.dropped")
 
 
 @pytest.mark.slow

@@ -169,12 +169,13 @@ def on_disk(tmp_path):
     return start
 
 
-def test_a_backup_that_0_3_takes_at_the_newest_level_is_restored(on_disk, tmp_path):
+@pytest.mark.parametrize("version", ["0.3", "0.4"])
+def test_a_backup_that_an_earlier_release_takes_at_the_newest_level_is_restored(version, on_disk, tmp_path):
     with on_disk("original") as cluster, Client(*cluster.addresses) as db:
         db.create_bucket("stock", consistency="linearizable")
         db.put("milk", 7, bucket="stock")
         db.put("cart", ["milk"], w=3)
-        run(build_release("0.3").command, "backup", tmp_path / "backups", "--node", cluster.addresses[0])
+        run(build_release(version).command, "backup", tmp_path / "backups", "--node", cluster.addresses[0])
 
     run("zdynamo", "restore", tmp_path / "backups", "--data", tmp_path / "restored")
 

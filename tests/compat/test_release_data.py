@@ -117,10 +117,11 @@ def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finaliz
 @pytest.mark.parametrize(
     ("version", "refusal", "refusal_of_the_store"),
     [
-        ("0.2", "this folder needs zdynamo 0.4 or later", "membership.json is missing"),
-        ("0.3", f"use zdynamo {__version__} or later", "has format 4, and zdynamo 0.3.0 reads formats up to 3"),
+        ("0.2", "this folder needs zdynamo 0.5 or later", "membership.json is missing"),
+        ("0.3", f"use zdynamo {__version__} or later", "has format 5, and zdynamo 0.3.0 reads formats up to 3"),
+        ("0.4", f"use zdynamo {__version__} or later", "has format 5, and zdynamo 0.4.0 reads formats up to 4"),
     ],
-    ids=["0.2", "0.3"],
+    ids=["0.2", "0.3", "0.4"],
 )
 def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_them_afterwards(
     version, refusal, refusal_of_the_store, monkeypatch
@@ -136,14 +137,14 @@ def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_th
         assert_release_serves(version, expectations()["values"] | {"default/conflict": ["'resolved'"]}, stack)
 
     with running() as client:
-        for number in range(20):  # Their index entries are in key order, and outlast the test.
+        for number in range(20):  # Their index entries outlast the test. Below level 3, they are in key order.
             client.put(f"expiring-{number}", b"", ttl_ms=86_400_000, w=3)
         finalize()
         wait_until(lambda: client.node_status(address("a")).counters.get("tombstones.waiting"))
         wait_until(lambda: not client.node_status(address("a")).counters.get("tombstones.migrating"))
         backup = json.loads(run_current("backup", "finalized", "--full-speed", "--json").stdout)["backup"]
     assert not has_index_in_key_order("a")
-    assert "has format 3" in run_release(version, "restore", backup, "--check").stderr
+    assert "has format 4" in run_release(version, "restore", backup, "--check").stderr
     assert run_current("restore", backup, "--data=restored").returncode == 0
     assert membership_in(Path("restored/a")).level == NEWEST
     before = files_in(Path("a"))

@@ -2,13 +2,14 @@
 
 import json
 from functools import cache
+from itertools import product
 from pathlib import Path
 from random import Random
 from types import ModuleType
 from typing import NamedTuple
 
 import pytest
-from compat import wire_0_2, wire_0_3
+from compat import wire_0_2, wire_0_3, wire_0_4
 from generate.wire import ROOTS
 from msgspec import NODEFAULT, Struct, inspect, msgpack
 
@@ -65,11 +66,19 @@ RELEASES = {
         gated_types={"Mutate.operation"},
         gated_messages=set(),
     ),
+    "0.4": Release(
+        level=3,
+        schema=wire_0_4,
+        former_names={},
+        gated_fields={},
+        gated_types=set(),
+        gated_messages=set(),
+    ),
 }
 # Nodes store or relay these, so an earlier release would silently drop a new trailing field.
 CLOSED = {
-    "Addresses", "Bucket", "Clock", "ClusterBucket", "Constants", "FeatureLevel", "Layout", "LayoutMember",
-    "MemberRecord", "Record", "Register", "Sibling",
+    "Addresses", "Bucket", "BucketDrop", "Clock", "ClusterBucket", "Constants", "FeatureLevel", "Layout",
+    "LayoutMember", "MemberRecord", "Record", "Register", "Sibling", "VersionVector",
 }  # fmt: skip
 each_release = pytest.mark.parametrize("version", RELEASES)
 
@@ -215,7 +224,7 @@ class LateUpgrade(SimulatedUpgrade):
 
 
 @pytest.mark.parametrize("seed", range(1, 4))
-@pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *(("0.3", kind) for kind in RUNS)])
+@pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *product(("0.3", "0.4"), RUNS)])
 def test_a_release_decodes_all_traffic_at_its_level_in_a_run_with_faults(version, kind, seed):
     level, schema, *_ = RELEASES[version]
     size = {"nodes": 3, "seconds": 6} if seed == 1 else {"nodes": 4}  # Only the first seed is a quick test.

@@ -21,6 +21,7 @@ from zdynamo.core.replica import startup_check
 from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import storage_key
+from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.storage.rocksdb_directory import MEMORY_BYTES_MIN, open_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -147,16 +148,17 @@ def cluster(request, tmp_path):
         yield cluster
 
 
-def test_a_0_3_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_under_load(tmp_path):
-    with cluster_under_load("0.3", tmp_path, with_key=True) as cluster:
+@pytest.mark.parametrize(("release", "level"), [("0.3", 2), ("0.4", 3)])
+def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_under_load(release, level, tmp_path):
+    with cluster_under_load(release, tmp_path, with_key=True) as cluster:
         cluster.restart("db1", CURRENT)
-        assert "db2 runs zdynamo 0.3.0: upgrade it to 0.4" in cluster.command("upgrade", "finalize").stderr
+        assert f"db2 runs zdynamo {release}.0: upgrade it to 0.5" in cluster.command("upgrade", "finalize").stderr
         for name in NAMES[1:3]:
             cluster.restart(name, CURRENT)
         status = json.loads(cluster.command("upgrade", "status", "--json").stdout)
-        assert (status["level"], status["can_roll_back"], status["oldest_release"]) == (2, True, "0.3")
+        assert (status["level"], status["can_roll_back"], status["oldest_release"]) == (level, True, release)
 
-        for python, version in ((cluster.old_python, "0.3.0"), (CURRENT, __version__)):
+        for python, version in ((cluster.old_python, f"{release}.0"), (CURRENT, __version__)):
             for name in NAMES[:3]:
                 cluster.restart(name, python)
             assert cluster.members("version") == [version] * 3
@@ -187,7 +189,7 @@ def test_an_upgrade_from_0_2_with_a_rollback_a_kill_and_a_join_loses_and_fails_n
     assert cluster.members("prepared_level") == [1] * 4
 
     finalize(cluster)
-    check_that_the_old_release_is_refused(cluster, "needs zdynamo 0.4 or later")
+    check_that_the_old_release_is_refused(cluster, "needs zdynamo 0.5 or later")
     check_load(cluster)
 
 
@@ -253,7 +255,7 @@ def has_recovered(cluster, name):
 
 def finalize(cluster):
     wait_until(lambda: cluster.command("upgrade", "finalize").returncode == 0, WAIT_S)
-    assert cluster.members("level") == [3] * len(cluster.nodes)
+    assert cluster.members("level") == [NEWEST_LEVEL] * len(cluster.nodes)
     assert cluster.command("upgrade", "finalize").returncode == 0
 
 
@@ -265,7 +267,7 @@ def check_that_the_old_release_is_refused(cluster, message):
     cluster.start("db3", CURRENT)
 
     cluster.start("db5", cluster.old_python)
-    newcomer = cluster.nodes.pop("db5")  # Release 0.2 is rejected and retries. Release 0.3 exits before it joins.
+    newcomer = cluster.nodes.pop("db5")  # Release 0.2 is rejected and retries. Later ones exit before they join.
     wait_until(lambda: "no feature level in common" in cluster.log("db1") or newcomer.poll() == 1, WAIT_S)
     newcomer.kill()
     cluster.wait_until_healthy()

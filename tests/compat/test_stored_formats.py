@@ -140,7 +140,15 @@ def test_tables_are_written_in_the_rocksdb_format_of_earlier_releases(directory)
 
 @pytest.mark.parametrize(
     ("active", "prepared", "number", "release"),
-    [(1, 2, 3, "0.3"), (2, 2, 3, "0.3"), (1, 3, 4, "0.4"), (2, 3, 4, "0.4"), (3, 3, 4, "0.4")],
+    [
+        (1, 2, 3, "0.3"),
+        (2, 2, 3, "0.3"),
+        (1, 3, 4, "0.4"),
+        (2, 3, 4, "0.4"),
+        (3, 3, 4, "0.4"),
+        (3, 4, 5, "0.5"),
+        (4, 4, 5, "0.5"),
+    ],
 )
 def test_a_node_writes_the_format_of_its_prepared_level(directory, active, prepared, number, release):
     saved, level = membership_in(directory), FeatureLevel(active, prepared)
@@ -165,7 +173,7 @@ def test_a_node_that_abandons_its_empty_cluster_for_one_at_level_1_returns_to_fo
     assert loaded(directory) == saved
 
 
-def test_a_node_that_fails_while_it_moves_to_a_cluster_at_level_2_does_not_bring_level_3_along(directory):
+def test_a_node_that_fails_while_it_moves_to_a_cluster_at_level_2_does_not_bring_its_level_along(directory):
     save_level(directory, NEWEST)
     (directory / "store/FORMAT.new").mkdir()  # The marker cannot be replaced.
 
@@ -175,7 +183,7 @@ def test_a_node_that_fails_while_it_moves_to_a_cluster_at_level_2_does_not_bring
     assert loaded(directory).level == FeatureLevel(2, 2)
 
 
-@pytest.mark.parametrize("level", [1, 2])
+@pytest.mark.parametrize("level", [1, 2, 3])
 def test_an_older_copy_of_the_membership_does_not_undo_finalizing(directory, level):
     save_level(directory, FeatureLevel(level, level))
     older = (directory / "membership.json").read_bytes()
@@ -183,7 +191,7 @@ def test_an_older_copy_of_the_membership_does_not_undo_finalizing(directory, lev
 
     (directory / "membership.json").write_bytes(older)
 
-    assert loaded(directory).level == FeatureLevel(level, 3)
+    assert loaded(directory).level == FeatureLevel(level, NEWEST.prepared)
 
 
 @pytest.mark.parametrize("file", ["membership.json", "store/FORMAT"])
@@ -193,7 +201,7 @@ def test_a_newer_format_is_refused_and_left_unchanged(directory, file, version, 
     (directory / file).write_text(json.dumps({"format": 9, "version": version, "node": ["an unknown shape"]}))
     before = files_in(directory)
 
-    with pytest.raises(ConfigError, match=f"a has format 9, .* up to 4: use {needed}"):
+    with pytest.raises(ConfigError, match=f"a has format 9, .* up to 5: use {needed}"):
         open_node("a")
 
     assert files_in(directory) == before

@@ -12,8 +12,9 @@ from zdynamo.simulation.runs import RUNS, RunPlan, run
 def test_runs_upgrade_from_every_level_and_restore_a_backup(kind):
     wanted = {"upgrades from level 2", "upgrades during a fault", "backups during a fault", "restored writes verified"}
     wanted |= {"upgrades from level 1"} if kind == "eventual" else set()
-    if kind == "drops":  # These runs start at level 3, and check that a restored cluster has no dropped value.
+    if kind == "drops":  # These runs start at level 3 or later, and check that a restored cluster has no dropped value.
         wanted = {"backups during a fault", "drops"}
+    wanted.add("upgrades from level 3")
     reached = Counter()
 
     for seed in range(1, 20):  # A few are enough.

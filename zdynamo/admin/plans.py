@@ -13,7 +13,7 @@ from zdynamo.admin.zones import dominant_zone_warning
 from zdynamo.core.ring.layout import at_rest, change_to, needs_spreading, with_reads_moved
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
-from zdynamo.protocol.levels import NEWEST_LEVEL
+from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL
 
 FAULT_TOLERANT_OWNERS = 3  # The fewest owners of which a majority survives a failure.
 
@@ -64,7 +64,7 @@ def plan_rebalance(
         owning = target_owners(topology) if targets is None else targets
         layout = change_to(owning, _final_layout(layout), topology.constants, unavailable, level=topology.level.active)
     plan, final = _estimate(snapshot, layout, removed), _final_layout(layout)
-    if topology.level.active < NEWEST_LEVEL and needs_spreading(final, NEWEST_LEVEL):
+    if topology.level.active < EVEN_SPREAD_LEVEL and needs_spreading(final, EVEN_SPREAD_LEVEL):
         voters = final.voters
         owning = [member for member in final.members if member.id in voters]
         plan.finalizing = _estimate(snapshot, change_to(owning, final, topology.constants, unavailable), removed)

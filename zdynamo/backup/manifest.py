@@ -154,13 +154,14 @@ def _validate(manifest: Manifest) -> None:
     if not 0 <= manifest.cluster.term < TERM_MAX:
         raise ValueError("its term is out of range")
     datetime.fromisoformat(manifest.made_at)  # A restore computes its first term from this time.
-    if manifest.format != manifest_format(manifest.cluster, partial=manifest.partial) and not _is_from_0_3(manifest):
+    expected_format = manifest_format(manifest.cluster, partial=manifest.partial)
+    if manifest.format != expected_format and not _is_from_earlier_release(manifest):
         raise ValueError("its feature level does not match its format")
 
 
-def _is_from_0_3(manifest: Manifest) -> bool:
-    """Return True for a backup that release 0.3 took at level 3, for which it has no format number."""
-    return (manifest.cluster.level.prepared, manifest.format) == (3, 2 if manifest.partial else 0)
+def _is_from_earlier_release(manifest: Manifest) -> bool:
+    """Return True for a backup that release 0.3 or later took at a level for which it has no format number."""
+    return manifest.cluster.level.prepared >= 3 and manifest.format == (2 if manifest.partial else 0)
 
 
 def check_node(backup: Path, manifest: Manifest, node: MemberRecord, scratch: Path) -> None:

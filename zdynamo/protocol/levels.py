@@ -1,6 +1,6 @@
 """Feature levels: which messages and stored formats a cluster may use.
 
-Level 1 is everything that release 0.2 understands. Release 0.3 adds level 2, and release 0.4 adds level 3. A cluster
+Level 1 is everything that release 0.2 understands. `RELEASES` lists the release that adds each level. A cluster
 stays at its level until an operator finalizes an upgrade. Until then, all releases that support that level can run
 together. Finalizing may skip a level.
 """
@@ -8,8 +8,8 @@ together. Finalizing may skip a level.
 from msgspec import Struct
 
 OLDEST_LEVEL = 1
-NEWEST_LEVEL = 3
-RELEASES = {1: "0.2", 2: "0.3", 3: "0.4"}  # The first release that supports each level.
+NEWEST_LEVEL = 4
+RELEASES = {1: "0.2", 2: "0.3", 3: "0.4", 4: "0.5"}  # The first release that supports each level.
 
 # The level that introduced each feature that is not a message.
 STRIPPING_LEVEL = 2  # Expired values lose their bodies. Release 0.2 would never converge with such records.

@@ -133,13 +133,13 @@ def test_a_backup_of_a_later_release_names_that_release(backup):
 
     refused = run("restore", "backups")
 
-    assert refused.stderr.endswith("reads formats up to 3: use zdynamo 7.1.0 or later\n")
+    assert refused.stderr.endswith("reads formats up to 4: use zdynamo 7.1.0 or later\n")
 
 
 @pytest.mark.parametrize(
     ("number", "partial", "is_valid"), [(0, False, True), (2, True, True), (2, False, False), (1, False, False)]
 )
-def test_a_level_3_backup_may_have_the_format_number_that_0_3_gives_it(client, number, partial, is_valid):
+def test_a_backup_may_have_the_format_number_that_an_earlier_release_gives_it(client, number, partial, is_valid):
     file = create_backup() / "manifest.json"
     file.write_text(json.dumps(json.loads(file.read_text()) | {"format": number, "partial": partial}))
 
@@ -189,7 +189,7 @@ def test_a_restored_node_has_the_level_of_its_backup(client):
 
     run("restore", "backups", "--data=restored")
 
-    assert json.loads((backup / "manifest.json").read_text())["format"] == 3
+    assert json.loads((backup / "manifest.json").read_text())["format"] == 4
     assert membership_in(Path("restored/a")).level == NEWEST
 
 

@@ -9,11 +9,11 @@ from zdynamo.core.events import FromPeer, SendToAddress, Tick, ToRouter, ViewCha
 from zdynamo.core.membership.events import Persist
 from zdynamo.protocol.client import FinalizeStarted, FinalizeUpgrade
 from zdynamo.protocol.internal import PrepareLevel
-from zdynamo.protocol.levels import NEWEST, FeatureLevel
+from zdynamo.protocol.levels import NEWEST, NEWEST_LEVEL, FeatureLevel
 from zdynamo.protocol.peer import Frame, Hello, Ping, Pong
 
-LEVEL_1, PREPARED = FeatureLevel(1, 1), FeatureLevel(1, 3)
-FINALIZE = FinalizeUpgrade(request_id(1), "", 3)
+LEVEL_1, PREPARED = FeatureLevel(1, 1), FeatureLevel(1, NEWEST_LEVEL)
+FINALIZE = FinalizeUpgrade(request_id(1), "", NEWEST_LEVEL)
 
 
 def level_1_node(seen=None):
@@ -33,7 +33,7 @@ def test_a_new_cluster_starts_at_the_newest_level():
 def test_finalizing_is_passed_to_the_router_when_every_member_supports_the_level():
     effects = level_1_node().submit(FINALIZE)
 
-    assert effects[0] == ToRouter(CLUSTER, "a", PrepareLevel(3))
+    assert effects[0] == ToRouter(CLUSTER, "a", PrepareLevel(NEWEST_LEVEL))
     assert responses(effects) == [FinalizeStarted(FINALIZE.request)]
 
 
@@ -57,14 +57,14 @@ def test_finalizing_is_refused_with_the_reason(seen, request_, reason):
     assert reason in refusal.reason
 
 
-@pytest.mark.parametrize(("level", "highest"), [(1, 1), (1, 2), (2, 2)])
+@pytest.mark.parametrize(("level", "highest"), [(1, 1), (1, 2), (2, 2), (3, 3)])
 def test_finalizing_is_refused_while_a_member_runs_an_older_release(level, highest):
     node = LoneNode(replace(view(), level=FeatureLevel(level, level)))
     node.receive("b", replace(node.hello("b"), highest=highest))
 
     (reply,) = node.submit(FINALIZE)
 
-    assert reply.answer.reason.startswith("b does not support feature level 3: upgrade it to zdynamo 0.4")
+    assert reply.answer.reason.startswith("b does not support feature level 4: upgrade it to zdynamo 0.5")
 
 
 def test_the_command_of_an_older_release_finalizes_only_its_own_level():
@@ -86,7 +86,7 @@ def test_a_prepared_node_rejects_a_peer_that_was_rolled_back_after_the_check():
     assert sent(node.receive("c", Ping(3)), Pong)
 
 
-@pytest.mark.parametrize(("highest", "names"), [(1, {"a"}), (2, {"a"}), (3, {"a", "b"})])
+@pytest.mark.parametrize(("highest", "names"), [(1, {"a"}), (2, {"a"}), (3, {"a"}), (4, {"a", "b"})])
 def test_a_starting_node_does_not_add_an_older_release_to_its_members(highest, names):
     """Until its first view, the process thread passes every handshake to the membership."""
     a = LoneMembership()
@@ -98,7 +98,7 @@ def test_a_starting_node_does_not_add_an_older_release_to_its_members(highest, n
 
 def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_peer():
     node = level_1_node()
-    hello = replace(node.hello("b", generation=2), lowest=3, level=NEWEST)
+    hello = replace(node.hello("b", generation=2), lowest=NEWEST_LEVEL, level=NEWEST)
     frame = FromPeer(Frame(CLUSTER, "b", 2, "a", 1, (hello, Ping(1))))
 
     before = node.step(frame)
@@ -111,7 +111,7 @@ def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_pe
 def test_a_level_is_persisted_before_any_other_effect():
     a = level_1_membership()
 
-    first, *_ = a.receive(a.id, PrepareLevel(3))
+    first, *_ = a.receive(a.id, PrepareLevel(NEWEST_LEVEL))
 
     assert isinstance(first, Persist)
     assert first.saved.level == PREPARED
@@ -141,7 +141,7 @@ def test_a_member_that_has_prepared_only_a_lower_level_delays_activation():
 
 def test_removing_the_last_unprepared_member_completes_finalizing():
     a = level_1_membership()
-    a.receive(a.id, PrepareLevel(3))
+    a.receive(a.id, PrepareLevel(NEWEST_LEVEL))
 
     a.rumor(member("c", status="removed"))
     a.heartbeat("b", level=PREPARED)
