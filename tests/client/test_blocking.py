@@ -10,7 +10,7 @@ import pytest
 import zmq
 from harness.cluster import wait_until
 from msgspec.structs import replace
-from support.deadlines import growing_deadline
+from support.deadlines import growing_deadline, require_in_time, start_timer
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, errors
@@ -57,8 +57,8 @@ def test_put_get_and_delete(cluster, value):
         assert [client.delete("key"), client.delete("key")] == [True, False]
 
 
-@growing_deadline
-def test_options_reach_the_node_and_defaults_are_left_to_it(cluster, deadline_ms=100):
+def test_options_reach_the_node_and_defaults_are_left_to_it(cluster):
+    deadline_ms = 30_000
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         client.members()
         client.put("k", b"v", bucket="b", context=b"c", w=1, pw=2, deadline_ms=deadline_ms)
@@ -73,7 +73,7 @@ def test_options_reach_the_node_and_defaults_are_left_to_it(cluster, deadline_ms
             delete.request, "one", delete.deadline_ms, "b", b"k", 1, b"c", 1, 2
         )
         assert plain == Get(plain.request, "one", plain.deadline_ms, "default", b"k", 0, 0)
-        assert 0.8 * deadline_ms <= min(put.deadline_ms, get.deadline_ms, delete.deadline_ms) <= deadline_ms - 10
+        assert 0.8 * deadline_ms <= min(put.deadline_ms, get.deadline_ms, delete.deadline_ms) <= deadline_ms - 50
 
 
 def test_siblings_are_exposed_and_reading_a_single_value_raises(cluster):
@@ -98,30 +98,46 @@ def test_siblings_are_exposed_and_reading_a_single_value_raises(cluster):
         (lambda id: Overloaded(id, 10_000), errors.Overloaded, "retry in 10000 ms"),
         (lambda id: Refused(id, "w is 9"), errors.Refused, "w is 9"),
         (lambda id: Found(id, b"", ()), errors.Malformed, "unexpected Found"),
-        (lambda id: None, errors.DeadlineExceeded, "the request timed out after {} ms and 1 attempt$"),
-        (lambda id: b"\xc1 garbage", errors.DeadlineExceeded, "timed out"),
     ],
 )
-@growing_deadline
-def test_each_failure_has_its_own_exception_type(cluster, answer, error, text, deadline_ms=300):
-    with ScriptedNode(cluster) as node, Client(node.address, deadline_ms=deadline_ms) as client:
+def test_each_failure_has_its_own_exception_type(cluster, answer, error, text):
+    with ScriptedNode(cluster) as node, Client(node.address) as client:
         node.script = lambda request: answer(request.request) if isinstance(request, Put) else cluster.answer(request)
 
-        with pytest.raises(error, match=text.format(deadline_ms)):
+        with pytest.raises(error, match=text):
             client.put("k", b"v")
+
+
+@pytest.mark.parametrize("response", [None, b"\xc1 garbage"])
+@growing_deadline
+def test_a_write_without_a_valid_response_times_out(response, deadline_ms=300):
+    cluster = ScriptedCluster()
+    with ScriptedNode(cluster) as node, Client(node.address, deadline_ms=deadline_ms) as client:
+        node.script = lambda request: response if isinstance(request, Put) else cluster.answer(request)
+
+        with pytest.raises(errors.DeadlineExceeded) as exceeded:
+            client.put("k", b"v")
+
+        require_in_time(node.data_requests(), "the client sent its write")
+        assert str(exceeded.value).endswith(f"the request timed out after {deadline_ms} ms and 1 attempt")
 
 
 @pytest.mark.parametrize("retry", [True, False])
 @growing_deadline
-def test_a_refusal_indicates_whether_it_is_retryable(cluster, retry, deadline_ms=100):
+def test_a_refusal_indicates_whether_it_is_retryable(retry, deadline_ms=100):
+    cluster = ScriptedCluster()
     with ScriptedNode(cluster) as node, Client(node.address, deadline_ms=deadline_ms) as client:
         node.script = lambda request: (
-            Refused(request.request, "no", retry=retry) if isinstance(request, Put) else cluster.answer(request)
+            Refused(request.request, "no", retry=retry) if isinstance(request, Get) else cluster.answer(request)
         )
+        has_time_left = start_timer(deadline_ms)
 
-        with pytest.raises(errors.Refused, match="no") as refused:
-            client.put("k", b"v")
+        with pytest.raises(errors.RequestError) as refused:
+            client.get("k")
 
+        require_in_time(has_time_left() or len(node.data_requests()) > 1, "the client read a response")
+        assert refused.type is errors.Refused
+        assert refused.match("no")
         assert refused.value.retry is retry
 
 

@@ -5,12 +5,13 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.deadlines import SETUP_MS, growing_deadline
+from support.deadlines import SETUP_MS
 
 from zdynamo import errors
 from zdynamo.testkit.simulated import SimulatedCluster
 
 EXACT = "exact"
+RENEWED_TTL_MS = 7_500  # The first renewal starts after a third of this, which leaves it the default deadline of 5 s.
 pytestmark = pytest.mark.zdynamo(buckets={EXACT: {"consistency": "linearizable"}})
 
 
@@ -147,13 +148,12 @@ def test_threads_hold_a_lock_in_turn_with_increasing_tokens(zdynamo_cluster) -> 
     assert (db.get("unprotected", bucket="plain").value, tokens) == (12, sorted(set(tokens)))
 
 
-@growing_deadline
-def test_the_renewal_thread_notices_a_deleted_key(zdynamo_cluster, deadline_ms: int = 500) -> None:
+def test_the_renewal_thread_notices_a_deleted_key(zdynamo_cluster) -> None:
     db = zdynamo_cluster.client()
 
     with (
         pytest.raises(errors.LockLost, match="changed or deleted"),
-        db.lock("deleted", ttl_ms=3 * deadline_ms, bucket=EXACT) as lock,
+        db.lock("deleted", ttl_ms=RENEWED_TTL_MS, bucket=EXACT) as lock,
     ):
         db.delete("deleted", bucket=EXACT)
         assert lock.wait_lost()
@@ -173,8 +173,7 @@ def test_the_renewal_thread_exits_without_waiting_for_the_next_renewal(zdynamo_c
     assert lock.held == zdynamo_cluster.client().get(end, bucket=EXACT).exists == (end == "close")
 
 
-@growing_deadline
-def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster, deadline_ms: int = 500) -> None:
+def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster) -> None:
     db = zdynamo_cluster.async_client()
 
     async def main() -> None:
@@ -183,7 +182,7 @@ def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster, dea
                 await db.lock("async", wait_ms=0, bucket=EXACT).acquire()
             await lock.renew()
         with pytest.raises(errors.LockLost, match="changed or deleted"):
-            async with db.lock("async", ttl_ms=3 * deadline_ms, bucket=EXACT) as lock:
+            async with db.lock("async", ttl_ms=RENEWED_TTL_MS, bucket=EXACT) as lock:
                 await db.compare_and_delete("async", version=lock.token, bucket=EXACT)
                 assert await lock.wait_lost()
         await db.lock("async", ttl_ms=3_600_000, bucket=EXACT).acquire()

@@ -14,7 +14,7 @@ from support.clusters import (
     running,
     standalone_node,
 )
-from support.deadlines import growing_deadline
+from support.deadlines import growing_deadline, require_in_time
 
 from zdynamo.protocol.client import (
     Absent,
@@ -190,13 +190,15 @@ def test_quorum_not_met_names_the_nodes_that_are_down() -> None:
 
 
 @growing_deadline
-def test_a_write_that_misses_its_quorum_by_the_deadline_has_an_unknown_outcome(deadline_ms: int = 300) -> None:
+def test_a_write_that_misses_its_quorum_by_the_deadline_has_an_unknown_outcome(deadline_ms: int = 2_000) -> None:
     with running() as cluster, raw_client(cluster, "a") as client:
         cluster.stop("b")
         cluster.stop("c")
 
         answers = [client.ask(put(b"%d" % number, deadline_ms=deadline_ms)) for number in range(3)]
 
+        states = {member.state for member in client.topology().members}
+        require_in_time("down" not in states, "the writes arrived: a peer is already marked down")
         assert {type(answer) for answer in answers} <= {OutcomeUnknown, QuorumNotMet}
         assert isinstance(answers[0], OutcomeUnknown)
         assert (answers[0].needed, answers[0].got) == (2, 1)

@@ -2,26 +2,42 @@
 
 import functools
 import inspect
+import time
+from collections.abc import Callable
 from contextlib import suppress
-
-import pytest
 
 SETUP_MS = 60_000  # For a request that must succeed and is slow, such as creating a bucket.
 
 
-def growing_deadline(test):
-    """Decorate a test in which a deadline must expire, but only after something else has happened.
+class MachineTooSlow(Exception):
+    """Time ran out before a test reached the situation that it checks, so the test has no result."""
 
-    The test declares `deadline_ms` with a short default. If it fails, it runs again with 5 and then 25 times that
-    deadline, so an idle machine does not wait long and a busy one does not fail.
+
+def require_in_time(has_happened: object, event: str) -> None:
+    """Raise MachineTooSlow unless a precondition holds. Never pass the result that the test checks."""
+    if not has_happened:
+        raise MachineTooSlow(f"time ran out before {event}")
+
+
+def start_timer(duration_ms: int) -> Callable[[], bool]:
+    """Return a function that returns True until the duration has passed."""
+    end_s = time.monotonic() + (duration_ms - 1) / 1000  # A client rounds its start time down to a millisecond.
+    return lambda: time.monotonic() < end_s
+
+
+def growing_deadline(test):
+    """Decorate a test in which something must happen before a real deadline.
+
+    The test declares `deadline_ms` with a short default, and calls `require_in_time` before it checks its result. Only
+    MachineTooSlow repeats it, with up to 27 times that deadline. Any other exception fails it immediately.
     """
     shortest_ms = inspect.signature(test).parameters["deadline_ms"].default
 
     @functools.wraps(test)
     def run(**fixtures):
-        for factor in (1, 5):
-            with suppress(Exception, pytest.fail.Exception):
+        for factor in (1, 3, 9):
+            with suppress(MachineTooSlow):
                 return test(**fixtures, deadline_ms=factor * shortest_ms)
-        return test(**fixtures, deadline_ms=25 * shortest_ms)
+        return test(**fixtures, deadline_ms=27 * shortest_ms)
 
     return run

@@ -7,7 +7,7 @@ import sys
 import pytest
 from support.cli import ENVIRONMENT, as_text, zdynamo
 from support.deadlines import growing_deadline
-from support.failing_node import failing_node, no_majority, no_response, unknown
+from support.failing_node import no_majority, no_response, node_failing_within, unknown
 
 
 @pytest.fixture
@@ -153,7 +153,7 @@ def test_invalid_usage_is_one_line_with_exit_code_2(run, line):
 @growing_deadline
 def test_an_unknown_outcome_exits_with_5_except_in_an_ordinary_bucket(failure, line, code, deadline_ms=200):
     own, separator, command = line.partition(" -- ")
-    with failing_node(failure) as address:
+    with node_failing_within(deadline_ms, failure) as address:
         arguments = [
             *own.split(),
             "--node",

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 from support.cli import as_text, zdynamo
-from support.deadlines import SETUP_MS, growing_deadline
+from support.deadlines import SETUP_MS
 from support.failing_node import failing_node, unknown
 from support.ipc_cluster import IpcCluster, ipc_cluster
 from support.secured import secured_node, token
@@ -109,10 +109,9 @@ def test_a_token_for_one_bucket_accepts_and_lists_it_but_cannot_create_it(tmp_pa
 
 
 @pytest.mark.parametrize("line", ["create carts", "set carts -r 1"])
-@growing_deadline
-def test_an_undecided_change_names_the_bucket_and_no_replicas(line, deadline_ms=1000):
+def test_an_undecided_change_names_the_bucket_and_no_replicas(line):
     with failing_node(unknown) as address:
-        done = as_text(zdynamo("bucket", *line.split(), "--node", address, "--timeout-ms", str(deadline_ms)))
+        done = as_text(zdynamo("bucket", *line.split(), "--node", address, "--timeout-ms", str(SETUP_MS)))
 
     assert (done.returncode, done.stderr.count("may still take effect")) == (5, 1), done.stderr
     assert "the change of bucket 'carts'" in done.stderr

@@ -173,13 +173,14 @@ def test_requests_unsent_at_the_deadline_end_as_overloaded():
     assert core.in_flight == 0
 
 
-def test_requests_that_waited_have_only_the_time_that_is_left():
+@pytest.mark.parametrize(("waited_ms", "node_deadline_ms"), [(200, 750), (900, 90)])
+def test_requests_that_waited_have_only_the_time_that_is_left(waited_ms, node_deadline_ms):
     core = core_that_knows(A)
     first = core.step(batch(gets(WINDOW + 1), 1_000), 0)
 
-    [effect] = core.step(Answered(A, Absent(ids_in(first)[0], b"")), 200)
+    [effect] = core.step(Answered(A, Absent(ids_in(first)[0], b"")), waited_ms)
 
-    assert effect.message.deadline_ms == 750
+    assert effect.message.deadline_ms == node_deadline_ms
 
 
 def test_a_cancelled_call_has_no_outcome_and_leaves_no_state():

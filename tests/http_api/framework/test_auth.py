@@ -10,7 +10,6 @@ from contextlib import contextmanager
 import pytest
 from structlog.testing import capture_logs
 from support.asgi import Http, HttpResponse, ask, http_app
-from support.deadlines import growing_deadline
 from support.http_peers import exchange
 from support.secured import secured_node, token
 
@@ -117,17 +116,15 @@ def test_concurrent_requests_keep_their_own_tokens(http: Http) -> None:
     assert http.run(both()) == [200, 403] * 20
 
 
-@growing_deadline
-def test_a_stream_ends_when_its_token_expires(
-    http: Http, monkeypatch: pytest.MonkeyPatch, deadline_ms: int = 2000
-) -> None:
+def test_a_stream_ends_when_its_token_expires(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zdynamo.gateway.tokens.CACHE_MS", 0)  # Disable the token cache.
-    until_s = int(time.time()) + deadline_ms // 1000
+    lifetime_s = 6  # Long enough for a busy machine to send the first event.
+    until_s = int(time.time()) + lifetime_s
 
     answer = http.ask("GET", "/v1/events?limit=60", headers=bearer(token(until_s=until_s)))
 
     assert answer.status == 200
-    assert 1 <= answer.body.count(b"event: snapshot") <= deadline_ms // 1000 + 2
+    assert 1 <= answer.body.count(b"event: snapshot") <= lifetime_s + 2
 
 
 def test_concurrent_watches_keep_their_own_tokens(http: Http) -> None:

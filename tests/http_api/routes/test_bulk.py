@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 from support.asgi import Http, HttpResponse, http_app
-from support.deadlines import growing_deadline
 
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -126,8 +125,7 @@ def test_an_invalid_listing_request_is_400(http: Http, query: str) -> None:
     assert http.get(f"{MANY}?{query}").status == 400
 
 
-@growing_deadline
-def test_reads_keep_their_order_across_batches_and_an_outage_uses_the_timeout_once(deadline_ms=50):
+def test_reads_keep_their_order_across_batches_and_an_outage_uses_the_timeout_once():
     gets = [{"op": "get", "key": str(number)} for number in range(50)]
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()
@@ -136,7 +134,7 @@ def test_reads_keep_their_order_across_batches_and_an_outage_uses_the_timeout_on
             healthy = many(http, *gets).json["answers"]
             for name in cluster.names:
                 cluster.kill(name)
-            failed = many(http, *gets, query=f"?timeout_ms={deadline_ms}").json["answers"]
+            failed = many(http, *gets, query="?timeout_ms=2000").json["answers"]
 
     assert [answer["value"] for answer in healthy] == list(range(50))
     assert (failed[0]["status"], failed[-1]["status"]) == (504, 429)

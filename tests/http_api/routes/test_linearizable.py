@@ -7,7 +7,7 @@ import pytest
 from harness.cluster import wait_until
 from support.asgi import Http, ask
 from support.deadlines import SETUP_MS, growing_deadline
-from support.failing_node import failing_node, no_majority, no_response, unknown
+from support.failing_node import no_majority, no_response, node_failing_within, unknown
 from support.http_server import http_server
 
 from zdynamo.client.io.loop import LoopClient
@@ -308,7 +308,7 @@ def test_invalid_input_gets_400_and_writes_nothing(send, method, path, body, hea
 )
 @growing_deadline
 def test_503_means_not_applied_and_504_unknown(failure, method, path, status, deadline_ms=200):
-    with failing_node(failure) as address, asyncio.Runner() as runner:
+    with node_failing_within(deadline_ms, failure) as address, asyncio.Runner() as runner:
         client = LoopClient(address)
         response = Http(runner, client, address).ask(method, f"{BUCKET}{path}?timeout_ms={deadline_ms}")
         runner.run(client.close())
