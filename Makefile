@@ -13,7 +13,7 @@ NODE_INSTALLED := $(VENV)/node/.installed
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run test test-slow test-all lint bench docs serve-docs options metrics protocol reference learn picture clean
+.PHONY: run test test-slow test-all soak chaos lint bench docs serve-docs options metrics protocol reference learn picture clean
 
 # The cluster is in zdynamo-data/, unless data/ already has one.
 run: $(RUNTIME_INSTALLED)
@@ -28,6 +28,17 @@ test-slow: $(INSTALLED) $(NODE_INSTALLED)
 	$(PYTEST) -n auto -m slow $(ARGS)
 
 test-all: test test-slow
+
+# Search for new failures with this week's seeds, and run the mutations. Example: make soak SEED=5000 SEEDS=200
+SEED := from-date
+SEEDS := 1000
+soak: $(INSTALLED)
+	$(BIN)/zdynamo simulate --seed $(SEED) --seeds $(SEEDS) --jobs 2
+	$(BIN)/python tools/mutate.py $(ARGS)
+
+# Inject faults into a temporary cluster under load. `make chaos ARGS=--help` lists the options.
+chaos: $(INSTALLED)
+	$(BIN)/python tools/chaos.py $(ARGS)
 
 lint: $(INSTALLED)
 	$(BIN)/ruff check .
