@@ -19,12 +19,12 @@ The features are context and ttl (arguments of each put), token (a cluster key) 
 measured on disk only, and only on zdynamo.
 
 The compared clusters run together, and each round measures them in turn, in alternating order. A ratio is the median,
-over the rounds, of zdynamo's throughput divided by the other system's, and is printed with the rates of that median
-round. Other figures are medians over all rounds. CPU time is that of nodes + gateway + client, which share the machine.
+over the rounds, of zdynamo's throughput divided by the other system's. Other figures are medians over all of a
+system's rounds. CPU time is that of nodes + gateway + client, which share the machine.
 Data is stored under TMPDIR, which must be on a disk for fsync to have a realistic cost.
 
     tools/peers.py
-    tools/peers.py --baseline 0.3 --systems fsync etcd --rounds 7 --peer-rounds 3
+    tools/peers.py --baseline 0.3 --systems fsync etcd --rounds 7
     tools/peers.py --baseline ../main --systems fsync --rows get:1 put-async+ttl:64 --json
 """
 
@@ -40,7 +40,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 from shutil import which
-from statistics import median, median_low
+from statistics import median
 from typing import Annotated
 
 from benchmarks.systems.etcd import etcd
@@ -54,7 +54,6 @@ from harness.output import show_rows, track
 from harness.releases import COMMITS, build_release
 from harness.runner import run_tool
 from msgspec import Struct
-from msgspec.structs import replace
 
 from zdynamo import __version__
 from zdynamo.console import WrongUsage, note
@@ -124,10 +123,15 @@ class Row(Struct):
     nodes_us: float = 0.0
     gateway_us: float = 0.0
     round_rates: dict[str, list[tuple[int, int]]] = {}  # For each ratio, both systems' rates in every round.
+    rates: list[float] = []  # The rate of every round.
 
     @property
     def label(self) -> str:
         return f"{self.op}:{self.in_flight}"
+
+    def round_ratios(self, name: str) -> list[float]:
+        """Return the throughput relative to the named system, in each round that measured both."""
+        return list(map(_ratio, self.round_rates.get(name, [])))
 
     def cpu_text(self) -> str:
         return " + ".join(f"{us:,.0f}" for us in (self.nodes_us, self.gateway_us, self.client_us) if us)
@@ -150,14 +154,9 @@ class Comparison(Struct):
         return list(dict.fromkeys(name for row in self.results for name in row.ratios))
 
     def pairs_with(self, name: str) -> list[tuple[Row, Row]]:
-        """Return zdynamo's and the named system's row for each workload, with the rates that give the ratio."""
+        """Return zdynamo's and the named system's row for each workload."""
         theirs = {row.label: row for row in self.results if row.system == name}
-        pairs = []
-        for own in self.results:
-            if name in own.ratios and (other := theirs.get(own.label)):
-                own_ops_s, other_ops_s = median_round(own.round_rates.get(name, [(own.ops_s, other.ops_s)]))
-                pairs.append((replace(own, ops_s=own_ops_s), replace(other, ops_s=other_ops_s)))
-        return pairs
+        return [(own, theirs[own.label]) for own in self.results if name in own.ratios and own.label in theirs]
 
 
 def parse_row(text: str) -> Workload:
@@ -299,16 +298,12 @@ def summarize(workload: Workload, title: str, samples: list[Sample], others: dic
         client_us=round(median(sample.client_us for sample in samples), 1),
         errors=sum(sample.errors for sample in samples),
         p99_ms=round(median(sample.p99_ms for sample in samples), 2),
-        ratios={name: round(_ratio(median_round(rates)), 4) for name, rates in round_rates.items()},
+        ratios={name: round(median(map(_ratio, rates)), 4) for name, rates in round_rates.items()},
         nodes_us=round(median(sample.nodes_us for sample in samples), 1),
         gateway_us=round(median(sample.gateway_us for sample in samples), 1),
         round_rates=round_rates,
+        rates=[round(sample.ops_s) for sample in samples],
     )
-
-
-def median_round(rounds: Sequence[tuple[float, float]]) -> tuple[float, float]:
-    """Return the two rates whose ratio is the median, or the lower median of an even number of rounds."""
-    return median_low((_ratio(rates), rates) for rates in rounds)[1]
 
 
 def _ratio(rates: tuple[float, float]) -> float:
@@ -330,7 +325,7 @@ def show(comparison: Comparison) -> None:
 
 
 def _pair_cells(own: Row, other: Row) -> Sequence[object]:
-    ratios = list(map(_ratio, own.round_rates[other.system]))
+    ratios = own.round_ratios(other.system)
     return (
         own.label, own.ops_s, other.ops_s, f"{own.ratios[other.system]:.2f}", f"{min(ratios):.2f}-{max(ratios):.2f}",
         own.p99_ms, other.p99_ms, own.cpu_text(), other.cpu_text(), own.errors + other.errors,

@@ -100,7 +100,7 @@ def test_missing_etcd_is_a_usage_error(tmp_path):
 def test_saved_table_is_the_first_section_of_the_page(tmp_path):
     rows = [row_of(failed=2), row_of("etcd-leader"), row_of(fault="slow", share=1.5), row_of("etcd-leader", "kill")]
     sections = {
-        "nodes": page.Section("", 3, 1.0, {"put": {"64": 1.0}}),
+        "workloads": page.Section("", 3, 1.0, {"put": {"64": 1.0}}),
         "availability": page.Section("", 1, 10.0, availability=FailureTable(rows, 1000, 100, "3.4")),
     }
     (tmp_path / page.GENERATED).mkdir()
@@ -115,7 +115,7 @@ def test_saved_table_is_the_first_section_of_the_page(tmp_path):
         "| etcd 3.4 | None | 0 | 1 | 5 | 9 | 5 |",
         "| etcd 3.4, leader fails | Killed | 0 | 1 | 5 | 9 | 5 |",
     ]
-    assert "1.5% of the ordinary puts" in section and "one run of 10 s" in section
+    assert "1.5 percent of the ordinary puts" in section and "one run of 10 s" in section
     assert "2 requests failed without a fault" in section and not result.holds
 
 

@@ -22,14 +22,15 @@ def test_missing_peers_are_reported_and_zdynamo_is_measured(capsys: pytest.Captu
     assert "/nowhere was not found: install it, or pass --etcd PATH" in capsys.readouterr().err
 
 
-def test_the_printed_rates_are_those_of_the_round_with_the_median_ratio() -> None:
+def test_the_printed_rates_are_the_medians_of_all_rounds() -> None:
     ours, theirs = ([Sample(ops_s, 1, 1, 0) for ops_s in rounds] for rounds in ([10, 20, 90, 70], [5, 40, 30]))
     workload = Workload("put", 1)
     rows = [peers.summarize(workload, "zdynamo", ours, {"etcd": theirs}), peers.summarize(workload, "etcd", theirs, {})]
 
     ((own, other),) = peers.Comparison(rows, {}, rounds=4, seconds=2.0, peer_rounds=3).pairs_with("etcd")
 
-    assert (own.ops_s, other.ops_s, own.ratios) == (10, 5, {"etcd": 2})
+    assert (own.ops_s, other.ops_s, own.ratios) == (45, 30, {"etcd": 2})
+    assert (own.rates, own.round_ratios("etcd")) == ([10, 20, 90, 70], [2, 0.5, 3])
 
 
 @pytest.mark.parametrize("text", ["put", "put:0", "put-grpc:1", "put+ttl:1", "get-async+ttl:1", "put-blocking:2"])

@@ -71,8 +71,8 @@ def test_page_shows_the_median_of_the_throughput_ratios_within_each_round(tmp_pa
 
     path = page.write_page({"redis": page.Section("", 3, 1.0, redis=comparison, idle_connections=memory)}, tmp_path)
 
-    assert "| GET | 300 | 400 | 0.50 | 9,000 | 9,000 |" in path.read_text()
-    assert "5,000 idle connections add 12.5 MiB" in path.read_text()
+    assert "| GET | 300 (100 to 800) | 400 (200 to 1,000) | 0.5 | 9,000 (9,000 to 9,000) |" in path.read_text()
+    assert "5,000 idle connections add 12 MiB" in path.read_text()
 
 
 @pytest.mark.parametrize("tool", [failover, redis_benchmark, idle_connections])
@@ -99,7 +99,7 @@ def test_the_sentinel_section_shows_the_median_and_worst_gap_and_all_losses(tmp_
 
     text = page.write_page({"sentinel": page.Section("", 3, 5.0, sentinel=comparison)}, tmp_path).read_text()
 
-    assert "| kill | Redis | 0.20 (0.90) | 0.20 (0.90) | 0.20 (0.90) | 3 of 3,000 |" in text
+    assert "| kill | Redis | 0.2 (0.1 to 0.9) | 0.2 (0.1 to 0.9) | 0.2 (0.1 to 0.9) | 3 of 3,000 |" in text
 
 
 @needs_hosts

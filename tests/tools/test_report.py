@@ -1,9 +1,12 @@
 """The benchmarks page is rendered from sections that are measured and saved separately."""
 
+import shutil
+
 import msgspec
 import peers
 import pytest
 from benchmarks import report
+from harness.output import format_figure
 
 from zdynamo.console import WrongUsage
 
@@ -27,13 +30,30 @@ def test_page_is_rendered_from_saved_results_including_their_errors(tmp_path, pe
     result = report.run(report.Options(render=True, folder=tmp_path))
 
     assert "| Workload | zdynamo | etcd 3.4 | Ratio |" in page.read_text()
-    assert "| put-async:64 | 1,000 (9.5), 3 errors | 2,000 (7) | 0.50 | 120 + 1 | 90 + 1 |" in page.read_text()
+    assert "| put-async:64 | 1,000, 3 errors | 2,000 | 0.5 | 9.5 | 7 | 120 + 1 | 90 + 1 |" in page.read_text()
     assert not result.holds
 
 
 @pytest.mark.parametrize(("figure", "holds"), [(0.0, False), (1.0, True)])
 def test_zero_figure_fails_the_report(figure, holds):
-    assert report.Report({"nodes": report.Section("", 1, 1.0, {"put": {"64": figure}})}).holds is holds
+    assert report.Report({"engines": report.Section("", 1, 1.0, {"put": {"64": figure}})}).holds is holds
+
+
+@pytest.mark.parametrize(
+    ("figure", "text"),
+    [(9_941, "9,900"), (0.0436, "0.044"), ([12.4], "12"), ([15_780, 7_049, 9_941], "9,900 (7,000 to 16,000)")],
+)
+def test_a_figure_is_a_median_with_its_range_and_two_significant_digits(figure, text):
+    assert format_figure(figure) == text
+
+
+def test_the_published_page_is_rendered_from_the_saved_results(tmp_path):
+    published = report.Options().folder
+    shutil.copytree(published / "generated", tmp_path / "generated")
+
+    report.run(report.Options(render=True, folder=tmp_path))
+
+    assert (tmp_path / "benchmarks.md").read_text() == (published / "benchmarks.md").read_text()
 
 
 def test_rendering_without_saved_results_writes_no_page(tmp_path):

@@ -18,7 +18,7 @@ def test_missed_targets_are_reported_and_the_figures_are_published(tmp_path):
 
     assert result.missed_targets == ["Get from C took 114 ms instead of 80", "the refill took 16 s instead of 15"]
     assert "| Request | zdynamo, B | zdynamo, C | etcd, C |" in page
-    assert "| Get | 69 (90) | 114 (200) | - |" in page
+    assert "| Get | 69 (90) | 110 (200) | - |" in page
 
 
 @needs_hosts

@@ -3,6 +3,7 @@
 from benchmarks import page
 from benchmarks.rebalance import throttle
 from benchmarks.rebalance.throttle import Options, Result, Row, missed_targets
+from benchmarks.report import Report
 from msgspec.structs import replace
 
 ROW = Row("refill", 1_000, 5_000, 10.0, 40.0, 2.0, 4.0, 10.0, 30.0)
@@ -16,12 +17,16 @@ def test_a_quarter_of_the_idle_speed_and_three_times_the_latency_are_the_limits(
     ]
 
 
-def test_the_page_shows_each_latency_next_to_the_undisturbed_one(tmp_path):
-    sections = {"throttle": page.Section("", 1, 1.0, throttle=Result(1_000, [ROW]))}
+def test_a_repeated_run_does_not_replace_a_failed_one(tmp_path):
+    failed = Result(1_000, [replace(ROW, p99_ms=900)], problems=["refill: 5 requests failed"])
+    report = Report()
+    for result in (failed, Result(1_000, [ROW]), Result(1_000, [ROW])):
+        report.add("throttle", page.Section("", 1, 1.0, throttle=result))
 
-    text = page.write_page(sections, tmp_path).read_text()
+    text = page.write_page(report.sections, tmp_path).read_text()
 
-    assert "| Refill of a lost disk | 1,000 | 5,000 | 10 | 40 | 4 (2) | 30 (10) |" in text
+    assert "| p99, undisturbed | 10 (10 to 10) |\n| p99 | 30 (30 to 900) |" in text
+    assert "Run 1 missed its targets (refill: 5 requests failed)." in text
 
 
 def test_a_small_refill_completes_under_load():

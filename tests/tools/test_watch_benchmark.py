@@ -29,7 +29,7 @@ def test_page_shows_the_saved_figures_and_errors(tmp_path) -> None:
 
     text = page.write_page({"watch": section}, tmp_path).read_text()
 
-    assert "| etcd 3.4 | 9 | 9 | 1 | 1 | 9 |" in text and "| Node | 40.0 | 60.0 | 70.0 |" in text
+    assert "| etcd 3.4 | 9 | 9 | 1 | 1 | 9 |" in text and "| Node | 40 | 60 | 70 |" in text
     assert "memory grew by 10.0 MiB" in text and not section.is_valid
 
 

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from statistics import mode
+from statistics import median, mode
 from textwrap import fill
 
-from harness.output import draw_lines, format_cell
+from harness.output import draw_lines, format_figure
 from msgspec import Struct
 from msgspec.structs import astuple
 from peers import BASELINE, FSYNC, MEMORY, Comparison, Row
@@ -26,16 +26,20 @@ from benchmarks.watches.watch import Result as WatchResult
 from benchmarks.wide_area.deployment import ROUND_TRIPS_MS
 from benchmarks.wide_area.sites import SiteLatencies
 
-Figures = dict[str, dict[str, float]]  # By row and column.
+Figures = dict[str, dict[str, list[float] | float]]  # All rounds, or only their median, by row and column.
 
-INTRODUCTION = """`make bench` generates this page. {method} Unless stated otherwise, clusters have three nodes, N=3,
+INTRODUCTION = """`make bench` generates this page. {method} They are rounded to two significant digits, with the
+range of the rounds in parentheses. A median has no range if its rounds were not saved.
+Unless stated otherwise, clusters have three nodes, N=3,
 R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache. Nodes and clients share one machine,
-whose speed varies between runs, so compare figures only within a table. [Resource costs](costs.md) has further
+whose speed varies between runs, so compare figures only within a table. Rounds of one workload can differ by a factor
+of two, so a small difference between medians shows nothing. [Resource costs](costs.md) has further
 measurements."""
 AVAILABILITY = """`tools/bench.py availability` sends {rate:,} requests per second, half gets and half puts, while one
 of three nodes has failed. Latencies are in milliseconds and count from the intended send time. The late p99 covers the
 requests from {settling:g} s after the fault began. A request fails after an error or {deadline:g} s, and counts as
-taking at least that long."""
+taking at least that long. Failed requests are summed over the runs. The slowest few requests of a run decide its
+p99.9."""
 AVAILABILITY_METHOD = """Each row uses a new cluster with one network namespace per node, and fsync before every
 acknowledgement. A node is killed with SIGKILL and paused with SIGSTOP. A slow node's packets are delayed by {delay:g}
 ms in each direction. An isolated node's packets to and from its peers are dropped, but the client still reaches it.
@@ -65,9 +69,10 @@ SITES_REFILL = """After the node in C lost its disk, its replacement copied all 
 {seconds:g} s after its process started. The cluster had about {keys:,} keys in an ordinary bucket, and as many
 in a linearizable one."""
 PEERS = """`tools/peers.py` alternates between running clusters. A ratio is the median, over the rounds, of
-zdynamo's throughput divided by the other system's: below 1, zdynamo is slower. The rates are the operations per second
-in that median round. The p99 latency in milliseconds, in parentheses, and the CPU time per operation in microseconds
-are medians over all rounds. CPU time is that of the nodes, plus the gateway if there is one, plus the client."""
+zdynamo's throughput divided by the other system's: below 1, zdynamo is slower. Each system's operations per second, p99
+latency in milliseconds and CPU time per operation in microseconds are medians over all its rounds. A ratio compares
+rates of the same round, so it can differ from the quotient of the medians.
+CPU time is that of the nodes, plus the gateway if there is one, plus the client."""
 PEERS_ROWS = """`put:64` means 64 concurrent puts from one minimal pipelining client, and `connections` uses independent
 clients. `async` is `AsyncClient` and `blocking` is `Client`; both are compared with etcd's Python client aetcd, and
 with a minimal Redis client. `linearizable` uses a linearizable bucket. `redis` and `http` use one gateway with one
@@ -75,15 +80,25 @@ connection per request, and are compared with etcd's gRPC and JSON interfaces. `
 to each put, `+token` uses a cluster key, and `+watch` keeps a watch open on another key."""
 THROTTLE = """`tools/bench.py throttle` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends
 gets and puts of random keys at half of its maximum rate, regardless of the responses. Latencies are in milliseconds and
-count from the intended send time. The undisturbed figures, measured before the work, are in parentheses."""
+count from the intended send time. The undisturbed figures are measured before the work."""
 THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recovery to its end. A wave lasts from the
 expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
 removed."""
+THROTTLE_ROWS = {
+    "ops_s": "Requests per second",
+    "idle_s": "Seconds when idle",
+    "loaded_s": "Seconds under load",
+    "undisturbed_p50_ms": "p50, undisturbed",
+    "p50_ms": "p50",
+    "undisturbed_p99_ms": "p99, undisturbed",
+    "p99_ms": "p99",
+}
 WORK = {"refill": "Refill of a lost disk", "expiry": "Wave of expiries"}
 LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in flight from one minimal client. Increments
 use {in_flight} connections, and a compare-and-swap loop on etcd. The write gap is the longest interval between
-acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts). Ratios
-divide zdynamo's figure by etcd's."""
+acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts).
+A ratio is the median of zdynamo's figure divided by etcd's in the same round. Increments have none, because the
+methods differ."""
 WATCH = """`tools/bench.py watch` times {samples} puts and gets in milliseconds, each after a short pause. The clock
 starts before the put is sent, and stops when a watch on another connection delivers the value. zdynamo uses `Client`,
 and etcd a minimal client. Only the first row acknowledges puts before fsync."""
@@ -91,8 +106,9 @@ WATCH_COSTS = """{watches:,} idle key watches changed a node's CPU use from {wit
 of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s and {puts:,} puts, the resident memory
 with the memory engine was:"""
 VOLUME = """`tools/bench.py volume` stores {keys:,} keys on each node, and keeps {in_flight} requests for random keys in
-flight. A put completes after fsync on two nodes, and only etcd's reads are linearizable. For the uncached rows,
-zdynamo's files are evicted from the page cache ten times per second, but its own cache stays in use. Only zdynamo
+flight. A put completes after fsync on two nodes, and only etcd's reads are linearizable. The data fits in zdynamo's
+cache. etcd's gets are omitted, because they are several times slower than in the other sections, for an unknown
+reason. Only zdynamo
 restarts with an empty page cache. The restarted etcd member is a follower. Rows other than gets and puts are measured
 once. See [Data size](../operations/data-size.md) for larger stores."""
 FAILOVER = """`tools/bench.py failover` runs zdynamo and Redis {version} with Sentinel (`down-after-milliseconds
@@ -104,8 +120,8 @@ FAILOVER_NOTES = """A client of a cut-off gateway waits for its timeout. Redis's
 default, would limit its losses."""
 SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
 [Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
-server that it uses fails. Cells show the longest interval between acknowledged writes in seconds, with the worst round
-in parentheses. Lost writes are the acknowledged keys that the surviving servers lack, over all clients and rounds."""
+server that it uses fails. Cells show the longest interval between acknowledged writes in seconds.
+Lost writes are the acknowledged keys that the surviving servers lack, over all clients and rounds."""
 SENTINEL_METHOD = """Each of three servers has its own network namespace, and runs a node with its gateway, or Redis
 {version} with a sentinel (`down-after-milliseconds {down_after_ms}`, `appendfsync always`). `kill` sends SIGKILL to its
 processes, and `freeze` SIGSTOP. `isolate` drops its packets to and from the other servers, and `unreachable` also those
@@ -132,14 +148,7 @@ TABLES = {
     "counters": ("Counters", "Keys", "Operations per second, in memory, concurrency 64. Increments have no ID."),
     "engines": ("Storage engines", "Concurrency", "Operations per second. RocksDB calls fsync once per second."),
     "workloads": ("YCSB", "Workload", "50% (A), 95% (B) or 100% (C) gets, Zipfian keys, concurrency 64, RocksDB."),
-    "nodes": ("Cluster size", "Concurrency", "Operations per second, in memory. Added nodes share the same cores."),
     "sizes": ("Value size", "Bytes", "MB per second, in memory, concurrency 16. Values of 10 kB or more use 100 keys."),
-    "bare": (
-        "Overhead over ZeroMQ",
-        "Concurrency",
-        "In-memory throughput as a percentage of `tools/bench.py ceiling`, a pyzmq program with the same threads that "
-        "only replicates a dictionary. Its gets return no values.",
-    ),
 }
 # In the order of the page.
 SECTIONS = (
@@ -147,7 +156,7 @@ SECTIONS = (
     "import", *TABLES,
 )  # fmt: skip
 GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
-PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
+PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg"}
 
 
 class Section(Struct, omit_defaults=True):
@@ -169,17 +178,25 @@ class Section(Struct, omit_defaults=True):
     throttle: ThrottleResult | None = None
     volume: large.Result | None = None
     redis_import: ImportResult | None = None
+    earlier: list["Section"] = []  # Earlier runs in the same environment, oldest first.
+
+    @property
+    def runs(self) -> list["Section"]:
+        return [*self.earlier, self]
 
     @property
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.failover or self.idle_connections
         clients = self.availability or self.sentinel
         result = comparison or clients or self.sites or self.throttle or self.volume or self.redis_import
-        return result.holds if result else all(all(row.values()) for row in self.figures.values())
+        return result.holds if result else all(all(map(_median, row.values())) for row in self.figures.values())
 
     def method(self, stated_environment: str = "") -> str:
         """Describe the measurement, omitting the environment if the page has already stated the same one."""
         environment = "" if self.environment == stated_environment else f" ({self.environment})"
+        if self.earlier:
+            runs = f"{len(self.runs)} runs" + (f" of {self.seconds:g} s" if self.availability else "")
+            return f"Figures are from {runs}, which may have used different commits of this version{environment}."
         if self.watch or self.sites or self.throttle or self.redis_import:
             return f"Figures are from one run{environment}."
         if self.rounds == 1:
@@ -197,11 +214,11 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     for name in filter(sections.__contains__, SECTIONS):
         section = sections[name]
         if section.availability:
-            blocks += _availability(section.availability)
+            blocks += _availability([run.availability for run in section.runs if run.availability])
         elif section.sites:
             blocks += _sites(section.sites)
         elif section.throttle:
-            blocks += _throttle(section.throttle)
+            blocks += _throttle([run.throttle for run in section.runs if run.throttle])
         elif section.comparison:
             blocks += _comparison(section.comparison)
         elif section.linearizable:
@@ -228,23 +245,35 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     return page
 
 
-def _availability(table: FailureTable) -> Iterator[str]:
+def _availability(runs: list[FailureTable]) -> Iterator[str]:
+    table = runs[-1]
+    results = [row for run in runs for row in run.results]
     yield "## Node failures"
     yield AVAILABILITY.format(rate=table.rate, settling=SETTLING_SECONDS, deadline=DEADLINE_SECONDS)
     titles = {system: title.format(version=table.etcd_version) for system, title in SYSTEMS.items()}
     rows = []
     for system, title in titles.items():
         for row in (row for row in table.results if row.system == system):
-            figures = map(format_cell, (row.failed, row.p50_ms, row.p99_ms, row.p999_ms, row.late_p99_ms))
+            rounds = [each for each in results if (each.system, each.fault) == (system, row.fault)]
+            figures = [f"{sum(each.failed for each in rounds):,}"]
+            figures += [_format_field(rounds, name) for name in ("p50_ms", "p99_ms", "p999_ms", "late_p99_ms")]
             is_healthy_etcd = system.startswith("etcd") and row.fault == "none"
             rows.append([title.partition(",")[0] if is_healthy_etcd else title, FAULTS[row.fault], *figures])
     yield _table(["System", "Fault", "Failed", "p50", "p99", "p99.9", "Late p99"], rows, labels=2)
     yield AVAILABILITY_METHOD.format(delay=SLOW_MS / 2)
     yield AVAILABILITY_ETCD.format(retry_ms=table.etcd_retry_ms)
-    slow = (row for row in table.results if row.slow_puts_percent is not None)
-    if shares := " and ".join(f"{row.slow_puts_percent:g}% of the {row.system} puts" for row in slow):
-        yield f"While it was slow, the zdynamo node coordinated {shares}."
-    yield from (f"Error in {problem}." for problem in table.problems)
+    shares = []
+    for system in SYSTEMS:
+        if slow := [row for row in results if row.system == system and row.slow_puts_percent is not None]:
+            shares.append(f"{_format_field(slow, 'slow_puts_percent')} percent of the {system} puts")
+    if shares:
+        yield f"While it was slow, the zdynamo node coordinated {' and '.join(shares)}."
+    yield from (f"Error in {problem}." for run in runs for problem in run.problems)
+
+
+def _format_field(rounds: Iterable[Struct], name: str) -> str:
+    """Format the median and range of a field, over the rounds in which it has a value."""
+    return format_figure([value for each in rounds if (value := getattr(each, name)) is not None])
 
 
 def _sites(result: SiteLatencies) -> Iterator[str]:
@@ -255,16 +284,18 @@ def _sites(result: SiteLatencies) -> Iterator[str]:
     yield from (f"Error: {problem}." for problem in result.problems)
 
 
-def _throttle(result: ThrottleResult) -> Iterator[str]:
-    yield from ("## Background work under load", THROTTLE.format(keys=result.keys))
-    rows = []
-    for row in result.results:
-        pairs = (row.p50_ms, row.undisturbed_p50_ms), (row.p99_ms, row.undisturbed_p99_ms)
-        latencies = (f"{format_cell(during)} ({format_cell(undisturbed)})" for during, undisturbed in pairs)
-        rows.append([WORK[row.work], *map(format_cell, (row.keys, row.ops_s, row.idle_s, row.loaded_s)), *latencies])
-    yield _table(["Work", "Keys", "Requests/s", "Seconds when idle", "Seconds under load", "p50", "p99"], rows)
+def _throttle(runs: list[ThrottleResult]) -> Iterator[str]:
+    yield from ("## Background work under load", THROTTLE.format(keys=runs[-1].keys))
+    results = [row for run in runs for row in run.results]
+    columns = {WORK[row.work]: [each for each in results if each.work == row.work] for row in results}
+    rows = [["Keys", *(f"{rounds[-1].keys:,}" for rounds in columns.values())]]
+    for name, title in THROTTLE_ROWS.items():
+        rows.append([title, *(_format_field(rounds, name) for rounds in columns.values())])
+    yield _table(["Measurement", *columns], rows)
     yield THROTTLE_METHOD
-    yield from (f"Error in {problem}." for problem in result.problems)
+    for number, run in enumerate(runs, start=1):
+        if run.problems:
+            yield f"Run {number} missed its targets ({'; '.join(run.problems)})."
 
 
 def _comparison(comparison: Comparison) -> Iterator[str]:
@@ -272,31 +303,35 @@ def _comparison(comparison: Comparison) -> Iterator[str]:
     for name in sorted(comparison.compared_systems(), key=BASELINE.__eq__):
         pairs = comparison.pairs_with(name)
         other = f"{name.split()[0].rstrip(',')} {comparison.versions[name]}"
-        rows = (
-            [own.label, _rate(own), _rate(theirs), f"{own.ratios[name]:.2f}", own.cpu_text(), theirs.cpu_text()]
-            for own, theirs in pairs
-        )
+        header = ["Workload", "zdynamo", other, "Ratio", "p99, zdynamo", "p99, other", "CPU, zdynamo", "CPU, other"]
         yield EARLIER_RELEASE if name == BASELINE else DURABILITY[pairs[0][0].system]
-        yield _table(["Workload", "zdynamo", other, "Ratio", "CPU, zdynamo", f"CPU, {other}"], rows)
+        yield _table(header, (_pair(own, theirs) for own, theirs in pairs))
     if comparison.peer_rounds:
-        yield f"The comparisons with etcd and Redis use only {comparison.peer_rounds} of the rounds."
+        yield f"etcd, Redis and zdynamo in memory ran in only the first {comparison.peer_rounds} rounds."
+
+
+def _pair(own: Row, other: Row) -> list[str]:
+    ratio = own.round_ratios(other.system) or own.ratios[other.system]
+    figures = map(format_figure, (ratio, own.p99_ms, other.p99_ms))
+    return [own.label, _rate(own), _rate(other), *figures, _cpu(own), _cpu(other)]
 
 
 def _rate(row: Row) -> str:
-    return f"{row.ops_s:,.0f} ({format_cell(row.p99_ms)})" + (f", {row.errors} errors" if row.errors else "")
+    return format_figure(row.rates or row.ops_s) + (f", {row.errors} errors" if row.errors else "")
 
 
-def _ratio(own: float, other: float) -> str:
-    return f"{float(f'{own / other:.2g}'):g}" if other else "-"
+def _cpu(row: Row) -> str:
+    return " + ".join(format_figure(us) for us in (row.nodes_us, row.gateway_us, row.client_us) if us)
 
 
 def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:
     yield "## Linearizable buckets"
     yield LINEARIZABLE.format(in_flight=comparison.in_flight, failures=comparison.failures)
-    rows = (
-        [row.measurement, format_cell(row.zdynamo), format_cell(row.etcd), _ratio(row.zdynamo, row.etcd)]
-        for row in comparison.results
-    )
+    rows = []
+    for row in comparison.results:
+        ratio = None if row.measurement == consensus.INCREMENT else row.round_ratios or row.ratio
+        figures = (row.zdynamo_rounds or row.zdynamo, row.etcd_rounds or row.etcd, ratio)
+        rows.append([row.measurement, *map(format_figure, figures)])
     yield _table(["Measurement", "zdynamo", f"etcd {comparison.etcd_version}", "Ratio"], rows)
     yield from (f"Error in {problem}." for problem in comparison.problems)
 
@@ -304,7 +339,7 @@ def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:
 def _watch(result: WatchResult) -> Iterator[str]:
     yield from ("## Watches", WATCH.format(samples=result.samples))
     rows = (
-        [f"etcd {result.etcd_version}" if system == "etcd" else system, *map(format_cell, figures)]
+        [f"etcd {result.etcd_version}" if system == "etcd" else system, *map(format_figure, figures)]
         for system, *figures in map(astuple, result.latencies)
     )
     yield _table(["System", "Event p50", "Event p99", "Get p50", "Get p99", "Event/get"], rows)
@@ -313,14 +348,19 @@ def _watch(result: WatchResult) -> Iterator[str]:
         watches=idle.watches, without=idle.without_percent, watched=idle.with_percent, seconds=stopped.seconds,
         puts=stopped.puts,
     )  # fmt: skip
-    rows = ([each.process, *(f"{mib:.1f}" for mib in each.mib[:: len(each.mib) // 2])] for each in stopped.memory)
+    rows = ([each.process, *map(format_figure, each.mib[:: len(each.mib) // 2])] for each in stopped.memory)
     yield _table(["MiB", "Start", "Halfway", "End"], rows)
     yield from (f"Error in {problem}." for problem in result.problems)
 
 
 def _volume(result: large.Result) -> Iterator[str]:
     yield from ("## Large data sets", VOLUME.format(keys=result.keys, in_flight=large.IN_FLIGHT))
-    rows = (list(map(format_cell, astuple(row))) for row in result.results)
+    rows = []
+    for row in result.results:
+        if row.measurement.startswith("Uncached"):  # At this size, the node's own cache still serves these requests.
+            continue
+        etcd = None if row.measurement.startswith("Gets") else row.rounds.get("etcd", row.etcd)
+        rows.append([row.measurement, format_figure(row.rounds.get("zdynamo", row.zdynamo)), format_figure(etcd)])
     yield _table(["Measurement", "zdynamo", f"etcd {result.etcd_version}"], rows)
 
 
@@ -329,7 +369,7 @@ def _failover(comparison: FailoverComparison) -> Iterator[str]:
     yield FAILOVER.format(
         version=comparison.redis_version, down_after_ms=comparison.down_after_ms, timeout_ms=comparison.timeout_ms
     )
-    header, *rows = ([format_cell(cell) for cell in row] for row in comparison.tabulate())
+    header, *rows = ([format_figure(cell) for cell in row] for row in comparison.tabulate())
     yield from (_table(header, rows), FAILOVER_NOTES)
     yield from (f"Error in {problem}." for problem in comparison.problems)
 
@@ -344,16 +384,16 @@ def _sentinel(comparison: SentinelComparison) -> Iterator[str]:
 def _redis(rates: RateComparison, memory: IdleResult) -> Iterator[str]:
     yield "## Redis gateway throughput"
     yield REDIS.format(connections=rates.connections, version=rates.redis_version)
-    header, *rows = ([format_cell(cell) for cell in row] for row in rates.tabulate())
+    header, *rows = ([format_figure(cell) for cell in row] for row in rates.tabulate())
     yield _table(header, rows)
-    zdynamo, redis = format_cell(memory.zdynamo_mib), format_cell(memory.redis_mib)
+    zdynamo, redis = format_figure(memory.zdynamo_mib), format_figure(memory.redis_mib)
     yield IDLE_CONNECTIONS.format(connections=memory.connections, zdynamo=zdynamo, redis=redis)
 
 
 def _import(result: ImportResult) -> Iterator[str]:
     yield "## Import from Redis"
     yield IMPORT.format(keys=result.keys, version=result.redis_version, changes=result.changes_s)
-    yield _table(["Measurement", "Result"], ([name, format_cell(each)] for name, each in result.tabulate().items()))
+    yield _table(["Measurement", "Result"], ([name, format_figure(each)] for name, each in result.tabulate().items()))
     yield from (f"Error: {problem}." for problem in result.problems)
 
 
@@ -362,10 +402,15 @@ def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
     columns = list(next(iter(figures.values())))
     lines = {row: list(values.values()) for row, values in figures.items()}
     yield from (f"## {title}", description)
-    yield _table([parameter, *columns], ([row, *map(format_cell, values)] for row, values in lines.items()))
+    yield _table([parameter, *columns], ([row, *map(format_figure, values)] for row, values in lines.items()))
     if name in PLOTS:
-        draw_lines(folder / GENERATED / PLOTS[name], columns, lines, "o", xlabel=parameter, ylim=(0, None))
+        medians = {row: list(map(_median, values)) for row, values in lines.items()}
+        draw_lines(folder / GENERATED / PLOTS[name], columns, medians, "o", xlabel=parameter, ylim=(0, None))
         yield f"![{title}]({GENERATED}/{PLOTS[name]})"
+
+
+def _median(figure: list[float] | float) -> float:
+    return median(figure) if isinstance(figure, list) else figure
 
 
 def _table(header: list[str], rows: Iterable[list[str]], labels: int = 1) -> str:

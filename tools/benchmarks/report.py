@@ -1,10 +1,11 @@
 """Benchmark this machine and generate docs/reference/benchmarks.md (`make bench`). Use an otherwise idle machine.
 
 Each section is saved in generated/benchmarks.json as soon as it is measured, and the page is rendered from that file.
-Sections that are not measured keep their saved figures.
+Sections that are not measured keep their saved figures. The sections availability and throttle also keep their earlier
+runs of the same version, machine and month, and the page reports all of them.
 
     tools/bench.py report
-    tools/bench.py report --only peers --rounds 7 --peer-rounds 3 --seconds 2 --baseline 0.3
+    tools/bench.py report --only peers --rounds 7 --seconds 2 --baseline 0.3
     tools/bench.py report --only failover redis --seconds 2
     tools/bench.py report --only availability --rounds 1  as root; a round takes about five minutes
     tools/bench.py report --render                        measure nothing
@@ -14,15 +15,14 @@ Sections that are not measured keep their saved figures.
 import os
 import platform
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from itertools import accumulate, cycle, product
 from pathlib import Path
 from shutil import which
-from statistics import median
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 import peers
@@ -31,8 +31,8 @@ from harness.hosts import why_unavailable
 from harness.measurement import OPERATIONS, Rounds, Seconds, alternate, measure_without_errors
 from harness.output import track
 from msgspec import Struct
+from msgspec.structs import replace
 
-from benchmarks import ceiling, throughput
 from benchmarks.consensus import linearizable
 from benchmarks.failures import availability
 from benchmarks.page import GENERATED, SECTIONS, Figures, Section, write_page
@@ -62,6 +62,7 @@ YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # Share of gets, by workload.
 COUNTER_BUCKET = "counters"
 ZIPFIAN = 0.99  # YCSB's exponent.
 SEQUENCE_LENGTH = 200_000  # A workload repeats after this many operations.
+CUMULATIVE = ("availability", "throttle")  # The sections in which a run is one round.
 REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.
     ("availability", "etcd", "etcd"),
     ("sites", "etcd", "etcd"),
@@ -85,9 +86,8 @@ class Options(Struct):
     only: Annotated[Sequence[str], "sections to measure", {"choices": SECTIONS}] = SECTIONS
     render: Annotated[bool, "render the saved figures without measuring"] = False
     peers_json: Annotated[Path | None, "take the peers section from this output of tools/peers.py --json"] = None
-    seconds: Seconds = 1.0
+    seconds: Seconds = peers.SECONDS
     rounds: Rounds = 3
-    peer_rounds: peers.PeerRounds = 0
     baseline: peers.Baseline = ""
     redis: peers.Executables = ()
     etcd: peers.Executables = ()
@@ -97,10 +97,17 @@ class Options(Struct):
 class Report(Struct):
     sections: dict[str, Section] = {}
 
+    def add(self, name: str, section: Section) -> None:
+        """Save a run. In a cumulative section, keep the earlier runs in the same environment."""
+        saved = self.sections.get(name)
+        if name in CUMULATIVE and saved and saved.environment == section.environment:
+            section.earlier = [*saved.earlier, replace(saved, earlier=[])]
+        self.sections[name] = section
+
     @property
     def problems(self) -> list[str]:
         invalid = [name for name, section in self.sections.items() if not section.is_valid]
-        return [f"section {name} has errors or zero figures: repeat it with --only {name}" for name in invalid]
+        return [f"section {name} has errors or zero figures: find their cause before you repeat it" for name in invalid]
 
     @property
     def holds(self) -> bool:
@@ -139,8 +146,9 @@ def run(options: Options) -> Report:
     path.parent.mkdir(parents=True, exist_ok=True)
     for name in names:
         note(f"section: {name}")
-        report.sections[name] = measure_section(name, options)
-        path.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
+        for _ in range(options.rounds if name == "availability" else 1):
+            report.add(name, measure_section(name, options))
+            path.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
     note(f"wrote {write_page(report.sections, options.folder)}")
     return report
 
@@ -162,7 +170,7 @@ def measure_section(name: str, options: Options) -> Section:
     environment = f"zdynamo {__version__}, {machine}, {datetime.now(UTC):%B %Y}"
     etcd, redis = [*options.etcd, "etcd"][0], [*options.redis, "redis-server"][0]
     if name == "availability":
-        faults = availability.Options(rounds=options.rounds, etcd=etcd)
+        faults = availability.Options(rounds=1, etcd=etcd)
         return Section(environment, faults.rounds, faults.seconds, availability=availability.run(faults))
     if name == "sites":
         return Section(environment, 1, options.seconds, sites=sites.run(sites.Options(etcd=etcd)))
@@ -193,11 +201,11 @@ def measure_section(name: str, options: Options) -> Section:
         imported = redis_import.run(redis_import.Options(redis=redis))
         return Section(environment, 1, options.seconds, redis_import=imported)
     if name != "peers":
-        measure = {each.__name__: each for each in (counters, engines, workloads, nodes, sizes, bare)}[name]
+        measure = {each.__name__: each for each in (counters, engines, workloads, sizes)}[name]
         return Section(environment, options.rounds, options.seconds, measure(options))
     settings = peers.Options(
         baseline=options.baseline, seconds=max(options.seconds, peers.SECONDS), rounds=options.rounds,
-        peer_rounds=options.peer_rounds, redis=options.redis, etcd=options.etcd,
+        redis=options.redis, etcd=options.etcd,
     )  # fmt: skip
     comparison = _read_json(options.peers_json, peers.Comparison) if options.peers_json else peers.run(settings)
     return Section(environment, comparison.rounds, comparison.seconds, comparison=comparison)
@@ -218,8 +226,9 @@ def counters(options: Options, many_keys: int = KEYS) -> Figures:
                 }
                 results = alternate(options.rounds, measurements, f"{keys:,} keys")
             _check_totals(client, increments.names, [warm_up["increment"], *results["increment"]])
-            rates = {op: median(result.ops_s for result in rounds) for op, rounds in results.items()}
-            rates["increment / put"] = round(rates["increment"] / rates["put"], 2) if rates["put"] else 0.0
+            rates = {op: [result.ops_s for result in rounds] for op, rounds in results.items()}
+            pairs = zip(rates["increment"], rates["put"], strict=True)
+            rates["increment / put"] = [increment / put if put else 0.0 for increment, put in pairs]
             for row, rate in rates.items():
                 figures[row][f"{keys:,}"] = rate
     return figures
@@ -243,11 +252,6 @@ def engines(options: Options) -> Figures:
         return _compare({"memory": memory, "RocksDB": rocksdb}, IN_FLIGHT, options)
 
 
-def nodes(options: Options) -> Figures:
-    with _filled_cluster() as three, _filled_cluster(count=5) as five:
-        return _compare({"3 nodes": three, "5 nodes": five}, [64], options)
-
-
 def workloads(options: Options) -> Figures:
     figures: Figures = {}
     with _filled_cluster(memory=False) as load:
@@ -255,7 +259,7 @@ def workloads(options: Options) -> Figures:
             load.set_mix(YCSB[name])
             rounds = [measure_without_errors(load, "mix", 64, options.seconds) for _ in range(options.rounds)]
             for row, attribute in {"operations/s": "ops_s", "p50 ms": "p50_ms", "p99 ms": "p99_ms"}.items():
-                figures.setdefault(row, {})[name] = median(getattr(result, attribute) for result in rounds)
+                figures.setdefault(row, {})[name] = [getattr(result, attribute) for result in rounds]
     return figures
 
 
@@ -263,37 +267,27 @@ def sizes(options: Options) -> Figures:
     figures: Figures = {}
     for size, keys in KEYS_BY_VALUE_BYTES.items():
         with _filled_cluster(keys=keys, value_bytes=size) as load:
-            measurements: dict[str, Callable[[], Any]] = {
-                **{op: partial(measure_without_errors, load, op, 16, options.seconds) for op in OPERATIONS},
-                "put, bare ZeroMQ": partial(ceiling.run, ceiling.Options("put", 16, options.seconds, size, keys)),
-            }
+            measurements = {op: partial(measure_without_errors, load, op, 16, options.seconds) for op in OPERATIONS}
             for row, rounds in alternate(options.rounds, measurements).items():
-                figures.setdefault(row, {})[f"{size:,}"] = median(result.ops_s for result in rounds) * size / 1e6
+                figures.setdefault(row, {})[f"{size:,}"] = [result.ops_s * size / 1e6 for result in rounds]
     return figures
 
 
-def bare(options: Options) -> Figures:
-    rows = throughput.run(throughput.Options(IN_FLIGHT, options.seconds, options.rounds)).results
-    if errors := sum(row.errors for row in rows):
-        raise ClusterFailed(f"{errors} requests failed during the measurement")
-    return {op: {str(row.in_flight): round(100 * row.ratio) for row in rows if row.op == op} for op in OPERATIONS}
-
-
 def _compare(loads: dict[str, Ycsb], levels: Sequence[int], options: Options) -> Figures:
-    """Measure the clusters alternately and return the median throughput by operation, cluster and concurrency."""
+    """Measure the clusters alternately and return each round's rate by operation, cluster and concurrency."""
     measurements = {
         (f"{op}, {name}", level): partial(measure_without_errors, loads[name], op, level, options.seconds)
         for op, level, name in product(OPERATIONS, levels, loads)
     }
     figures: Figures = {}
     for (row, level), rounds in alternate(options.rounds, measurements).items():
-        figures.setdefault(row, {})[str(level)] = median(result.ops_s for result in rounds)
+        figures.setdefault(row, {})[str(level)] = [result.ops_s for result in rounds]
     return figures
 
 
 @contextmanager
-def _filled_cluster(count: int = 3, memory: bool = True, keys: int = KEYS, value_bytes: int = 100) -> Iterator[Ycsb]:
-    with running_cluster("report", nodes=count, memory=memory) as cluster:
+def _filled_cluster(memory: bool = True, keys: int = KEYS, value_bytes: int = 100) -> Iterator[Ycsb]:
+    with running_cluster("report", nodes=3, memory=memory) as cluster:
         load = Ycsb(cluster.topology(), keys=keys, value_bytes=value_bytes)
         with load:
             load.fill()

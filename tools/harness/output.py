@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+from statistics import median
 from typing import Any, TypeVar
 
 from msgspec import Struct
@@ -46,6 +47,17 @@ def format_cell(value: object) -> str:
     if isinstance(value, int | float) and not isinstance(value, bool):
         return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
     return "-" if value is None else str(value)
+
+
+def format_figure(value: object) -> str:
+    """Format a measurement with two significant digits, and a list of rounds as its median and range."""
+    if isinstance(value, list):
+        if len(value) < 2:
+            return format_figure(value[0] if value else None)
+        return f"{format_figure(median(value))} ({format_figure(min(value))} to {format_figure(max(value))})"
+    if isinstance(value, int | float):
+        return format_cell(float(f"{value:.2g}"))
+    return format_cell(value)
 
 
 def show_rows(columns: Sequence[str], rows: Iterable[Struct | Sequence[object]]) -> None:

@@ -67,6 +67,9 @@ class Row(Struct):
     ratio: float  # The median of zdynamo's figure divided by etcd's figure in the same round.
     target: str = ""
     is_met: bool = True
+    zdynamo_rounds: list[float] = []
+    etcd_rounds: list[float] = []
+    round_ratios: list[float] = []
 
 
 class Comparison(Struct):
@@ -145,8 +148,12 @@ def measure(store: Store, options: Options, samples: Samples) -> list[str]:
 
 def summarize(name: str, ours: Sequence[float], theirs: Sequence[float]) -> Row:
     """Reduce the samples of a measurement to medians, and compare them with the target."""
-    ratio = median(own / other if other else 0.0 for own, other in zip(ours, theirs, strict=True))
+    ratios = [own / other if other else 0.0 for own, other in zip(ours, theirs, strict=True)]
+    ratio = median(ratios)
     row = Row(name, round(median(ours), 1), round(median(theirs), 1), round(ratio, 3))
+    row.zdynamo_rounds = list(ours)
+    row.etcd_rounds = list(theirs)
+    row.round_ratios = ratios
     if name in RATIOS_MIN:
         row.target, row.is_met = f"ratio >= {RATIOS_MIN[name]:g}", ratio >= RATIOS_MIN[name]
     elif name == GAPS["kill"]:

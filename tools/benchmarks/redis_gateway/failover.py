@@ -29,7 +29,7 @@ from fault_tests.relay.links import Impairment, both_ways
 from harness.background import background_thread
 from harness.cluster import wait_until
 from harness.measurement import Rounds, alternate
-from harness.output import show_rows
+from harness.output import format_figure, show_rows
 from harness.runner import CheckedResult
 from msgspec import Struct
 from msgspec.structs import astuple
@@ -94,9 +94,13 @@ class Comparison(CheckedResult):
         return {failure: round(max(gaps[failure, "zdynamo"]) / min(gaps[failure, "Redis"]), 3) for failure, _ in gaps}
 
     def tabulate(self) -> list[Sequence[object]]:
-        """Return a header and one row per measurement."""
+        """Return a header and one row per measurement, with its medians and ranges."""
         header = ["Measurement", *(f"{row.system}, {row.failure}" for row in self.results)]
-        return [header, *zip(LABELS, *(astuple(row.medians) for row in self.results), strict=True)]
+        columns = [
+            [format_figure(list(rounds)) for rounds in zip(*map(astuple, row.rounds or [row.medians]), strict=True)]
+            for row in self.results
+        ]
+        return [header, *zip(LABELS, *columns, strict=True)]
 
 
 def run(options: Options) -> Comparison:

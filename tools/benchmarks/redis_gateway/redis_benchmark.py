@@ -87,6 +87,7 @@ class Row(Struct):
     ops_s: float
     process_us: float
     nodes_us: float
+    rates: list[float] = []  # The rate of every round.
 
 
 class Comparison(Struct):
@@ -99,9 +100,9 @@ class Comparison(Struct):
 
     def tabulate(self) -> list[Sequence[object]]:
         """Return a header and one row of requests per second for each command."""
-        rates = {(row.command, row.system): row.ops_s for row in self.results}
+        rates = {(row.command, row.system): row.rates or row.ops_s for row in self.results}
         rows = (
-            [name, rates[name, GATEWAY], rates[name, NATIVE], f"{ratio:.2f}", *(rates[name, r] for r in REDIS_SETTINGS)]
+            [name, rates[name, GATEWAY], rates[name, NATIVE], ratio, *(rates[name, r] for r in REDIS_SETTINGS)]
             for name, ratio in self.ratios.items()
         )
         return [["Command", GATEWAY, NATIVE, "Ratio", *REDIS_SETTINGS], *rows]
@@ -199,6 +200,8 @@ def summarize(samples: Mapping[tuple[str, str], Sequence[Sample]], redis_version
         Row(command, system, *(round(median(figures), 1) for figures in zip(*map(astuple, rounds), strict=True)))
         for (command, system), rounds in samples.items()
     ]
+    for row in rows:
+        row.rates = [sample.ops_s for sample in samples[row.command, row.system]]
     ratios = {}
     for command in COMMANDS:
         pairs = zip(samples[command, GATEWAY], samples[command, NATIVE], strict=True)

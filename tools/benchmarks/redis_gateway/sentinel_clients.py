@@ -19,14 +19,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from itertools import pairwise, product
-from statistics import median
 from typing import Annotated, Literal, get_args
 
 import psutil
 from harness.cluster import run_folder, wait_until
 from harness.hosts import Hosts, Link
 from harness.measurement import Rounds, alternate
-from harness.output import show_rows
+from harness.output import format_figure, show_rows
 from harness.runner import CheckedResult
 from msgspec import Struct
 
@@ -72,9 +71,9 @@ class Row(Struct):
     rounds: list[Figures]
 
     def describe_gap(self, library: str) -> str:
-        """Return the median gap in seconds, with the longest in parentheses."""
+        """Return the median gap in seconds, with the range in parentheses."""
         gaps = [figures.gaps_ms[library] / 1000 for figures in self.rounds]
-        return f"{median(gaps):.2f}" + f" ({max(gaps):.2f})" * (len(gaps) > 1)
+        return format_figure(gaps)
 
 
 class Comparison(CheckedResult):

@@ -53,6 +53,7 @@ class Row(Struct):
     measurement: str
     zdynamo: float
     etcd: float | None = None
+    rounds: dict[str, list[float]] = {}  # By system, if the figures are medians.
 
 
 class Result(Struct):
@@ -119,9 +120,10 @@ def _measure_load(load: LoadGenerator, ours: LargeZdynamo, etcd: LargeEtcd | Non
 
     def compare(title: str, op: str, etcd: LargeEtcd | None) -> Iterator[Row]:
         systems = {"zdynamo": partial(measure_ours, op)} | ({"etcd": partial(measure_etcd, etcd, op)} if etcd else {})
-        results = alternate(options.rounds, systems, title).values()
+        results = alternate(options.rounds, systems, title)
         for index, unit in enumerate((" per second", ", p99 ms")):
-            yield Row(title + unit, *(median(each[index] for each in rounds) for rounds in results))
+            rounds = {system: [each[index] for each in measured] for system, measured in results.items()}
+            yield Row(title + unit, median(rounds["zdynamo"]), median(rounds["etcd"]) if etcd else None, rounds)
 
     with ours.without_page_cache():  # This comes first, while the nodes' own caches are empty too.
         uncached = [*compare("Uncached gets", "get", None), *compare("Uncached puts", "put", None)]

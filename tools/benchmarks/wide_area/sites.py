@@ -24,7 +24,7 @@ from typing import Annotated, Literal, get_args
 from harness.cluster import KillableCluster, node_status, wait_until
 from harness.hosts import Hosts, why_unavailable
 from harness.measurement import percentile
-from harness.output import format_cell, show_rows
+from harness.output import format_figure, show_rows
 from harness.runner import CheckedResult
 from msgspec import Struct
 
@@ -109,7 +109,7 @@ class SiteLatencies(CheckedResult):
     def tabulate(self) -> list[list[str]]:
         """Return a header, and a row of `p50 (p90)` cells for each operation."""
         cells = {
-            (row.system, row.operation, row.site): f"{format_cell(row.p50_ms)} ({format_cell(row.p90_ms)})"
+            (row.system, row.operation, row.site): f"{format_figure(row.p50_ms)} ({format_figure(row.p90_ms)})"
             for row in self.results
         }
         columns = list(dict.fromkeys((row.system, row.site) for row in self.results))
