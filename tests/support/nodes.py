@@ -36,7 +36,17 @@ from zdynamo.protocol.cluster import (
 )
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
-from zdynamo.protocol.peer import ClockReading, Frame, Hello, Inspect, Inspected, PeerMessage, Pong
+from zdynamo.protocol.peer import (
+    ClockReading,
+    FetchReplica,
+    Frame,
+    Hello,
+    Inspect,
+    Inspected,
+    PeerMessage,
+    Pong,
+    ReplicaFetched,
+)
 from zdynamo.storage.memory import MemoryStore
 
 CLUSTER = "cluster-of-tests"
@@ -193,6 +203,11 @@ class LoneNode:
     def submit(self, *requests: ClientRequest, waited_ms: int = 0) -> list[Effect]:
         """Deliver client requests in one frame, and return the effects."""
         return self.step(FromClients([(b"client", [*requests])], waited_ms))
+
+    def answer_reads(self, effects: list[Effect], *, round: int = 0) -> list[Effect]:
+        """Respond to the reads among the effects as owners without the key, and return the resulting effects."""
+        empty = [(peer, ReplicaFetched(read.request, True, round, b"")) for peer, read in sent(effects, FetchReplica)]
+        return [effect for peer, response in empty for effect in self.receive(peer, response)]
 
     def key(self, name: bytes, bucket: str = "default") -> bytes:
         return storage_key(bucket.encode(), name, PARTITIONS)

@@ -94,9 +94,14 @@ class Value(Struct, frozen=True):
 
 def no_resolver(siblings: list[Any]) -> NoReturn:
     """Raise SiblingsFound. This is the default resolver."""
-    raise SiblingsFound(
-        f"{len(siblings)} siblings from concurrent writes: merge .siblings and put the result with "
-        "context=found.context, or pass a resolver"
+    raise siblings_found(len(siblings), lww_command="create NAME")
+
+
+def siblings_found(count: int, *, lww_command: str) -> SiblingsFound:
+    """Return the error for unmerged siblings. `lww_command` is the `bucket` subcommand with the bucket's name."""
+    return SiblingsFound(
+        f"{count} siblings from concurrent writes: merge .siblings and put the result with context=found.context, "
+        f"pass a resolver, or keep the latest write: zdynamo bucket {lww_command} --conflict lww"
     )
 
 

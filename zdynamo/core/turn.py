@@ -10,7 +10,6 @@ The server and the simulator share this code, and each supplies its own sockets,
 
 from msgspec import Struct, field
 
-from zdynamo.core.coordinator.admission import WRITE_WAIT_MS_MAX
 from zdynamo.core.events import (
     Effect,
     FromClients,
@@ -30,7 +29,7 @@ from zdynamo.core.node import Node
 from zdynamo.core.peers.handshake import is_data_frame
 from zdynamo.core.prefetch import KeysToRead
 from zdynamo.core.store import DiskSpace
-from zdynamo.protocol.client import ClientAnswer, ClientRequest
+from zdynamo.protocol.client import WRITE_WAIT_MS_MAX, ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.linearizable import Accept, Ballots, Prepare

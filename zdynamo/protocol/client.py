@@ -19,6 +19,7 @@ from zdynamo.protocol.statistics import HintsHeld, RoundTrip, Statistics
 CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
 RETRY_MS_MIN = 25  # The earliest that a client sends an unanswered write to a second node.
+WRITE_WAIT_MS_MAX = 1_000  # A client may have completed or abandoned a write that has waited this long for a node.
 ANY_VERSION = -1
 KEEP_TTL = -2  # As the `ttl_ms` of a put. Earlier releases refuse it, whereas they would ignore a new field.
 UNSUBSCRIBE = -1  # As the `wait_ms` of a poll.
@@ -81,9 +82,10 @@ class Put(Struct, array_like=True, tag=1, frozen=True):
     condition: Literal["", "absent", "unchanged"] = ""  # "unchanged" requires that `context` includes every value
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
-    started_at_ms: int = 0  # on a retry, the Unix time at which the call started; 0 if unknown
+    started_at_ms: int = 0  # on a retry, a time by `Topology.wall_ms` at which the call had started; 0 if unknown
     elapsed_ms: int = 0  # on a retry, the time since the call started
     issued_ms: int = 0  # as in `Mutate`; required in a linearizable bucket
+    confirms_retries: bool = False  # if sent twice, the call succeeds only through a retry; set from feature level 4
 
 
 class Delete(Struct, array_like=True, tag=2, frozen=True):
@@ -101,6 +103,7 @@ class Delete(Struct, array_like=True, tag=2, frozen=True):
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
     issued_ms: int = 0  # as in `Put`
+    confirms_retries: bool = False  # as in `Put`
 
 
 class Touch(Struct, array_like=True, tag=11, frozen=True):
@@ -122,6 +125,7 @@ class Touch(Struct, array_like=True, tag=11, frozen=True):
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
     issued_ms: int = 0  # as in `Put`
+    confirms_retries: bool = False  # as in `Put`
 
 
 @final
@@ -180,6 +184,7 @@ class Modify(Struct, array_like=True, tag=19, frozen=True):
     ttl_ms: int = -1  # as in `Put`, but not -2; applies to the written members or fields, or to a new counter
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
+    confirms_retries: bool = False  # as in `Put`
 
     @property
     def is_repeatable(self) -> bool:
@@ -398,6 +403,7 @@ class Topology(Struct, array_like=True, tag=7, frozen=True):
     level: FeatureLevel = FeatureLevel()  # The feature level of the responding node.
     uptime_ms: int | None = None  # how long the responding process has been running; nil before release 0.4
     awaited: tuple[AwaitedBucket, ...] = ()  # the buckets that refuse requests at the responding node
+    wall_ms: int | None = None  # the Unix time by the fastest member's clock; nil before release 0.5
 
     @property
     def owners(self) -> tuple[tuple[NodeId, ...], ...]:

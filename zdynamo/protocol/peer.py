@@ -138,7 +138,8 @@ class ReplicaStored(Struct, array_like=True, tag=9, frozen=True):
     request: int
     beyond: tuple[Dot, ...] = ()  # The merged clock's entries, if siblings remain that the writer may overwrite.
     has_future: bool = False  # One of those uncovered siblings has a future timestamp.
-    siblings: tuple[SiblingSummary, ...] = ()  # with `beyond`, all siblings after the merge; release 0.2 omits them
+    # With `beyond`, all siblings after the merge, which release 0.2 omits. Otherwise the uncovered ones with receipts.
+    siblings: tuple[SiblingSummary, ...] = ()
 
 
 class FetchReplica(Struct, array_like=True, tag=10, frozen=True):

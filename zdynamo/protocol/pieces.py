@@ -82,7 +82,8 @@ def split(frame: bytes, piece_bytes: int) -> list[bytes]:
 def after_transit(request: Request, age_ms: int) -> Request:
     """Return a request with a deadline as its client would have sent it `age_ms` later."""
     changes = {"deadline_ms": max(1, getattr(request, "deadline_ms", 0) - age_ms)}
-    if isinstance(request, Put) and request.started_at_ms:
+    # The age may be overestimated, so it corrects only a start time that comes from the client's own clock.
+    if isinstance(request, Put) and request.started_at_ms and not request.confirms_retries:
         changes["elapsed_ms"] = min(request.elapsed_ms + age_ms, 2**62)
     return replace(request, **changes)
 

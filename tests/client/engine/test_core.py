@@ -20,7 +20,7 @@ from zdynamo.client.engine.events import (
 )
 from zdynamo.client.engine.health import PROBE_MARK
 from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
-from zdynamo.client.engine.routing import RUN_BYTES_MAX, RUN_REQUESTS_MAX
+from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, RUN_BYTES_MAX, RUN_REQUESTS_MAX
 from zdynamo.protocol.client import (
     REDIS_SORTED_SET,
     Absent,
@@ -170,7 +170,15 @@ def targets(core: ClientCore, request: ClientRequest, count: int) -> list[str]:
 def test_concurrent_calls_go_to_one_owner_and_then_to_the_least_busy():
     core = core_that_knows(A, B, C)
 
-    assert targets(core, PUT, 2 * RUN_REQUESTS_MAX + 1) == [A] * RUN_REQUESTS_MAX + [B] * RUN_REQUESTS_MAX + [C]
+    chosen = targets(core, replace(PUT, context=b"seen"), 2 * RUN_REQUESTS_MAX + 1)
+
+    assert chosen == [A] * RUN_REQUESTS_MAX + [B] * RUN_REQUESTS_MAX + [C]
+
+
+def test_puts_without_a_context_go_to_the_first_owner_until_the_client_is_pipelining():
+    core = core_that_knows(A, B, C)
+
+    assert targets(core, PUT, PIPELINING_CALLS_MIN + 1) == [A] * (PIPELINING_CALLS_MIN - 1) + [B, B]
 
 
 def test_an_idle_client_returns_to_the_first_owner():
@@ -185,7 +193,7 @@ def test_large_puts_and_gets_are_spread_over_the_owners():
     writer, reader, value = core_that_knows(A, B, C), core_that_knows(A, B, C), bytes(RUN_BYTES_MAX // 2)
     reader.step(Answered(A, Found(submitted(reader, GET, 1_000).id, b"", (SiblingValue("", value, 0),))), 0)
 
-    assert targets(writer, replace(PUT, value=value), 5) == targets(reader, GET, 5) == [A, A, B, B, C]
+    assert targets(writer, replace(PUT, value=value, context=b"seen"), 5) == targets(reader, GET, 5) == [A, A, B, B, C]
 
 
 def test_a_run_ends_when_its_owner_becomes_suspect():
@@ -408,13 +416,17 @@ def test_an_unresponsive_node_is_probed_and_the_call_also_sent_to_another():
     assert core.step(Tick(), 500) == [sent(B, put, left_ms=4_450, attempt=2), pinged(A, 500)]
 
 
-def test_the_first_answer_of_two_attempts_counts():
+@pytest.mark.parametrize(("faster", "slower"), [(A, B), (B, A)])
+def test_a_write_that_was_sent_twice_succeeds_only_through_a_retry(faster, slower):
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 5_000)
     core.step(Tick(), 500)
 
-    assert core.step(Answered(A, Done(put.id, b"a")), 510) == [Complete(put, Done(put.id, b"a"))]
-    assert core.step(Answered(B, Done(put.id, b"b")), 520) == []
+    (confirmation,) = core.step(Answered(A, Done(put.id, b"first")), 510)
+
+    assert (confirmation.address, confirmation.message.attempt) == (A, 3)
+    assert core.step(Answered(faster, Done(put.id, b"retry")), 520) == [Complete(put, Done(put.id, b"retry"))]
+    assert core.step(Answered(slower, Done(put.id, b"late")), 530) == []
 
 
 def test_an_unresponsive_node_is_avoided_until_it_responds():

@@ -69,7 +69,7 @@ def test_concurrent_increments_are_routed_like_puts() -> None:
 
     for _ in range(200):
         increments.submit(make_counter_add("k", "b"))
-        puts.submit(make_put("k", ("", b""), "b"))
+        puts.submit(make_put("k", ("", b""), "b", context=b"seen"))
 
     assert increments.targets == puts.targets
     assert len(set(puts.targets)) > 1

@@ -9,7 +9,7 @@ from zdynamo.client.engine.budget import Budget
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connect, Connected, Disconnected, Send, Tick
 from zdynamo.client.engine.failover import MISSED_QUORUM_NODES_MAX, PENDING_MS, RETRY_BURST
-from zdynamo.client.engine.health import OVERTAKEN_MS, STALL_MEMORY_MS
+from zdynamo.client.engine.health import OVERTAKEN_MS
 from zdynamo.client.engine.routing import RUN_REQUESTS_MAX
 from zdynamo.protocol.client import (
     Absent,
@@ -29,7 +29,7 @@ from zdynamo.protocol.client import (
     Topology,
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
-from zdynamo.protocol.levels import NEWEST, FeatureLevel
+from zdynamo.protocol.levels import NEWEST, RECEIPTS_LEVEL, FeatureLevel
 
 DESCRIBE = DescribeCluster(bytes(16), "")
 INCREMENT = Modify(bytes(16), "", 0, "counts", b"k", "counter", amount=1)
@@ -373,10 +373,11 @@ def test_a_request_that_is_harmful_or_expensive_to_repeat_is_not_hedged(request_
     assert world.targets(type(request_)) == [A]
 
 
-@pytest.mark.parametrize(("context", "expected"), [(b"", [A]), (b"seen", [A, B])])
-def test_a_put_needs_a_context_to_be_hedged_while_nodes_may_be_of_release_0_2(context, expected):
+@pytest.mark.parametrize("context", [b"", b"seen"])
+@pytest.mark.parametrize(("level", "expected"), [(RECEIPTS_LEVEL - 1, [A]), (RECEIPTS_LEVEL, [A, B])])
+def test_a_put_is_hedged_only_if_nodes_keep_all_receipts(level, expected, context):
     world = World()
-    world.level = FeatureLevel()
+    world.level = FeatureLevel(level, level)
     world.warm_up().nodes[A].paused_until_ms = 60_000
 
     world.submit(replace(PUT, context=context))
@@ -410,28 +411,29 @@ def test_hedges_from_a_node_that_is_merely_busy_stay_within_the_budget():
 
 @pytest.mark.parametrize(
     ("hedge_ms", "failure", "latencies_ms"),
-    [(100, None, range(120, 150)), (100, QuorumNotMet, range(120, 150)), (9_000, None, range(520, 550))],
+    [(50, None, range(75, 100)), (50, QuorumNotMet, [120]), (9_000, None, [120])],
     ids=["hedge succeeds", "hedge fails", "hedge times out"],
 )
-def test_a_successful_first_attempt_of_a_write_waits_for_its_hedge(hedge_ms, failure, latencies_ms):
+def test_a_successful_first_attempt_of_a_write_waits_for_its_hedge_or_its_confirmation(hedge_ms, failure, latencies_ms):
     world = World().warm_up()
     world.nodes[A].quorum_ms, world.nodes[B].quorum_ms = 60, hedge_ms
     world.nodes[B].failure = failure and (lambda id: failure(id, 2, 1))
 
     world.load(for_ms=1_000, every_ms=1_000)
 
-    assert (world.targets(), world.outcome_types) == ([A, B], {Done})
+    assert (world.targets(), world.outcome_types) == ([A, B, A], {Done})
     assert world.latencies_ms[0] in latencies_ms
 
 
-def test_a_successful_write_is_not_sent_again_if_the_connection_of_its_hedge_breaks():
+def test_a_confirmation_completes_a_write_if_the_connection_of_its_hedge_breaks():
     world = World().warm_up()
     world.nodes[A].quorum_ms, world.nodes[B].quorum_ms = 60, 9_000
     world.load(for_ms=100, every_ms=100)
 
     world._step(Disconnected(B))
+    world.run(100)
 
-    assert (world.targets(), world.outcome_types) == ([A, B], {Done})
+    assert (world.targets(), world.outcome_types) == ([A, B, A], {Done})
 
 
 def test_timeouts_do_not_multiply_the_calls_of_nodes_that_all_have_a_backlog():
@@ -488,7 +490,7 @@ def test_a_refused_hedge_does_not_rule_out_the_first_attempt():
     assert world.outcome_types == {OutcomeUnknown}
 
 
-def test_a_node_that_has_recovered_from_a_stall_is_given_that_long_for_a_while():
+def test_calls_leave_a_node_at_each_of_its_stalls():
     world = World().warm_up()
 
     def hedges_during_a_stall():
@@ -496,10 +498,7 @@ def test_a_node_that_has_recovered_from_a_stall_is_given_that_long_for_a_while()
         world.load(for_ms=2_000, every_ms=250)
         return len(world.targets()) - 8
 
-    hedges = [hedges_during_a_stall() for _ in range(3)]
-    world.load(for_ms=STALL_MEMORY_MS, every_ms=1_000)
-
-    assert [*hedges, hedges_during_a_stall()] == [1, 0, 0, 1]
+    assert [hedges_during_a_stall() for _ in range(3)] == [1, 1, 1]
 
 
 def test_calls_with_short_deadlines_find_a_paused_node_by_a_probe():

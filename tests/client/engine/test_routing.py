@@ -37,6 +37,7 @@ def test_a_layout_with_out_of_range_indexes_is_tolerated() -> None:
 
 def test_the_shortcut_to_the_longest_run_chooses_like_the_comparison_of_all_owners() -> None:
     random, routes = Random(0), Routes([])
+    routes.is_pipelining = True
 
     def any_link(address: str) -> Link:
         return Link(

@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from support import nodes
 from support.nodes import LoneNode, request_id, responses, sent, view
 
-from zdynamo.core.coordinator.convergent import ACTORS_WARN, RETRIED_MAX, SPREAD_MS
+from zdynamo.core.coordinator.convergent import ACTORS_WARN, RETRIED_MAX
 from zdynamo.core.events import Effect, FromClients, LogEvent, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.convergent import SLOT
 from zdynamo.core.records.dots import BLOCK
 from zdynamo.core.records.markers import MARKER, SEALED_AT, retried_count
+from zdynamo.core.records.receipts import SPREAD_MS
 from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_record, encode_record
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
@@ -149,7 +150,9 @@ def test_a_first_attempt_does_not_complete_an_update_that_was_forwarded_again() 
     [(_, forward)] = sent(node.submit(add(key=key)), Forward)
     after(node, 1000)
 
-    first, retry = (node.receive(each, Forwarded(forward.request, Modified(request_id(1), 0))) for each in owners[:2])
+    first = node.receive(owners[0], Forwarded(forward.request, Modified(request_id(1), 0)))
+    [(_, confirmation)] = sent(first, Forward)
+    retry = node.receive(owners[0], Forwarded(confirmation.request, Modified(request_id(1), 0)))
 
     assert (responses(first), responses(retry)) == ([], [Modified(request_id(1), 0)])
 

@@ -155,7 +155,7 @@ def test_an_unanswered_put_has_an_unknown_outcome_at_its_deadline() -> None:
 
     effects = [effect for _ in range(60) for effect in after(node, 100)]
 
-    assert responses(effects) == [OutcomeUnknown(request_id(1), 2, 1)]
+    assert responses(effects) == [OutcomeUnknown(request_id(1), 2, 0)]
     assert node.node.idle
 
 
@@ -164,7 +164,7 @@ def test_a_put_that_no_owner_answers_is_coordinated_locally_as_a_retry() -> None
     node.submit(put(key=key))
 
     for _ in owners(node, key):
-        taken_over = after(node, PATIENCE_MS)
+        taken_over = node.answer_reads(after(node, PATIENCE_MS))
 
     assert {to for to, _ in sent(taken_over, StoreReplica)} == set(owners(node, key))
     assert set(node.node.replica.hints.backlogs) == set(owners(node, key))
@@ -351,9 +351,12 @@ def test_a_condition_that_failed_because_a_slow_attempt_was_written_is_not_the_a
     ((second, forward),) = forwards(after(node, CONDITIONAL_PATIENCE * PATIENCE_MS))
 
     failed = node.receive(second, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
-    done = node.receive(first, Forwarded(forward.request, Done(request_id(1), b"mine")))
+    ((confirmer, retry),) = forwards(node.receive(first, Forwarded(forward.request, Done(request_id(1), b"first"))))
+    done = node.receive(first, Forwarded(retry.request, Done(request_id(1), b"mine")))
 
     assert failed == []
+    assert (confirmer, retry.message.attempt) == (first, 3)
+    assert retry.request != forward.request
     assert responses(done) == [Done(request_id(1), b"mine")]
 
 

@@ -100,11 +100,11 @@ def test_a_node_that_is_down_is_not_sent_to() -> None:
     assert [to for to, _ in sent(begun, StoreReplica)] == ["c"]
 
 
-def test_a_retried_put_creates_no_new_version_and_waits_for_w_again() -> None:
+def test_an_older_clients_retry_creates_no_new_version_and_waits_for_w_again() -> None:
     node = LoneNode()
     first = node.submit(put(1))
 
-    again = node.submit(put(1, attempt=2))
+    again = node.answer_reads(node.submit(put(1, attempt=2)))
 
     assert responses(again) == []
     assert stored(again).record == stored(first).record
@@ -115,7 +115,7 @@ def test_a_retry_that_meets_a_coordinator_without_the_first_attempt_covers_only_
     node = LoneNode()
     node.submit(put(1, value=b"older", w=1))
 
-    retried = node.submit(put(2, value=b"retried", attempt=2))
+    retried = node.answer_reads(node.submit(put(2, value=b"retried", attempt=2)))
 
     assert {sibling.value for sibling in decode_record(stored(retried).record).siblings} == {b"older", b"retried"}
 
@@ -392,7 +392,7 @@ def test_a_coordinator_two_rounds_behind_does_not_resend_possibly_reaped_records
     node = LoneNode()
     older = stored(LoneNode(view(me="b", others="ac")).submit(put(5 + ANOTHER_CLIENT, value=b"older")))
     node.receive("b", older)
-    first = stored(node.submit(put(1, value=b"mine", attempt=2)))
+    first = stored(node.answer_reads(node.submit(put(1, value=b"mine", attempt=2))))
 
     effects = node.receive("b", ReplicaRefused(first.request, "stale round", 2))
 
@@ -435,8 +435,8 @@ def test_a_large_value_or_sibling_count_is_logged_with_only_the_key_hash() -> No
 
     small = node.submit(put(1, value=bytes(99)))
     large = node.submit(put(2, value=bytes(100)))
-    second = node.submit(put(3, attempt=2))
-    third = node.submit(put(4, attempt=2))
+    second = node.answer_reads(node.submit(put(3, attempt=2)))
+    third = node.answer_reads(node.submit(put(4, attempt=2)))
 
     assert [notes(effects) for effects in (small, large, second, third)] == [
         [],

@@ -5,12 +5,14 @@ from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
 
 from zdynamo.core.buckets.types import SIBLINGS
-from zdynamo.core.coordinator.admission import LATE, WRITE_WAIT_MS_MAX
-from zdynamo.core.records.record import GONE_MAX, decode_record
+from zdynamo.core.coordinator.admission import LATE
+from zdynamo.core.events import Send
+from zdynamo.core.records.receipts import UNDATED_MAX
+from zdynamo.core.records.record import decode_record
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import KEEP_TTL, RETRY_MS_MIN, Absent, Done, OutcomeUnknown, Refused
-from zdynamo.protocol.levels import NEWEST
-from zdynamo.protocol.peer import ReplicaStored, StoreReplica
+from zdynamo.protocol.client import KEEP_TTL, RETRY_MS_MIN, WRITE_WAIT_MS_MAX, Absent, Done, OutcomeUnknown, Refused
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
+from zdynamo.protocol.peer import StoreReplica
 
 OTHER_CLIENT = 1 << 64
 HOUR_MS = 3_600_000
@@ -20,8 +22,8 @@ def retry(started_at_ms=WALL_MS, elapsed_ms=0, **fields):
     return put(5, value=b"retried", attempt=2, started_at_ms=started_at_ms, elapsed_ms=elapsed_ms, **fields)
 
 
-def pair():
-    return LoneNode(), LoneNode(view(me="b", others="ac"))
+def pair(level=NEWEST):
+    return LoneNode(replace(view(), level=level)), LoneNode(replace(view(me="b", others="ac"), level=level))
 
 
 def advance(ms, *nodes):
@@ -37,8 +39,9 @@ def values(node):
 def replicate(effects, a, b):
     """Exchange the messages of a write between coordinator a and replica b, and return the type of the response."""
     while not responses(effects):
-        ((_, stored),) = sent(b.receive("a", dict(sent(effects, StoreReplica))["b"]), ReplicaStored)
-        effects = a.receive("b", stored)
+        (message,) = [effect.message for effect in effects if type(effect) is Send and effect.to == "b"]
+        (response,) = b.receive("a", message)
+        effects = a.receive("b", response.message)
     return type(responses(effects)[0])
 
 
@@ -65,7 +68,7 @@ def test_a_retry_keeps_a_later_value_if_its_start_is_uncertain(started_at_ms, el
     advance(100, node)
     node.submit(put(OTHER_CLIENT, value=b"later", w=1))
 
-    node.submit(retry(started_at_ms, elapsed_ms))
+    node.submit(retry(started_at_ms, elapsed_ms, w=1))
 
     assert values(node) == {b"retried", b"later"}
 
@@ -87,7 +90,7 @@ def test_a_retry_replaces_an_earlier_value_of_its_own_client_despite_a_slow_cloc
     node = LoneNode()
     node.submit(put(4, w=1))
 
-    node.submit(retry(WALL_MS - HOUR_MS))
+    node.submit(retry(WALL_MS - HOUR_MS, w=1))
 
     assert values(node) == {b"retried"}
 
@@ -121,9 +124,9 @@ def test_an_overwrite_by_a_stale_coordinator_remembers_the_retry_that_it_replace
     assert values(a) == {b"later"}
 
 
-@pytest.mark.parametrize(("deadline_ms", "later_retries"), [(RETRY_MS_MIN, 1), (5_000, GONE_MAX)])
+@pytest.mark.parametrize(("deadline_ms", "later_retries"), [(RETRY_MS_MIN, 1), (5_000, UNDATED_MAX)])
 def test_a_paused_put_does_not_replace_values_that_may_be_later_than_its_call(deadline_ms, later_retries):
-    a, b = pair()
+    a, b = pair(FeatureLevel(3, 3))
     unsent = a.submit(put(5, deadline_ms=deadline_ms))
     for number in range(later_retries):
         b.submit(put(OTHER_CLIENT + number, value=b"later", attempt=2, started_at_ms=WALL_MS, w=1))
@@ -144,10 +147,30 @@ def test_a_late_delete_keeps_a_value_written_after_its_retry_found_the_key_absen
     assert values(node) == {b"later"}
 
 
-def test_a_resumed_node_refuses_queued_writes_and_serves_queued_reads():
+def test_a_resumed_node_refuses_the_queued_writes_of_older_clients_and_serves_queued_reads():
     requests = put(1, deadline_ms=5_000), get(2, deadline_ms=5_000, r=1)
 
     refused, read = responses(LoneNode().submit(*requests, waited_ms=WRITE_WAIT_MS_MAX))
 
     assert refused == Refused(request_id(1), LATE, retry=True)
     assert isinstance(read, Absent)
+
+
+def test_a_resumed_node_serves_a_queued_write_whose_client_confirms_retries():
+    request = put(deadline_ms=5_000, w=1, confirms_retries=True)
+
+    (done,) = responses(LoneNode().submit(request, waited_ms=WRITE_WAIT_MS_MAX))
+
+    assert isinstance(done, Done)
+
+
+def test_a_retry_replaces_an_earlier_value_from_a_node_whose_clock_is_ahead():
+    a, b = pair()
+    b.wall_ms += 200
+    a.receive_clock("b", b.wall_ms)
+    b.submit(put(OTHER_CLIENT, value=b"earlier", w=1))
+    advance(50, a, b)
+
+    replicate(a.submit(retry(b.wall_ms - 48, elapsed_ms=48)), a, b)
+
+    assert values(b) == {b"retried"}

@@ -578,12 +578,12 @@ def test_a_fallback_takes_over_an_unanswered_write_as_a_retry() -> None:
     node = NodeOfFive(owning=False)
     node.store_hint(node.others[0])
 
-    taken_over = silent_owners(node, put(1, node.name, b"w", deadline_ms=9000))
+    taken_over = node.answer_reads(silent_owners(node, put(1, node.name, b"w", deadline_ms=9000)))
 
     ((_, message), *_) = sent(taken_over, StoreReplica)
     assert set(replica_recipients(taken_over)) == set(node.others)
     assert set(node.hint_backlog) == set(node.others)
-    assert [(each.value, each.gone) for each in decode_record(message.record).siblings] == [(b"w", (request_id(1),))]
+    assert [(each.value, each.gone[-1]) for each in decode_record(message.record).siblings] == [(b"w", request_id(1))]
 
 
 @pytest.mark.parametrize("limits", [NodeLimits(hint_count_max=0), NodeLimits(peer_bytes_max=1)])
@@ -623,7 +623,7 @@ def test_a_write_in_flight_on_broken_owner_connections_is_taken_over() -> None:
 
     effects = [effect for owner in node.others * 3 for effect in node.step(PeerUnreachable(owner, full=False))]
 
-    assert set(hint_targets(effects)) == {node.fallbacks[0]}
+    assert set(hint_targets(node.answer_reads(effects))) == {node.fallbacks[0]}
     assert responses(effects) == []
 
 
@@ -636,7 +636,7 @@ def test_a_tenth_of_writes_to_unresponsive_unsuspected_owners_are_taken_over() -
 
     effects = [effect for _ in node.others for effect in node.advance(PATIENCE * TIMEOUT_MS)]
 
-    taken_over = len(sent(effects, StoreReplica)) // len(node.others)
+    taken_over = len(sent(node.answer_reads(effects), StoreReplica)) // len(node.others)
     assert FALLBACK_BURST <= taken_over < FALLBACK_BURST + puts // 10
 
 

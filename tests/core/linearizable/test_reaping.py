@@ -12,7 +12,7 @@ from zdynamo.keyspace import storage_key
 from zdynamo.protocol.background import PassMessage
 from zdynamo.protocol.client import Stale
 from zdynamo.protocol.linearizable import Accept
-from zdynamo.protocol.peer import ReplicaStored, StoreReplica
+from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaStored, StoreReplica
 
 RECEIPT_MS = NodeLimits().receipt_ms
 PASS = get_args(PassMessage)
@@ -128,7 +128,7 @@ def test_an_ordinary_record_is_not_taken_for_a_register_because_of_a_context():
     owners = Owners()
     key = storage_key(b"default", b"k", 1)
     owners.send("a", delete(key=b"k", context=encode_context(VersionVector(((0, 0, 5),)), key)))
-    owners.flow("abc", (StoreReplica, ReplicaStored))
+    owners.flow("abc", (FetchReplica, ReplicaFetched, StoreReplica, ReplicaStored))
     assert all(node.replica.fetch(key) for node in owners.nodes.values())
 
     reap(owners)

@@ -13,7 +13,8 @@ from zdynamo.core.buckets.types import BY_CONFLICT
 from zdynamo.core.records import convergent
 from zdynamo.core.records.convergent import FLOOR, Edit
 from zdynamo.core.records.markers import SEALED_AT, retried_count
-from zdynamo.core.records.record import EMPTY, GONE_MAX, Record, decode_record, encode_record, merge, strip_expired
+from zdynamo.core.records.receipts import UNDATED_MAX
+from zdynamo.core.records.record import EMPTY, Record, decode_record, encode_record, merge, strip_expired
 from zdynamo.errors import Malformed
 from zdynamo.protocol.cluster import DATA_TYPES, Dot
 from zdynamo.protocol.linearizable import INTEGER_MAX
@@ -216,12 +217,12 @@ def test_removing_entries_that_were_not_retried_does_not_evict_the_retried_ones(
     other.update({"x": 1}, request=request, is_retry=True)
     other.update(removed=["x"])
 
-    for number in range(3 * GONE_MAX):
+    for number in range(3 * UNDATED_MAX):
         other.update({"y": number})
     other.receive(crashed)
 
-    assert other.value() == {"y": 3 * GONE_MAX - 1}
-    assert max(len(sibling.gone) for sibling in other.record.siblings) == GONE_MAX + 1
+    assert other.value() == {"y": 3 * UNDATED_MAX - 1}
+    assert max(len(sibling.gone) for sibling in other.record.siblings) == UNDATED_MAX + 1
 
 
 @pytest.mark.parametrize(("requests", "members"), [(3 * SEALED_AT, 1), (3, 400)])
@@ -256,7 +257,7 @@ def test_retried_entries_are_forgotten_once_their_twins_have_spread() -> None:
 
 @pytest.mark.parametrize("is_removed_first", [False, True])
 def test_a_retry_that_finds_its_first_attempt_keeps_a_third_one_hidden(is_removed_first: bool) -> None:
-    first, isolated, request, members = Copy(), Copy(), new_request(), dict.fromkeys(range(2 * GONE_MAX))
+    first, isolated, request, members = Copy(), Copy(), new_request(), dict.fromkeys(range(2 * UNDATED_MAX))
     first.update(members, request=request)
     isolated.update(members, request=request, is_retry=True)
     if is_removed_first:

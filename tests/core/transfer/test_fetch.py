@@ -749,7 +749,7 @@ def test_a_write_over_a_stale_record_is_written_again_by_a_retry() -> None:
         for peer in "bc"
         for effect in node.receive(peer, ReplicaRefused(store.request, "stale round", 5))  # type: ignore[attr-defined]
     ]
-    retried = node.submit(put(1, OLD[10:], b"mine", attempt=2))
+    retried = node.answer_reads(node.submit(put(1, OLD[10:], b"mine", attempt=2)), round=5)
     ((_, again), _) = sent(retried, StoreReplica)
 
     assert sent(refused, StoreReplica) == []

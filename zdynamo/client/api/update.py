@@ -11,6 +11,7 @@ In a linearizable bucket, the write is always conditional and exact, and there a
 The caller's function is applied again only if its previous result was definitely not written.
 """
 
+import shlex
 from collections.abc import Callable, Generator
 from enum import Enum
 from functools import reduce
@@ -23,7 +24,7 @@ from zdynamo.client.api.validation import Duration, make_delete, make_get, make_
 from zdynamo.client.engine.calls import Call, Submission, T
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import context_of, raw_outcome
-from zdynamo.client.values import Resolver, Value, encode_value, no_resolver, value_of
+from zdynamo.client.values import Resolver, Value, encode_value, siblings_found, value_of
 from zdynamo.errors import MergeFunctionError
 from zdynamo.merge.marking import MergeFunction, check_synchronous, load_merge_function
 from zdynamo.protocol.client import ClientRequest, Get, Put
@@ -211,7 +212,8 @@ class BucketResolver(Struct, frozen=True):
         """Merge the siblings. Raises: SiblingsFound if the bucket has no merge function; MergeFunctionError."""
         function = self._function()
         if function is None:
-            no_resolver(siblings)
+            verb = "set" if self._conflict else "create"
+            raise siblings_found(len(siblings), lww_command=f"{verb} {shlex.quote(self.bucket)}")
         try:
             return reduce(function, siblings)
         except Exception as error:  # The merge function is user code.

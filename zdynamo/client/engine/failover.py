@@ -19,7 +19,6 @@ from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
 from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, SILENCE_MS_MIN, HealthMonitor
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
 from zdynamo.protocol.client import Delete, Get, Put, Touch
-from zdynamo.protocol.levels import OLDEST_LEVEL
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 
 RETRY_SHARE = 0.1  # The retry budget, as a fraction of the calls.
@@ -101,7 +100,8 @@ class Failover:
         is_large = link.progressed_at_ms >= sent_at_ms or (
             type(call.request) is Get and self._routes.reads_large_values
         )
-        if peak_ms is None or is_large or self._may_leave_siblings(call):
+        is_unprotected = call.is_write and not self._routes.has_receipts  # A late attempt could do harm.
+        if peak_ms is None or is_large or is_unprotected:
             at_ms = timeout_at_ms
         elif waited_ms < (late_ms := link.late_after_ms(max(peak_ms, other.distance_ms))):
             at_ms = sent_at_ms + late_ms
@@ -111,12 +111,6 @@ class Failover:
         else:
             at_ms = _recheck_at_ms(waited_ms, now_ms)
         return min(at_ms, timeout_at_ms, sent_at_ms + (call.hedge_after_ms or call.timeout_ms))
-
-    def _may_leave_siblings(self, call: Call[Any]) -> bool:
-        """Return True for a put without a context that may reach release 0.2, where a retry replaces nothing."""
-        topology = self._routes.topology
-        is_blind = type(call.request) is Put and not call.request.context
-        return is_blind and (topology is None or topology.level.active == OLDEST_LEVEL)
 
     def _should_hedge(self, link: Link, other: Link, waited_ms: int, late_ms: int, now_ms: int) -> bool:
         if now_ms - other.received_at_ms > waited_ms // 2:

@@ -1,7 +1,8 @@
 """Client-driven routing: prefer a near, healthy owner of the key, and otherwise use any node (paper 4.5).
 
-Routing is sticky: a *run* of concurrent requests goes to one owner, which replicates them as one batch. An idle client
-always chooses the key's first owner, so that the blind puts of different clients rarely become siblings.
+Routing is sticky: a *run* of concurrent requests goes to one owner, which replicates them as one batch. A put without a
+context instead goes to the key's first near owner, because such puts become siblings if two nodes coordinate them at
+once. A *pipelining* client would lose too much throughput, and keeps them in its runs.
 
 In a linearizable bucket, every request goes to the first healthy owner, because competing proposers delay each other.
 """
@@ -14,11 +15,14 @@ from zdynamo.client.engine.health import NEAR_MS, NEVER_MS, NodeHealth, Rank, ne
 from zdynamo.client.engine.outcomes import NoNodeReached
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import ClientRequest, DataRequest, Get, ListKeys, Modify, Mutate, Put, Topology
+from zdynamo.protocol.levels import RECEIPTS_LEVEL
 from zdynamo.system.addresses import endpoint
 
 # At either limit, a new run starts at the least busy owner, so a slow node cannot attract all requests.
 RUN_REQUESTS_MAX = 128
 RUN_BYTES_MAX = 256 * 2**10
+PIPELINING_CALLS_MIN = 64  # A client with this many calls in flight is pipelining.
+PIPELINING_MS = 100  # It remains so for this long, because its calls complete in batches.
 SMALL_BYTES_MAX = 2**14  # The transfer time of a larger value makes its latency unpredictable.
 SUSPENDED_GETS = 128  # The number of ordinary gets after a direct read has proved too slow or impossible.
 
@@ -51,6 +55,8 @@ class Routes:
         self.newest_topology: Topology | None = None  # The topology with the highest layout number so far.
         self.linearizable: set[str] = set()  # The linearizable buckets of the newest layout and of later responses.
         self.has_zones = False  # The members are in several zones, which may be distant.
+        self.has_receipts = False  # The feature level lets records keep the receipts of all retried writes.
+        self.is_pipelining = False
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
         self.suspended_gets = 0  # The number of gets before direct reads resume.
 
@@ -110,15 +116,19 @@ class Routes:
                 if link.is_healthy and link not in tried:
                     return link
             return self._pick_any(request, owners, list(tried))
+        if type(request) is Put and not (request.context or self.is_pipelining):
+            return self._pick_near(request, tried, owners, prefers_first=True)
         if (type(request) is Put or type(request) is Get) and not tried:
             # Shortcut: if the longest run is at a near, healthy owner, the other owners need not be compared.
             size = len(request.value) if type(request) is Put else self.last_read_bytes
             run = _longest_run(owners, size)
             if run and run.distance_ms <= NEAR_MS and not run.is_recovering and run.is_healthy:
                 return run.extend_run(size)
-        return self._pick_near(request, tried, owners)
+        return self._pick_near(request, tried, owners, prefers_first=type(request) is Modify and request.is_repeatable)
 
-    def _pick_near(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...]) -> Link | None:
+    def _pick_near(
+        self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...], *, prefers_first: bool = False
+    ) -> Link | None:
         healthy: list[Link] = []
         has_worse = False
         for link in owners:
@@ -128,7 +138,7 @@ class Routes:
         if not healthy:
             return self._pick_any(request, owners, list(tried))
         near = recovered(nearest(healthy)) if has_worse else healthy
-        if type(request) is Modify and request.is_repeatable:
+        if prefers_first:
             return near[0]
         if tried or type(request) is ListKeys:
             return _least_busy(near)
@@ -199,6 +209,7 @@ class Routes:
             by_id[member.record.id].member = member.state
         self.partitions = tuple(tuple(by_id[id] for id in owners if id in by_id) for owners in topology.owners)
         self.topology, self.has_zones = topology, len({member.record.zone for member in topology.members}) > 1
+        self.has_receipts = topology.level.active >= RECEIPTS_LEVEL
         self._learn_buckets(topology)
         links = self.links.values()
         gone = [link for link in links if not (link.member or link.bootstrap or link.outstanding)]

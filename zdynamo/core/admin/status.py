@@ -52,7 +52,7 @@ class Status(Service):
         topology = Topology(
             request.request, view.cluster, view.me.id, view.constants, view.members, view.layout, view.number,
             view.table_digest, buckets, limits, view.removed, view.level, now.monotonic_ms - self._started_at_ms,
-            self._awaited(),
+            self._awaited(), self._clock.fastest_wall_ms,
         )  # fmt: skip
         return [Reply(client, topology)]
 

@@ -5,7 +5,7 @@ settings for a while.
 """
 
 from zdynamo.core.records.lifetimes import as_read
-from zdynamo.core.records.record import Record, Sibling, current, has_ended, last_written
+from zdynamo.core.records.record import Record, Sibling, current, has_ended, last_written, one_per_request
 from zdynamo.core.records.register import register_in, stamp_of
 from zdynamo.protocol.cluster import DATA_TYPES, Bucket, DataType
 
@@ -18,7 +18,7 @@ class BucketType:
 
     def candidates(self, record: Record) -> tuple[Sibling, ...]:
         """Return the siblings that determine the key's value, including tombstones and expired values."""
-        return current(record) if len(record.siblings) > 1 else record.siblings
+        return one_per_request(current(record)) if len(record.siblings) > 1 else record.siblings
 
     def visible(self, record: Record, wall_ms: int) -> list[Sibling]:
         """Return the siblings that a reader sees: one per client request, without tombstones and expired values."""

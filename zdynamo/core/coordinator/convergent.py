@@ -6,6 +6,8 @@ counter, so they first merge a read into the local copy. That read is sloppy, an
 unless the request or the bucket requires owners.
 
 Only a change that has read drops expired elements, because the local copy may have missed a touch that renewed them.
+Likewise, a change replaces only those elements of other clients that it has read, because a late attempt would have
+read its receipt together with any later element (`records/receipts.py`).
 """
 
 from collections.abc import Callable, Collection
@@ -17,9 +19,10 @@ from zdynamo.core.buckets.types import type_of
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
 from zdynamo.core.coordinator.get import ReadResult, Reads, read_before
-from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX, NEARLY_FULL, NO_EXPIRY, STALE_READ, expiry_of
+from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX, NEARLY_FULL, NO_EXPIRY, expiry_of
 from zdynamo.core.coordinator.put import WriteEntry, Writes
 from zdynamo.core.coordinator.quorum import Quorum, quorum_of
+from zdynamo.core.coordinator.retries import TOO_MANY_RETRIES, Retries
 from zdynamo.core.events import Effect, LogEvent, Now, fields_of_key
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import convergent
@@ -29,7 +32,6 @@ from zdynamo.core.records.markers import retried_count
 from zdynamo.core.records.record import Record, extend_ttl, merge
 from zdynamo.core.replica.replica import StoredRecord
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import (
     COLLECTION_BYTES_MAX,
@@ -47,10 +49,8 @@ from zdynamo.protocol.peer import DataAnswer
 from zdynamo.protocol.traces import is_sampled
 
 ACTORS_WARN = 100  # Each actor adds a clock entry and, in a counter, a slot. Every update rewrites them all.
-SPREAD_MS = 600_000  # While all members are reachable, every stored attempt reaches all owners within this time.
 RETRIED_MAX = 32_768  # A key that remembers more retried IDs refuses retries, because forgetting one is not safe.
 EXPIRED_MAX = 64  # With this many expired members in the local copy of a set, an addition reads first and drops them.
-TOO_MANY_RETRIES = "the key remembers too many retried updates: repeat the update, and bring back any node that is down"
 OVERFLOW = "the increment would overflow the counter, which is a signed 64-bit integer: use a smaller amount"
 ENTRY_NAMES = {"counter": "increment IDs", "set": "members", "map": "fields"}
 
@@ -64,21 +64,18 @@ class Change(Struct):
     names: Collection[Name] = ()  # Of the entries that the change writes.
     expires_ms: int = 0
     birth: int = 0  # Of the dots that the change generates.
-    has_read: bool = False
+    read: Record | None = None  # The result of its read, if it has one.
 
 
 class ConvergentWrites(Service):
     """The writes to counter, set and map buckets that this node coordinates."""
 
-    def __init__(self, context: NodeContext, reads: Reads, writes: Writes, dots: Dots) -> None:
+    def __init__(self, context: NodeContext, reads: Reads, writes: Writes, retries: Retries, dots: Dots) -> None:
         super().__init__(context)
         self._reads = reads
         self._writes = writes
         self._dots = dots
-        self._reachable_since_ms = NEVER  # The monotonic time since which no member has been down.
-
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
-        self._reachable_since_ms = NEVER if placement.down else min(self._reachable_since_ms, now.monotonic_ms)
+        self._retries = retries
 
     def begin(
         self,
@@ -115,7 +112,7 @@ class ConvergentWrites(Service):
         if entry.is_retry or not is_blind:
             return self._read_first(change, bucket.r, placement, now)
         local = self._replica.load(key)
-        if self._benefits_from_read(message, local.record):
+        if self._benefits_from_read(message, local.record) or _needs_receipts(change, local.record, placement):
             return self._read_first(change, bucket.r, placement, now, is_optional=True)
         is_traced = message.trace and is_sampled(message.trace)
         entry.is_batchable = len(message.value) <= BATCHED_VALUE_BYTES_MAX and not is_traced
@@ -139,15 +136,18 @@ class ConvergentWrites(Service):
     def _renew(self, entry: WriteEntry, record: Record, edit: Edit) -> Record:
         """Extend the TTL of all elements, except those that may have expired on any node."""
         alive_at_ms = edit.wall_ms + self._clock.skew_ms
-        if entry.bucket_type.data_type == "counter":
-            return convergent.renew_counter(record, edit, alive_at_ms)
-        return extend_ttl(record, entry.bucket_type.candidates(record), edit.expires_ms, alive_at_ms)
+        if entry.bucket_type.data_type != "counter":
+            elements = [each for each in entry.bucket_type.candidates(record) if convergent.is_observed(each, edit)]
+            record = extend_ttl(record, elements, edit.expires_ms, alive_at_ms)
+        elif entry.changed:
+            record = convergent.renew_counter(record, edit, alive_at_ms)
+        return convergent.note_retry(record, edit, names=()) if edit.is_retry else record
 
     def _read_first(
         self, change: Change, r: int, placement: Placement, now: Now, *, is_optional: bool = False
     ) -> list[Effect]:
         """Read, and then write. If `is_optional`, the read needs no more owners than the write."""
-        write, change.has_read = change.entry, True
+        write = change.entry
         is_strict = bool(write.quorum.primary or self._buckets.of(change.message.bucket).pr)
         is_strict &= not is_optional or write.quorum.primary >= r
         read = read_before(write, Quorum(r, r if is_strict else 0), partial(self._on_read, change))
@@ -156,11 +156,15 @@ class ConvergentWrites(Service):
 
     def _on_read(self, change: Change, read: ReadResult, placement: Placement, now: Now) -> list[Effect]:
         entry = change.entry
-        if self._partitions[entry.partition].is_stale_round(read.reaping_round):
-            return entry.reject(Refused(entry.request, STALE_READ, retry=True))
+        if refusal := self._retries.refusal_after(read, entry, now):
+            return entry.reject(refusal)
+        change.read = read.record
         alive_at_ms = self._clock.wall_ms + self._clock.skew_ms
-        is_too_late = isinstance(change.message, Touch) and not convergent.exists(read.record, alive_at_ms)
-        if is_too_late or (isinstance(change.message, Delete) and not read.record.siblings and not entry.is_retry):
+        if isinstance(change.message, Touch):
+            entry.changed = convergent.exists(read.record, alive_at_ms)
+        elif isinstance(change.message, Delete):
+            entry.changed = bool(read.record.siblings)
+        if not (entry.changed or entry.is_retry):  # A retry must still store its receipt.
             return answer(entry.origin, Done(entry.request, b"", changed=False))
         return self._write(change, self._replica.load(entry.key), read, placement, now)
 
@@ -170,8 +174,8 @@ class ConvergentWrites(Service):
         entry, before = change.entry, merge(local.record, read.record) if read else local.record
         stage = partial(self._stage, change, local, before, placement.level)
         effects = self._writes.replicate(entry, stage, placement, now, read.reaping_round if read else None)
-        if len(entry.version_vector.entries) >= ACTORS_WARN:
-            fields = fields_of_key(entry.key) | {"actors": len(entry.version_vector.entries), "bytes": entry.size}
+        if len(entry.staged.clock.entries) >= ACTORS_WARN:
+            fields = fields_of_key(entry.key) | {"actors": len(entry.staged.clock.entries), "bytes": entry.size}
             effects.append(LogEvent("record.large", fields, "warning"))
         return effects
 
@@ -201,23 +205,24 @@ class ConvergentWrites(Service):
             if change.names and (refusal := self._growth_refusal(message, before, record)):
                 return refusal
             entry.response = Modified(entry.request, convergent.clamp(total))
-        entry.version_vector = entry.context = record.clock
+        entry.staged = record
+        entry.context = record.clock
         return self._replica.stage(entry.key, change.birth, record, local)
 
     def _edit_of(self, change: Change, record: Record, level: int) -> Edit:
         clock = self._clock
         safe_wall_ms = clock.safe_wall_ms if clock.is_trusted else 0  # Dropping an element cannot be undone.
-        has_spread = self._pending.now_ms - self._reachable_since_ms >= SPREAD_MS
         return Edit(
             change.entry.request,
             partial(self._mint, change),
             clock.next(max([sibling.time for sibling in record.siblings], default=0)),
             clock.wall_ms,
-            safe_wall_ms if change.has_read else 0,
+            safe_wall_ms if change.read else 0,
             change.expires_ms,
             change.entry.is_retry,
-            spread_ms=safe_wall_ms - SPREAD_MS if has_spread else 0,
+            spread_ms=self._writes.horizon_ms(),
             has_lifetimes=level >= LIFETIMES_LEVEL,
+            read=change.read,
         )
 
     def _mint(self, change: Change) -> Dot:
@@ -245,6 +250,20 @@ class ConvergentWrites(Service):
         return Refused(
             message.request, f"{reason}, and {limit}: raise it, or split the {message.kind} over several keys"
         )
+
+
+def _needs_receipts(change: Change, local: Record, placement: Placement) -> bool:
+    """Return True if a first attempt that only writes entries must still read the receipts of its key.
+
+    It may be late itself, and replace a later entry. Or, if a majority quorum leaves two owners behind, a late attempt
+    on the other owner may read the new entry without a receipt.
+    """
+    if not change.names:
+        return False
+    n = placement.view.constants.n
+    if n / 2 < change.entry.quorum.needed < n - 1:
+        return True
+    return convergent.has_entry_of_other_client(local, change.names, change.entry.request)
 
 
 def _change_of(message: Modify, entry: WriteEntry) -> tuple[Change, bool]:

@@ -21,6 +21,7 @@ from zdynamo.core.coordinator.plain_writes import PlainWrites
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.put import NEWLY_LINEARIZABLE, Write, Writes
 from zdynamo.core.coordinator.quorum import Nodes, quorum_of
+from zdynamo.core.coordinator.retries import Retries
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.pending import Origin, answer
@@ -54,11 +55,12 @@ class Dispatcher(Service):
         self.direct_reads = DirectReads(context)
         self.on_peer_stopped, self.on_peer_restarted = self._writes.on_peer_stopped, self._writes.on_peer_restarted
         self.heal = self._reads.heal
-        plain = PlainWrites(context, self._reads, self._writes)
+        retries = Retries(context, self._reads, self._writes)
+        plain = PlainWrites(context, self._writes, retries)
         self.lane = PlainLane(context, self._reads, self._writes, plain.overwrites, dots)
-        self._convergent = ConvergentWrites(context, self._reads, self._writes, dots)
+        convergent = ConvergentWrites(context, self._reads, self._writes, retries, dots)
         self._begin_write: dict[str, Callable[..., list[Effect]]] = {"plain": plain.begin}  # By kind of bucket.
-        self._begin_write |= dict.fromkeys(DATA_TYPES, self._convergent.begin)
+        self._begin_write |= dict.fromkeys(DATA_TYPES, convergent.begin)
         self._forwards = Forwards(context, self._take_over)
         self.arrivals = Arrivals()
 
@@ -112,7 +114,7 @@ class Dispatcher(Service):
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Restart the reads and writes that the new layout affects."""
-        self._convergent.on_view(placement, before, now)
+        self._writes.on_view(placement, before, now)
         if before is None or before.layout == placement.layout:
             return []
         effects: list[Effect] = []

@@ -39,7 +39,8 @@ class PlainLane(Service):
         super().__init__(context)
         self.leaders: dict[tuple[Any, ...], Any] = {}  # Entries by options. Cleared at the end of the turn's requests.
         self._batchers: dict[type, Any] = {Get: reads.batcher, Put: writes.batcher}
-        self._overwrites = overwrites
+        self._on_reported = overwrites.on_reported
+        self._horizon = writes.horizon_ms
         self._dots = dots
         limits = self._limits
         self._value_bytes_max = min(BATCHED_VALUE_BYTES_MAX, limits.value_bytes_max, limits.value_warn_bytes - 1)
@@ -98,10 +99,12 @@ class PlainLane(Service):
             latest = old.time
         dot = self._dots.mint(local.birth)
         entry.draft = Sibling(dot, self._clock.next(latest), expires_ms, False, put.content_type, put.value, request)
-        record = records.write(local.record, seen, entry.draft)
+        record = records.write(local.record, seen, entry.draft, self._horizon)
         encoded, succession = self._replica.stage_successor(key, dot[1], record, local)
-        entry.version_vector = entry.context = record.clock
+        entry.seen = seen if put.context else None
+        entry.staged = record
+        entry.context = record.clock
         entry.sibling_count, entry.size = 1, len(encoded) + ENTRY_BYTES
         entry.unsent = BatchedRecord(self._partitions[entry.partition].round, key, encoded, succession)
-        entry.on_concurrent = self._overwrites.on_first_report[not put.context]
+        entry.on_reported = self._on_reported
         return True

@@ -126,6 +126,7 @@ class ClockMonitor(Component):
         self.state, plausible = self._decide(own, peers, placement)
         epochs_ms = [sample.epoch_ms for sample in plausible]
         self._clock.follow((min(epochs_ms), max(epochs_ms)) if epochs_ms else None, now)
+        self._clock.behind_ms = self._behind_ms(now)
         self._clock.is_confirmed = self.state == "confirmed" or len(placement.members) == 1
         self._clock.is_trusted = self._is_trusted(1 + len(peers), placement)
         others = plausible if self.state in ("skewed", "holdover") else peers
@@ -137,6 +138,12 @@ class ClockMonitor(Component):
             return pings
         fields: dict[str, object] = {"state": self.state, "offset_ms": self._offset_ms}
         return [LogEvent("clock.changed", fields, "warning" if self._problem() else "info"), *pings]
+
+    def _behind_ms(self, now: Now) -> int:
+        """Return the largest certain lead over this node's time among the peers whose clocks let them coordinate."""
+        epoch_ms = self._clock.wall_ms - now.monotonic_ms
+        leads_ms = [each.epoch_ms - each.error_ms - epoch_ms for each in self._samples.values() if each]
+        return max([lead_ms for lead_ms in leads_ms if 0 < lead_ms <= 2 * self._clock.skew_ms], default=0)
 
     def _remeasure(self, placement: Placement, now_ms: int) -> list[Effect]:
         """Ping the peers with outdated samples in a large cluster, where the failure detector pings few peers."""

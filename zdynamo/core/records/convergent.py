@@ -27,7 +27,17 @@ from msgspec.msgpack import Decoder, encode
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.lifetimes import LIFETIMES, RENEWAL, as_read, as_renewed, encode_lifetimes, end_of, renewals
 from zdynamo.core.records.markers import MARKER, REQUEST_BYTES, is_sealed, marker_contents
-from zdynamo.core.records.record import Record, Sibling, VersionVector, current, has_ended, is_later, join
+from zdynamo.core.records.record import (
+    CLIENT_BYTES,
+    Record,
+    Sibling,
+    VersionVector,
+    covers,
+    current,
+    has_ended,
+    is_later,
+    join,
+)
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import NAME_BYTES_MAX
 from zdynamo.protocol.cluster import DataType, Dot
@@ -68,6 +78,7 @@ class Edit(Struct, frozen=True):
     is_retry: bool = False
     spread_ms: int = 0  # Every attempt of the updates before this wall time has reached this node, or never will.
     has_lifetimes: bool = False  # The feature level allows a new counter to record its start.
+    read: Record | None = None  # What the attempt has read from its quorum, if anything.
 
 
 def decode_changes(kind: DataType, encoded: bytes) -> tuple[dict[Name, Raw], set[Name]]:
@@ -135,6 +146,20 @@ def has_applied(record: Record, request: bytes) -> bool:
     return False
 
 
+def has_entry_of_other_client(record: Record, names: Iterable[Name], request: bytes) -> bool:
+    """Return True if a client other than the request's has written an entry with one of these names."""
+    client = request[:CLIENT_BYTES]
+    hashes = {each.request[REQUEST_BYTES:] for each in record.siblings if each.request[:CLIENT_BYTES] != client}
+    return bool(hashes) and not hashes.isdisjoint(map(name_hash, names))
+
+
+def is_observed(sibling: Sibling, edit: Edit) -> bool:
+    """Return False for an element that has arrived since the attempt's read, unless its client had sent it earlier."""
+    if edit.read is None or covers(edit.read.clock, sibling.dot):
+        return True
+    return sibling.request[:CLIENT_BYTES] == edit.request[:CLIENT_BYTES] and sibling.request < edit.request
+
+
 def update(record: Record, edit: Edit, written: Mapping[Name, Raw], removed: Collection[Name]) -> Record:
     """Write and remove entries, except those that the same client has written in a later request."""
     dropped, later = [], set()
@@ -142,7 +167,7 @@ def update(record: Record, edit: Edit, written: Mapping[Name, Raw], removed: Col
         if name in written or name in removed:
             if _is_later(sibling, edit):
                 later.add(name)
-            else:
+            elif is_observed(sibling, edit):
                 dropped.append(sibling)
     added = [_new_entry(edit, name, value) for name, value in written.items() if name not in later]
     skipped = [_entry_id(edit, name) for name in written if name in later]
@@ -197,15 +222,19 @@ def renew_counter(record: Record, edit: Edit, start_ms: int) -> Record:
 
 
 def clear(record: Record, edit: Edit) -> Record:
-    """Remove every element, except the entries that the same client has written in a later request."""
+    """Remove every observed element, except the entries that the same client has written in a later request."""
     dropped = [
         sibling
         for sibling in record.siblings
         if (not sibling.tombstone or sibling.content_type in TIMES)
         and not (sibling.content_type == ENTRY and _is_later(sibling, edit))
+        and is_observed(sibling, edit)
     ]
-    floors = [_new_floor(edit, *fields) for fields in _parse(dropped, SLOT)]
-    slots = {slot for _, slot, _ in _parse(dropped, SLOT)}
+    deleted = _parse(dropped, SLOT)
+    slots = {slot for _, slot, _ in deleted}
+    if edit.read and edit.read.clock != record.clock:  # A slot that has grown since the read loses the part read.
+        deleted += [fields for fields in _parse(edit.read.siblings, SLOT) if fields[1] not in slots]
+    floors = [_new_floor(edit, *fields) for fields in deleted]
     newest = _floors(record)
     for sibling, slot, counter, _ in _parse(record.siblings, FLOOR):
         if slot in slots or counter < newest[slot][0]:

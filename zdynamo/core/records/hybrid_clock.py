@@ -26,6 +26,7 @@ class HybridClock:
         self.wall_ms = 0  # The earliest plausible time. Reads decide expiry by it.
         self.latest_wall_ms = 0  # The latest plausible time. A TTL starts from it.
         self.safe_wall_ms = 0  # A value that expired by this time has expired on every node.
+        self.behind_ms = 0  # How far `wall_ms` is behind the fastest clock within the allowed skew.
         self.steps_back = 0  # How often `wall_ms` has fallen by more than the skew, which revives expired values.
         self._lead_ms = skew_ms // 2
         self._last = 0
@@ -36,6 +37,11 @@ class HybridClock:
         self._system_epoch_ms = 0
         self._steady_epoch_ms: int | None = None  # Lags a step forward by `DOUBT_MS`.
         self._ahead_since_ms: int | None = None  # The monotonic time of that step.
+
+    @property
+    def fastest_wall_ms(self) -> int:
+        """The latest time that any coordinator can have given to a write so far."""
+        return self.wall_ms + self.behind_ms
 
     def next(self, above: int = 0) -> int:
         """Return the time for a write that replaces a write made at `above`."""

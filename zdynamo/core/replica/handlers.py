@@ -65,7 +65,7 @@ class ReplicaHandlers(Component):
             if succeed(entry):
                 continue
             response = self._store_entry(sender, message.request + 1 + index, entry, placement, effects)
-            if type(response) is not ReplicaStored or response.beyond:
+            if type(response) is not ReplicaStored or response.siblings:
                 apart.append(index)
                 effects.append(Send(sender, response))
         return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *effects]

@@ -24,6 +24,7 @@ from zdynamo.core.records.record import (
     encode_record,
     last_written,
     merge,
+    receipts_in,
     uncovered,
 )
 from zdynamo.core.records.register import RECEIPT_BYTES, SEQUENCE_BITS, header_in, register_in, stamp_of
@@ -289,7 +290,7 @@ class Replica:
                 return ReplicaRefused(request, "disk")
             new = encoded if merged is record else encode_record(merged)
             self._put(key, NO_BIRTH if stored is None else stored[:BIRTH_BYTES], local, local_encoded, merged, new)
-        return ReplicaStored(request) if merged is record else self._acknowledge(request, record, merged)
+        return ReplicaStored(request) if merged is record else self.acknowledge(request, record, merged)
 
     def accept(self, ballot: Accept) -> RegisterRefusal:
         """Stage a proposed register like `merge`, in a partition that has promised the ballot's term."""
@@ -332,16 +333,15 @@ class Replica:
         self.store.want_sync(may_overlap=True)
         return ""
 
-    def _acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:
-        """Acknowledge a record, and report local siblings that it does not cover but that its writer may overwrite."""
+    def acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:
+        """Acknowledge a record. Report the siblings outside it that its writer may overwrite, or that have receipts."""
         beyond = uncovered(record.clock, merged.siblings)
         has_future = any(self.clock.is_future(local.time) for local in beyond)
         # A retry also carries older siblings. They must not keep it from overwriting a future timestamp.
         written = (last_written(record),) if has_future else record.siblings
         if not beyond or any_is_later(beyond, written):
-            return ReplicaStored(request)
-        siblings = tuple(SiblingSummary(each.dot, each.time, each.request, each.gone) for each in merged.siblings)
-        return ReplicaStored(request, merged.clock.entries, has_future, siblings)
+            return ReplicaStored(request, siblings=_summaries([each for each in beyond if receipts_in([each])]))
+        return ReplicaStored(request, merged.clock.entries, has_future, _summaries(merged.siblings))
 
     def restore(self, key: bytes, stored: bytes) -> None:
         """Merge a quarantined copy, given in its stored form, back into the local copy. Registers never return."""
@@ -391,3 +391,7 @@ class Replica:
             self.tombstones.move(key, succession.old_expires_ms or None, succession.new_expires_ms or None)
         if self.observer:
             self.observer.on_changed(key)
+
+
+def _summaries(siblings: Sequence[Sibling]) -> tuple[SiblingSummary, ...]:
+    return tuple(SiblingSummary(each.dot, each.time, each.request, each.gone) for each in siblings)

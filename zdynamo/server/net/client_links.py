@@ -10,11 +10,12 @@ from typing import Any
 import zmq
 
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, LARGE_BYTES, RETRY_READ_MS
-from zdynamo.core.coordinator.admission import LATE, WRITE_WAIT_MS_MAX
+from zdynamo.core.coordinator.admission import LATE
+from zdynamo.core.legacy_retries import has_waited_too_long
 from zdynamo.core.node import Node
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import ClientAnswer, ClientRequest, Found, KeysListed, Overloaded, Refused, WriteRequest
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, Found, KeysListed, Overloaded, Refused
 from zdynamo.protocol.pieces import ANNOUNCE_MS, PIECE_BYTES, Piece, PieceReceiver, after_transit, decode_piece, split
 from zdynamo.server.threads.channels import NOW, Socket, send_parts
 
@@ -131,7 +132,7 @@ def charge_age(
 ) -> tuple[list[ClientRequest], list[ClientAnswer]]:
     """Subtract a frame's age from each deadline. Return the remaining requests, and refusals of the late ones.
 
-    `waited_ms` is the time that the frame has waited for this node, which is limited for writes.
+    `waited_ms` is the time that the frame has waited for this node, which is limited for the writes of older clients.
     """
     remaining: list[ClientRequest] = []
     refusals: list[ClientAnswer] = []
@@ -139,7 +140,7 @@ def charge_age(
         deadline_ms = getattr(request, "deadline_ms", 0)
         if deadline_ms <= 0:
             remaining.append(request)
-        elif deadline_ms <= age_ms or (waited_ms >= WRITE_WAIT_MS_MAX and isinstance(request, WriteRequest)):
+        elif deadline_ms <= age_ms or has_waited_too_long(request, waited_ms):
             refusals.append(Refused(request.request, LATE, retry=True))
         else:
             remaining.append(after_transit(request, age_ms))

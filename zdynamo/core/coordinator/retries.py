@@ -1,0 +1,191 @@
+"""Writes that read their key first, so that they meet the receipts of a quorum (`records/receipts.py`).
+
+Every retry takes this path. So does a first attempt whose coordinator lacks a version of its context or a receipt.
+
+Receipts alone decide whether an attempt is late. Timestamps only decide whether a put without a context replaces a
+value or keeps it as a sibling: a value that is later than the call may have replaced an earlier attempt of that put.
+"""
+
+from collections.abc import Iterable
+from functools import partial
+
+from msgspec.structs import replace
+
+from zdynamo.core import legacy_retries
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.admission import LATE
+from zdynamo.core.coordinator.get import Continuation, ReadResult, Reads, read_before
+from zdynamo.core.coordinator.put import Write, WriteEntry, Writes
+from zdynamo.core.coordinator.quorum import Quorum
+from zdynamo.core.events import Effect, Now
+from zdynamo.core.records import record as records
+from zdynamo.core.records.context import context_after
+from zdynamo.core.records.hybrid_clock import HybridClock, wall_ms_of
+from zdynamo.core.records.lifetimes import end_of
+from zdynamo.core.records.receipts import RECEIPTS_MAX, Receipts, new_receipt
+from zdynamo.core.records.record import CLIENT_BYTES, NOTHING_SEEN, Record, Sibling, VersionVector, with_dots
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.client import Put, Refused
+from zdynamo.protocol.levels import RECEIPTS_LEVEL
+
+ROUNDING_MS = 1  # The start of a call is computed from two clocks that are each truncated to milliseconds.
+NEW_DATA_TYPE = "the bucket has just become a counter, set or map bucket: retry"
+STALE_READ = "tombstones were reaped while the key was being read: retry"
+TOO_MANY_RETRIES = "the key remembers too many retried updates: repeat the update, and bring back any node that is down"
+
+
+class Retries(Service):
+    """Reads a key, and applies a write to the merge of the result and the local copy."""
+
+    def __init__(self, context: NodeContext, reads: Reads, writes: Writes) -> None:
+        super().__init__(context)
+        self._reads = reads
+        self._writes = writes
+
+    def receipt_of(self, request: bytes, placement: Placement) -> Receipts:
+        """Return the receipt that a retry stores."""
+        return new_receipt(request, self._clock.wall_ms) if placement.level >= RECEIPTS_LEVEL else (request,)
+
+    def begin(self, entry: WriteEntry, placement: Placement, now: Now) -> list[Effect]:
+        """Read from the write's own quorum, and then write."""
+        return self._read_write_quorum(entry, partial(self.write, entry), placement, now)
+
+    def repeat(self, first: Write, placement: Placement, now: Now) -> list[Effect]:
+        """Read, and write a first attempt again, because a late attempt may replace a version that lacks a receipt."""
+        entry = first.entry
+        self._pending.drop(first)
+        written_ms = max(wall_ms_of(each.time) for each in entry.staged.siblings if each.request == entry.request)
+        entry.started_at_ms = written_ms + self._clock.behind_ms + ROUNDING_MS
+        entry.may_be_stored = True
+        entry.reports = ()
+        return self._read_write_quorum(entry, partial(self._write_again, entry, first.began_ms), placement, now)
+
+    def read_owners(
+        self, entry: WriteEntry, r: int, continuation: Continuation, placement: Placement, now: Now
+    ) -> list[Effect]:
+        """Read the key before a write. Fallbacks and recovering owners do not count, as they may lack writes."""
+        read = read_before(entry, Quorum(r, primary=r), partial(self._on_read, entry, continuation))
+        return self._reads.begin(read, placement, now)
+
+    def _read_write_quorum(
+        self, entry: WriteEntry, continuation: Continuation, placement: Placement, now: Now
+    ) -> list[Effect]:
+        """Read any W nodes, so that the write stays available, unless the write requires a majority of the owners."""
+        needed = entry.quorum.needed
+        if 2 * entry.quorum.primary > len(placement.readers[entry.partition]):
+            return self.read_owners(entry, entry.quorum.primary, continuation, placement, now)
+        read = read_before(entry, Quorum(needed), partial(self._on_read, entry, continuation))
+        read.needed_min = needed
+        return self._reads.begin(read, placement, now)
+
+    def _on_read(
+        self, entry: WriteEntry, continuation: Continuation, read: ReadResult, placement: Placement, now: Now
+    ) -> list[Effect]:
+        if self._buckets.type_of_key(entry.key).data_type:
+            return entry.reject(Refused(entry.request, NEW_DATA_TYPE, retry=True))
+        if refusal := self.refusal_after(read, entry, now):
+            return entry.reject(refusal)
+        entry.has_read = True
+        entry.is_batchable = False
+        return continuation(read, placement, now)
+
+    def refusal_after(self, read: ReadResult, entry: WriteEntry, now: Now) -> Refused | None:
+        """Refuse a write if a tombstone or its own receipt may have been removed since its read."""
+        if self._partitions[entry.partition].is_stale_round(read.reaping_round):
+            return Refused(entry.request, STALE_READ, retry=True)
+        if now.monotonic_ms >= entry.deadline_at_ms:
+            return Refused(entry.request, LATE, retry=True)
+        return None
+
+    def with_local_copy(self, entry: WriteEntry, read: ReadResult) -> Record:
+        """Return the merge of a read and the local copy, which may have changed since the read began."""
+        return records.merge(self._replica.load(entry.key).record, read.record)
+
+    def write(self, entry: WriteEntry, read: ReadResult, placement: Placement, now: Now) -> list[Effect]:
+        """Write the entry's version in place of its earlier attempts, unless the record shows that it is late."""
+        local = self._replica.load(entry.key)
+        record = records.merge(local.record, read.record)
+        replaced = self._replaced_by(entry, record)
+        if attempt := records.written_by(record, entry.request):
+            entry.may_be_stored = True
+            if _is_final(attempt, entry, record, replaced):
+                entry.context = context_after(record, attempt, entry.seen or NOTHING_SEEN, entry.request)
+                return self.write_back(entry, read, placement, now)
+            entry.draft = replace(entry.draft, expires_ms=max(attempt.expires_ms, entry.draft.expires_ms, key=end_of))
+        if entry.is_retry and _is_full(record, horizon_ms=self._writes.horizon_ms()):
+            return entry.reject(Refused(entry.request, TOO_MANY_RETRIES))
+        stage = partial(self._writes.stage_version, entry, local, record, replaced)
+        return self._writes.replicate(entry, stage, placement, now, read.reaping_round)
+
+    def _write_again(
+        self, entry: WriteEntry, began_ms: int, read: ReadResult, placement: Placement, now: Now
+    ) -> list[Effect]:
+        record = self.with_local_copy(entry, read)
+        if records.any_is_later(record.siblings, [entry.draft]) and not records.written_by(record, entry.request):
+            return self.write_back(entry, read, placement, now)  # The same client has replaced the value.
+        if placement.level < RECEIPTS_LEVEL and legacy_retries.may_be_forgotten(record, now.monotonic_ms - began_ms):
+            return entry.reject(Refused(entry.request, LATE, retry=True))
+        return self.write(entry, read, placement, now)
+
+    def _replaced_by(self, entry: WriteEntry, record: Record) -> VersionVector:
+        """Return the versions that a write replaces: its earlier attempts, and its context or else its predecessors."""
+        replaced = [sibling for sibling in record.siblings if sibling.request == entry.request]
+        if entry.seen is None and entry.started_at_ms:
+            replaced += predecessors(record.siblings, entry.request, entry.started_at_ms)
+        if entry.bucket_type.discards_conflicts:  # A future timestamp would otherwise pass to the new version.
+            replaced += [sibling for sibling in record.siblings if self._clock.is_future(sibling.time)]
+        seen = entry.seen or NOTHING_SEEN
+        return with_dots(seen, [sibling.dot for sibling in replaced]) if replaced else seen
+
+    def write_back(self, entry: WriteEntry, read: ReadResult, placement: Placement, now: Now) -> list[Effect]:
+        """Replicate a record that was read, without a new version. A retry still adds its receipt."""
+        stage = partial(self._stage_read, entry, read.record, placement)
+        return self._writes.replicate(entry, stage, placement, now, read.reaping_round)
+
+    def _stage_read(self, entry: WriteEntry, read: Record, placement: Placement) -> bytes | Refused:
+        local = self._replica.load(entry.key)
+        entry.staged = record = records.merge(local.record, read)
+        entry.sibling_count = 0
+        if not entry.needs_receipt or entry.request in records.receipts_in(record.siblings):
+            return self._replica.stage(entry.key, local.birth, record, local)
+        if _is_full(record, horizon_ms=self._writes.horizon_ms()):
+            return Refused(entry.request, TOO_MANY_RETRIES)
+        return self._writes.add_receipt(entry, local, record, self.receipt_of(entry.request, placement))
+
+
+def _is_final(attempt: Sibling, entry: WriteEntry, record: Record, replaced: VersionVector) -> bool:
+    """Return True if a write needs no new version, given the result of `written_by`."""
+    if attempt.request != entry.request:  # Another request has replaced it.
+        return True
+    if entry.needs_receipt:
+        return entry.request in records.receipts_in([attempt])
+    if entry.request in attempt.gone:
+        return True
+    return entry.is_retry and legacy_retries.would_only_replace_itself(record, replaced, entry.request)
+
+
+def _is_full(record: Record, *, horizon_ms: int) -> bool:
+    """Return True if a record cannot take another receipt, even after it forgets the outdated ones."""
+    dates = records.receipts_in(record.siblings).values()
+    return len(dates) >= RECEIPTS_MAX and sum(date_ms >= horizon_ms for date_ms in dates) >= RECEIPTS_MAX
+
+
+def call_start_ms(put: Put, clock: HybridClock) -> int:
+    """Return when the call of a retried put started by the fastest member's clock, or 0 if that is unknown.
+
+    Both estimates are upper bounds. The client's is late if it has not measured the cluster's time precisely, and the
+    one from the elapsed time is late if the network delayed this attempt.
+    """
+    if not put.started_at_ms:
+        return 0
+    return min(put.started_at_ms, clock.fastest_wall_ms - put.elapsed_ms) + ROUNDING_MS
+
+
+def predecessors(versions: Iterable[Sibling], request: bytes, started_at_ms: int) -> list[Sibling]:
+    """Return the versions written before the request's call started. Request IDs order the calls of one client."""
+    client = request[:CLIENT_BYTES]
+    return [
+        each
+        for each in versions
+        if (each.request < request if each.request.startswith(client) else wall_ms_of(each.time) <= started_at_ms)
+    ]
