@@ -5,6 +5,7 @@ from collections import Counter, defaultdict
 from msgspec.structs import replace
 
 from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.receipts import DATE_BYTES
 from zdynamo.core.records.record import Sibling, decode_record
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import DataRequest, Get
@@ -102,6 +103,6 @@ def _origin(sibling: Sibling) -> str:
     text = _label(sibling.request)
     if sibling.expires_ms > 0:
         text += f" until {sibling.expires_ms - START_WALL_MS}"
-    if sibling.gone:
-        text += f" ({len(sibling.gone)} receipts: {' '.join(map(_label, sibling.gone[-SHOWN_RECEIPTS:]))})"
+    if receipts := [each for each in sibling.gone if len(each) != DATE_BYTES]:
+        text += f" ({len(receipts)} receipts: {' '.join(map(_label, receipts[-SHOWN_RECEIPTS:]))})"
     return text
