@@ -68,3 +68,8 @@ def test_a_few_seeds_use_every_fault_and_retry_every_type_of_write():
         "writes forwarded",
         *(f"write retries of {each}" for each in ("Put", "Delete", "Touch", "Modify")),
     } <= counted
+
+
+@pytest.mark.parametrize("seed", range(1, 11))
+def test_every_get_returns_the_last_write_under_faults(seed):
+    assert run(RunPlan(seed=seed, kind="sequential")).violations == []
