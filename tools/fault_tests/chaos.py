@@ -8,7 +8,8 @@ reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan
     tools/chaos.py --plan all               another plan: a name from --list, or a file
     tools/chaos.py --plan resize --rounds 1 three nodes join, and three leave; also --rate
     tools/chaos.py --plan watch-and-types      watches, counters, sets and maps, with kills, a join and a leave
-    tools/chaos.py --plan release           upgrade from 0.3, then all features for 30 minutes; requires root
+    tools/chaos.py --plan sequential        100,000 writes; every get must return the last one
+    tools/chaos.py --plan release           upgrade from 0.4, then all features for 30 minutes; requires root
     tools/chaos.py --plan power-cuts        all nodes lose their unsynced writes; requires root
     tools/chaos.py --plan outages           drop packets for up to 100 s at a time; requires root
     tools/chaos.py --list
@@ -101,6 +102,8 @@ def load_plan(options: Options) -> tuple[str, Plan]:
     plan.network = options.network or plan.network
     plan.load.workers = options.workers or plan.load.workers
     plan.load.rate = options.rate or plan.load.rate
+    if plan.sequential and (options.steps or options.seconds):
+        plan.sequential.writes = 1  # The flags determine the length of the run.
     if options.storage:
         plan.memory = options.storage == "memory"
     if options.linearizable:

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import IO, Literal
+from typing import IO, Any, Literal
 
 import msgspec
 from msgspec import Struct
@@ -67,6 +67,48 @@ class Call(Struct, tag="call", omit_defaults=True, kw_only=True):
     @property
     def end_ms(self) -> float:
         return self.begin_ms + self.took_ms
+
+
+class SequentialHeader(Struct, tag="sequential-header"):
+    """The start of the sequential workload."""
+
+    writes: int  # At least this many must be acknowledged.
+
+
+SequentialKind = Literal["get", "put", "delete", "update", "touch", "expire", "modify"]
+
+
+class SequentialCall(Struct, tag="sequential-call", omit_defaults=True, gc=False):
+    """One call of the sequential workload. `modify` changes a set or map, and `update` appends to a value."""
+
+    kind: SequentialKind
+    bucket: str
+    key: str
+    value: str = ""
+    added: tuple[str, ...] = ()  # Members of a set, or fields of a map that receive `value`.
+    removed: tuple[str, ...] = ()
+    ttl_ms: int = 0
+    has_context: bool = False
+    client: str = ""
+    wall_ms: int = 0  # The Unix time at `begin_ms`.
+    begin_ms: float = 0.0
+    took_ms: float = 0.0
+    error: str = ""
+    siblings: tuple[Any, ...] = ()  # Returned by a get, as is `expires_ms`.
+    expires_ms: int = 0
+    is_final: bool = False  # A read after the end of the load.
+
+    @property
+    def end_ms(self) -> float:
+        return self.begin_ms + self.took_ms
+
+    @property
+    def outcome(self) -> str:
+        return self.error or "ok"
+
+    @property
+    def written(self) -> dict[str, str]:
+        return dict.fromkeys(self.added, self.value)
 
 
 class LinearizableHeader(Struct, tag="linearizable-header"):
@@ -277,6 +319,8 @@ REQUIRED_LINES = {Header: "the header", LoadSpan: "the end of the load", Converg
 Line = (
     Header
     | Call
+    | SequentialHeader
+    | SequentialCall
     | LinearizableHeader
     | LinearizableCall
     | LockCall

@@ -21,6 +21,8 @@ KINDS: dict[str, type[Fault]] = {
     "restart": processes.Restart,
     "pause": processes.Pause,
     "blink": processes.RepeatedPause,
+    "stutter": processes.Stutter,
+    "starve": processes.Starvation,
     "clock": processes.ClockShift,
     "cut": links.Cut,
     "one-way": links.OneWayCut,
@@ -119,6 +121,14 @@ class LinearizablePlan(Struct, forbid_unknown_fields=True):
         self.mix = LinearizableMix(get=2, put=1, compare_and_set=0, compare_and_delete=0, increment=0, lock=0)
 
 
+class SequentialPlan(Struct, forbid_unknown_fields=True):
+    """A workload whose calls on a key never overlap. It has no rate limit, and shares the deadline of `LoadPlan`."""
+
+    workers: Annotated[int, Meta(ge=1, le=200)] = 12  # Threads, which share the Python clients and two HTTP gateways.
+    clock_skews_ms: Annotated[tuple[int, ...], Meta(min_length=1)] = (-2_000, -100, 2_000)  # One Python client each.
+    writes: Annotated[int, Meta(ge=1)] = 1  # After the steps, faults continue until this many are acknowledged.
+
+
 class TypesPlan(Struct, forbid_unknown_fields=True):
     """A workload on counter, set, map and merge buckets, which shares the deadline of `LoadPlan`."""
 
@@ -160,7 +170,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     steady_rounds: Annotated[int, Meta(ge=0)] = 0  # Additional rounds of faults after each join and each leave.
     backs_up: bool = False  # Back up in each step, and restore the last backup at the end.
     # Start with this release and a cluster key, and upgrade under load.
-    upgrade_from: Literal["0.2", "0.3"] | None = None
+    upgrade_from: Literal["0.2", "0.3", "0.4"] | None = None
     # After the steps, inject faults until `seconds` have passed. These faults spare one node, whose resource use must
     # level off.
     soaks: bool = False
@@ -177,6 +187,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     must_p99_times: Annotated[float, Meta(ge=0)] = 0.0
     load: LoadPlan = field(default_factory=LoadPlan)
     linearizable: LinearizablePlan | None = None
+    sequential: SequentialPlan | None = None
     types: TypesPlan | None = None
     watches: WatchPlan | None = None
     drops: DropPlan | None = None
@@ -187,7 +198,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     @property
     def has_sidecars(self) -> bool:
         """Whether the nodes run their HTTP and Redis sidecars."""
-        return bool(self.upgrade_from or (self.linearizable and self.linearizable.redis_workers))
+        return bool(self.upgrade_from or self.sequential or (self.linearizable and self.linearizable.redis_workers))
 
     @property
     def has_sentinels(self) -> bool:
@@ -251,6 +262,10 @@ def check(plan: Plan) -> None:
         raise PlanError("load.mix has only zero weights: set at least one above 0")
     if plan.linearizable:
         _check_linearizable(plan.linearizable)
+    if plan.sequential and (plan.nodes > 3 or plan.joining or not kinds):
+        raise PlanError("sequential requires faults and intersecting quorums: use at most 3 nodes, and joining = 0")
+    if plan.sequential and (plan.needs("mounts") or plan.needs("relay")):
+        raise PlanError("sequential excludes faults.full-disk and link faults: remove them")
     if plan.nodes + plan.joining * plan.steps > NODES_MAX:
         raise PlanError(f"joining = {plan.joining} for {plan.steps} steps exceeds the limit of {NODES_MAX} nodes")
     if plan.load.strict + plan.load.lww > 1:

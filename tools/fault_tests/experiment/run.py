@@ -40,6 +40,7 @@ from fault_tests.workloads.clients import clients_of
 from fault_tests.workloads.drop_workers import DropWorker
 from fault_tests.workloads.linearizable_workers import linearizable_load
 from fault_tests.workloads.redis_workers import sentinel_load
+from fault_tests.workloads.sequential_workers import read_sequential_keys, sequential_load
 from fault_tests.workloads.type_workers import empty_typed_keys, read_typed_keys, type_load
 from fault_tests.workloads.watch_workers import watch_load
 from fault_tests.workloads.workers import running, working
@@ -98,6 +99,20 @@ class Experiment:
             self._soak(started + self._plan.seconds)
         self._wait(self._plan.calm_s, "no faults")
         self._restart_exited()
+
+    def steps_until(self, count_writes: Callable[[], int], writes: int) -> None:
+        """Run the plan's steps, and further faults until the count reaches `writes` or stops rising."""
+        progress = self._progress
+
+        def show_count(description: str = "no faults", **fields: object) -> None:
+            progress(description=f"{count_writes():,} writes; {description}", **fields)
+
+        self._progress = show_count
+        self.steps()
+        previous = 0
+        while previous < (count := count_writes()) < writes:
+            previous = count
+            self._round()
 
     def finish(self) -> None:
         """Stop all nodes. Record early exits, unclean shutdowns and data left on non-owners."""
@@ -301,6 +316,9 @@ def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder,
             time.sleep(plan.quiet_s)
             with Client(*cluster.addresses, deadline_ms=FINAL_DEADLINE_MS) as client:
                 converge(client, written_keys(recorder.lines), recorder, plan.converge_s, cluster, progress)
+                if plan.sequential:
+                    progress(description="reading the sequential keys")
+                    read_sequential_keys(client, recorder)
                 if plan.types:
                     read_typed_keys(client, recorder)
                     progress(description="waiting for emptied keys to be reaped")
@@ -329,7 +347,7 @@ def _run_under_load(
         if plan.watches:
             stack.enter_context(watch_load(plan.watches, clients, recorder, experiment.fault_gate, seed))
         droppers = [DropWorker(clients[0].client, recorder, plan.drops, seed)] if plan.drops else []
-        if plan.upgrade_from == "0.3":
+        if plan.upgrade_from and plan.upgrade_from != "0.2":
             upgrade(cluster, plan.upgrade_from, recorder, progress)
         stack.enter_context(running(droppers))
         reconfigure(cluster, plan, progress)
@@ -338,7 +356,11 @@ def _run_under_load(
                 sentinel_load(plan.linearizable, cluster, clients[0].client, recorder, deadline_ms, seed)
             )
         from_ms = int(recorder.now_ms())
-        experiment.steps()
+        if plan.sequential:
+            count_writes = stack.enter_context(sequential_load(plan.sequential, cluster, recorder, deadline_ms, seed))
+            experiment.steps_until(count_writes, plan.sequential.writes)
+        else:
+            experiment.steps()
         recorder.add(LoadSpan(from_ms, int(recorder.now_ms())))
 
 

@@ -8,7 +8,7 @@ from itertools import compress, pairwise
 from harness.measurement import percentile
 from msgspec import Struct
 
-from fault_tests.experiment.history import Call, FaultRecord, LoadSpan, QuietSpan, RebalanceSpan
+from fault_tests.experiment.history import Call, FaultRecord, LoadSpan, QuietSpan, RebalanceSpan, SequentialCall
 
 AROUND_MS = 500  # before and after the beginning of a fault
 
@@ -33,7 +33,7 @@ class Spread(Struct):
     max_s: float
 
 
-def latency_of(calls: Sequence[Call]) -> Latency:
+def latency_of(calls: Sequence[Call | SequentialCall]) -> Latency:
     if not calls:
         return Latency()
     latencies = sorted(call.took_ms for call in calls)
@@ -58,7 +58,9 @@ def latency_around(calls: Sequence[Call], faults: Iterable[FaultRecord]) -> dict
     }
 
 
-def latency_within(calls: Sequence[Call], spans: Sequence[RebalanceSpan | QuietSpan]) -> Latency:
+def latency_within(
+    calls: Sequence[Call | SequentialCall], spans: Sequence[RebalanceSpan | QuietSpan | FaultRecord]
+) -> Latency:
     """Return the latency of calls that overlap any of the spans."""
     within = (any(call.begin_ms <= span.ended_ms and call.end_ms >= span.at_ms for span in spans) for call in calls)
     return latency_of(list(compress(calls, within)))

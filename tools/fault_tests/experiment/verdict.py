@@ -7,7 +7,14 @@ from harness.output import format_cell, show_rows, show_summary
 from msgspec import Struct, field
 from msgspec.structs import astuple, replace
 
-from fault_tests.experiment import drop_verdict, levelling, linearizable_verdict, type_verdict, watch_verdict
+from fault_tests.experiment import (
+    drop_verdict,
+    levelling,
+    linearizable_verdict,
+    sequential_verdict,
+    type_verdict,
+    watch_verdict,
+)
 from fault_tests.experiment.coverage import Coverage, judge_coverage
 from fault_tests.experiment.history import (
     RESTORED,
@@ -31,6 +38,7 @@ from fault_tests.experiment.history import (
 )
 from fault_tests.experiment.levelling import Resources
 from fault_tests.experiment.linearizable_verdict import LinearizableSummary, judge_linearizable
+from fault_tests.experiment.sequential_verdict import SequentialSummary, judge_sequential
 from fault_tests.experiment.statistics import (
     Latency,
     Spread,
@@ -94,6 +102,7 @@ class Verdict(Struct, kw_only=True):
     convergence: Convergence
     seconds: float = 0.0
     linearizable: LinearizableSummary | None = None
+    sequential: SequentialSummary | None = None
     upgrade: UpgradeSpan | None = None
     types: TypeSummary | None = None
     watches: dict[str, WatchSummary] = field(default_factory=dict)
@@ -124,6 +133,8 @@ def judge(lines: Sequence[Line]) -> Verdict:
     verdict = _measure(lines, header, injected)
     original, restored = split_at_restore(lines)
     verdict.linearizable, violations = judge_linearizable(original)
+    verdict.sequential, sequential_violations = judge_sequential(original)
+    violations += sequential_violations
     verdict.types, type_violations = type_verdict.judge_types(original)
     verdict.watches, watch_violations = watch_verdict.judge_watches(original)
     verdict.resources, resource_violations = levelling.judge_resources(original)
@@ -187,6 +198,7 @@ def _checked_guarantees(verdict: Verdict) -> list[str]:
     return [
         *GUARANTEES,
         *(linearizable_verdict.GUARANTEES if verdict.linearizable else ()),
+        *(sequential_verdict.GUARANTEES if verdict.sequential else ()),
         *(type_verdict.GUARANTEES if verdict.types else ()),
         *(watch_verdict.GUARANTEES if verdict.watches else ()),
         *([drop_verdict.GUARANTEE] if verdict.drops else ()),
@@ -214,9 +226,15 @@ def show(verdict: Verdict) -> None:
     if verdict.linearizable:
         show_rows(("LINEARIZABLE WORKLOAD", "RESULT"), _linearizable_summary(verdict.linearizable).items())
         print()
+    if verdict.sequential:
+        show_rows(("SEQUENTIAL WORKLOAD", "RESULT"), _sequential_summary(verdict.sequential).items())
+        print()
     _show_workloads(verdict)
     around = {f"around {kind}": latency for kind, latency in verdict.around.items()}
     periods = {"all": verdict.latency, **around, "rebalancing": verdict.changing, "steady state": verdict.calm}
+    if verdict.sequential:
+        periods["sequential"] = verdict.sequential.latency
+        periods |= {f"sequential during {kind}": latency for kind, latency in verdict.sequential.during.items()}
     rows = [(name, *astuple(latency)) for name, latency in periods.items() if latency]
     show_rows(("OPERATIONS", "COUNT", "FAILED", "P50 MS", "P99 MS", "P99.9 MS", "MAX MS"), rows)
     print()
@@ -282,6 +300,17 @@ def _linearizable_summary(summary: LinearizableSummary) -> dict[str, object]:
             f"{key}: acknowledged / unknown / final": " / ".join(map(format_cell, astuple(totals)))
             for key, totals in summary.counters.items()
         },
+    }
+
+
+def _sequential_summary(summary: SequentialSummary) -> dict[str, object]:
+    return {
+        "acknowledged writes": summary.writes,
+        "wrong reads": summary.wrong_reads,
+        "keys": summary.keys,
+        "keys retired after a failed call": summary.retired_keys,
+        **{f"succeeded: {kind}": count for kind, count in summary.succeeded.items()},
+        **{f"failed: {name}": count for name, count in summary.failed.items()},
     }
 
 

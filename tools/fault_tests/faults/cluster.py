@@ -227,14 +227,18 @@ class ChaosCluster(KillableCluster):
     def resume(self, name: str) -> None:
         self._signal(name, signal.SIGCONT)
 
+    def pause_for(self, name: str, stopped_s: float, stop: threading.Event) -> None:
+        """Pause the node, and resume it after `stopped_s` or as soon as `stop` is set."""
+        self.pause(name)
+        stop.wait(stopped_s)
+        self.resume(name)
+
     def pause_repeatedly(self, name: str, stopped_s: float, every_s: float) -> Callable[[], None]:
         """Pause the node repeatedly. Return a function that stops the pauses."""
 
         def pause_repeatedly(stop: threading.Event) -> None:
             while not stop.is_set():
-                self.pause(name)
-                stop.wait(stopped_s)
-                self.resume(name)
+                self.pause_for(name, stopped_s, stop)
                 stop.wait(max(0.0, every_s - stopped_s))
 
         stack = ExitStack()

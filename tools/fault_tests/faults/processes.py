@@ -1,7 +1,11 @@
 """Process and clock faults."""
 
+from contextlib import ExitStack
+from random import Random
+from threading import Event
 from typing import Annotated, ClassVar
 
+from harness.background import background_thread
 from msgspec import Meta
 
 from fault_tests.faults.cluster import Facility
@@ -46,6 +50,43 @@ class RepeatedPause(Fault):
         return ActiveFault(
             f"repeated pauses of {victim}", targets.cluster.pause_repeatedly(victim, self.stopped_s, self.every_s)
         )
+
+
+class Stutter(Fault):
+    """Pauses one random node after another, each for a random time."""
+
+    stopped_s: tuple[Positive, Positive] = (0.03, 0.9)
+    between_s: tuple[Positive, Positive] = (0.1, 0.5)
+
+    def inject(self, targets: Targets) -> ActiveFault:
+        names = targets.all_nodes()
+        low_s, high_s = self.stopped_s
+
+        def stutter(stop: Event, rng: Random) -> None:
+            while not stop.wait(rng.uniform(*self.between_s)):
+                stopped_s = low_s * (high_s / low_s) ** rng.random()  # Each magnitude is equally likely.
+                targets.cluster.pause_for(rng.choice(names), stopped_s, stop)
+
+        stack = ExitStack()
+        stack.enter_context(background_thread(stutter, Random(targets.rng.random())))
+        return ActiveFault("pauses of one node at a time", stack.close)
+
+
+class Starvation(Fault):
+    """Takes the CPU from all nodes independently with SIGSTOP, as an overcommitted host would. Times are means."""
+
+    stopped_s: Positive = 0.06
+    running_s: Positive = 0.3
+
+    def inject(self, targets: Targets) -> ActiveFault:
+        def starve(stop: Event, name: str, rng: Random) -> None:
+            while not stop.wait(rng.expovariate(1 / self.running_s)):
+                targets.cluster.pause_for(name, rng.expovariate(1 / self.stopped_s), stop)
+
+        stack = ExitStack()
+        for name in targets.all_nodes():
+            stack.enter_context(background_thread(starve, name, Random(targets.rng.random())))
+        return ActiveFault("CPU starvation of all nodes", stack.close)
 
 
 ClockOffset = Annotated[float, Meta(gt=0, le=1e11)]  # Milliseconds, up to about three years.

@@ -1,0 +1,87 @@
+"""The sequential workload of the chaos tool, and its verdicts."""
+
+import pytest
+from fault_tests.chaos import Options, load_plan
+from fault_tests.experiment.history import SequentialCall, SequentialHeader
+from fault_tests.experiment.plan import PlanError
+from fault_tests.experiment.verdict import judge
+
+
+def call(kind, value="", *, bucket="default", key="k", **fields):
+    return SequentialCall(kind, bucket, key, value, **fields)
+
+
+def final(*siblings, **fields):
+    return call("get", siblings=siblings, is_final=True, **fields)
+
+
+def violated(*calls, writes=1):
+    return {name: count for name, count in judge([SequentialHeader(writes), *calls]).promises.items() if count}
+
+
+@pytest.mark.parametrize(
+    ("write", "right", "wrong"),
+    [
+        (call("put", "b"), ["b"], ["a"]),
+        (call("put", "b"), ["b"], ["a", "b"]),
+        (call("put", "b"), ["b"], []),
+        (call("delete"), [], ["a"]),
+        (call("update", "b"), ["ab"], ["abb"]),
+    ],
+)
+def test_a_get_must_return_exactly_the_last_write(write, right, wrong):
+    assert violated(call("put", "a"), write, final(*right)) == {}
+    assert violated(call("put", "a"), write, final(*wrong)) == {"last-write": 1}
+
+
+@pytest.mark.parametrize(("bucket", "right", "wrong"), [("sets", ["y"], ["x", "y"]), ("maps", {"y": "b"}, {"y": "a"})])
+def test_a_set_or_map_must_reflect_every_change(bucket, right, wrong):
+    first = call("modify", "a", bucket=bucket, added=("x", "y"))
+    second = call("modify", "b", bucket=bucket, added=("y",), removed=("x",))
+
+    assert violated(first, second, final(right, bucket=bucket)) == {}
+    assert violated(first, second, final(wrong, bucket=bucket)) == {"last-write": 1}
+
+
+@pytest.mark.parametrize(
+    ("kind", "ttl_ms", "right_ms", "wrong_ms"),
+    [("touch", 9_000, 10_000, 5_000), ("touch", 2_000, 5_000, 3_000), ("expire", 2_000, 3_000, 5_000)],
+)
+def test_a_get_must_return_the_last_ttl(kind, ttl_ms, right_ms, wrong_ms):
+    writes = call("put", "a", ttl_ms=5_000), call(kind, ttl_ms=ttl_ms, wall_ms=1_000)
+
+    assert violated(*writes, final("a", expires_ms=right_ms)) == {}
+    assert violated(*writes, final("a", expires_ms=wrong_ms)) == {"last-ttl": 1}
+
+
+def test_an_update_that_finds_siblings_is_a_wrong_read():
+    assert violated(call("put", "a"), call("update", "b", error="SiblingsFound"), final("a")) == {"last-write": 1}
+
+
+@pytest.mark.parametrize(("other_keys", "expected"), [(99, {}), (98, {"progress": 1})])
+def test_a_failed_call_retires_its_key_but_only_few_keys_may_be_retired(other_keys, expected):
+    retired = call("put", "a"), call("put", "b", error="DeadlineExceeded"), final("a", "b")
+    others = [final(key=str(number)) for number in range(other_keys)]
+
+    assert violated(*retired, *others) == expected
+
+
+def test_a_failed_call_does_not_excuse_an_earlier_wrong_read():
+    assert "last-write" in violated(call("put", "a"), call("get"), call("delete", error="DeadlineExceeded"), final())
+
+
+def test_a_run_needs_its_planned_writes_and_its_final_reads():
+    assert violated(call("put", "a"), final("a"), writes=2) == {"progress": 1}
+    assert violated(call("put", "a")) == {"progress": 1}
+
+
+@pytest.mark.parametrize(("flags", "writes"), [({}, 100_000), ({"seconds": 5}, 1), ({"steps": 1}, 1)])
+def test_only_the_full_plan_requires_its_number_of_writes(flags, writes):
+    _, plan = load_plan(Options(plan="sequential", **flags))
+
+    assert plan.sequential.writes == writes
+
+
+def test_a_cluster_with_fallbacks_is_rejected():
+    with pytest.raises(PlanError, match="intersecting quorums"):
+        load_plan(Options(plan="sequential", nodes=4))
