@@ -11,6 +11,7 @@ from zdynamo.admin.json_values import json_value
 from zdynamo.client import Value
 from zdynamo.client.values import NESTED_MAX, decode_value, encode_value
 from zdynamo.errors import Malformed, SiblingsFound
+from zdynamo.testkit import simulate
 
 numbers = st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False)
 moments = st.datetimes(timezones=st.sampled_from([UTC, timezone(timedelta(hours=5, minutes=30))]))
@@ -119,3 +120,19 @@ def test_the_siblings_error_states_the_remedy():
         _ = found.value
 
     assert Value(["a"], b"").value == "a"
+
+
+def test_siblings_found_names_the_command_that_keeps_the_latest_write():
+    db = simulate(nodes=1, partitions=1).client()
+    db.create_bucket("carts")
+    commands = []
+
+    for bucket in ("carts", "my pages"):
+        context = db.get("k", bucket=bucket).context
+        db.put("k", 1, bucket=bucket, context=context)
+        db.put("k", 2, bucket=bucket, context=context)
+        with pytest.raises(SiblingsFound, match="pass a resolver") as raised:
+            _ = db.get("k", bucket=bucket).value
+        commands.append(str(raised.value).rpartition(": ")[2])
+
+    assert commands == ["zdynamo bucket set carts --conflict lww", "zdynamo bucket create 'my pages' --conflict lww"]

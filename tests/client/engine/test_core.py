@@ -7,6 +7,7 @@ from support.snapshots import description
 
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.core import IN_FLIGHT_BYTES_MAX, ClientCore
+from zdynamo.client.engine.discovery import CLOCK_KEPT_MS, FAR_FUTURE_MS
 from zdynamo.client.engine.events import (
     Answered,
     Cancelled,
@@ -20,7 +21,7 @@ from zdynamo.client.engine.events import (
 )
 from zdynamo.client.engine.health import PROBE_MARK
 from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
-from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, RUN_BYTES_MAX, RUN_REQUESTS_MAX
+from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, RUN_BYTES_MAX, RUN_REQUESTS_MAX
 from zdynamo.protocol.client import (
     REDIS_SORTED_SET,
     Absent,
@@ -41,7 +42,7 @@ from zdynamo.protocol.client import (
     SiblingValue,
     Topology,
 )
-from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord, MemberView
+from zdynamo.protocol.cluster import Addresses, Bucket, Constants, MemberRecord, MemberView
 from zdynamo.protocol.levels import NEWEST, FeatureLevel, level_required
 
 CLIENT = b"client.."
@@ -179,6 +180,22 @@ def test_puts_without_a_context_go_to_the_first_owner_until_the_client_is_pipeli
     core = core_that_knows(A, B, C)
 
     assert targets(core, PUT, PIPELINING_CALLS_MIN + 1) == [A] * (PIPELINING_CALLS_MIN - 1) + [B, B]
+
+
+@pytest.mark.parametrize(
+    ("bucket", "at_ms", "expected"),
+    [("default", PIPELINING_MS - 1, B), ("default", PIPELINING_MS, A), ("cache", PIPELINING_MS, B)],
+)
+def test_after_a_burst_only_puts_under_last_write_wins_keep_following_a_run(bucket, at_ms, expected):
+    core = core_that_knows(A, B, C)
+    core.step(Answered(A, replace(topology(question(2), A, B, C), buckets=(Bucket("cache", conflict="lww"),))), 0)
+    burst = [submitted(core, PUT, 5_000) for _ in range(PIPELINING_CALLS_MIN)]
+    for put in burst[:-1]:
+        core.step(Answered(A, Done(put.id, b"")), 0)
+
+    (send,) = core.step(call(replace(PUT, bucket=bucket), 5_000, at_ms=at_ms), at_ms)
+
+    assert send.address == expected
 
 
 def test_an_idle_client_returns_to_the_first_owner():
@@ -713,3 +730,21 @@ def test_a_request_is_sent_if_the_upgrade_was_finalized_after_the_last_topology(
 
     assert repeated == [asked(A, 3)]
     assert effects == [Send(A, Compact(compact.id, "one", True))]
+
+
+@pytest.mark.parametrize(
+    ("node_wall_ms", "call_at_ms", "expected_ms"),
+    [(7_000_000, 100, 7_000_100), (None, 100, 3_000_000 - 20), (7_000_000, CLOCK_KEPT_MS, FAR_FUTURE_MS - 20)],
+    ids=["the cluster's clock", "a node of release 0.4", "an outdated reading"],
+)
+def test_a_retried_put_dates_its_call_by_the_clusters_clock(node_wall_ms, call_at_ms, expected_ms):
+    core = ClientCore([A], client=CLIENT, wall_ms=lambda: 3_000_000)
+    submitted(core, GET, 1)
+    describe, _ = core.step(Connected(A), 0)
+    core.step(Answered(A, replace(topology(describe.message.request, A, B), wall_ms=node_wall_ms)), 50)
+    core.step(Connected(B), 50)
+    core.step(call(PUT, 5_000, at_ms=call_at_ms), call_at_ms)
+
+    *_, retry = core.step(Disconnected(A), call_at_ms + 20)
+
+    assert (retry.message.started_at_ms, retry.message.elapsed_ms) == (expected_ms, 20)

@@ -2,7 +2,8 @@
 
 Routing is sticky: a *run* of concurrent requests goes to one owner, which replicates them as one batch. A put without a
 context instead goes to the key's first near owner, because such puts become siblings if two nodes coordinate them at
-once. A *pipelining* client would lose too much throughput, and keeps them in its runs.
+once. A *pipelining* client would lose too much throughput, and keeps them in its runs. So do all clients in a
+last-write-wins bucket.
 
 In a linearizable bucket, every request goes to the first healthy owner, because competing proposers delay each other.
 """
@@ -54,6 +55,7 @@ class Routes:
         self.topology: Topology | None = None
         self.newest_topology: Topology | None = None  # The topology with the highest layout number so far.
         self.linearizable: set[str] = set()  # The linearizable buckets of the newest layout and of later responses.
+        self._lww: set[str] = set()  # The last-write-wins buckets of the newest layout.
         self.has_zones = False  # The members are in several zones, which may be distant.
         self.has_receipts = False  # The feature level lets records keep the receipts of all retried writes.
         self.is_pipelining = False
@@ -116,7 +118,7 @@ class Routes:
                 if link.is_healthy and link not in tried:
                     return link
             return self._pick_any(request, owners, list(tried))
-        if type(request) is Put and not (request.context or self.is_pipelining):
+        if type(request) is Put and not (request.context or self.is_pipelining or request.bucket in self._lww):
             return self._pick_near(request, tried, owners, prefers_first=True)
         if (type(request) is Put or type(request) is Get) and not tried:
             # Shortcut: if the longest run is at a near, healthy owner, the other owners need not be compared.
@@ -227,6 +229,7 @@ class Routes:
         if newest and topology.layout.number > newest.layout.number:  # A bucket may have been dropped.
             self.linearizable = set()
         self.newest_topology = topology
+        self._lww = {bucket.name for bucket in topology.buckets if bucket.conflict == "lww"}
         for bucket in topology.layout.buckets:
             if bucket.consistency == "linearizable" and bucket.state == "active":
                 self.linearizable.add(bucket.settings.name)
