@@ -7,7 +7,7 @@ from support.snapshots import description
 
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.core import IN_FLIGHT_BYTES_MAX, ClientCore
-from zdynamo.client.engine.discovery import CLOCK_KEPT_MS, FAR_FUTURE_MS
+from zdynamo.client.engine.discovery import Discovery
 from zdynamo.client.engine.events import (
     Answered,
     Cancelled,
@@ -19,9 +19,9 @@ from zdynamo.client.engine.events import (
     Send,
     Tick,
 )
-from zdynamo.client.engine.health import PROBE_MARK
+from zdynamo.client.engine.health import PROBE_MARK, HealthMonitor
 from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
-from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, RUN_BYTES_MAX, RUN_REQUESTS_MAX
+from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, RUN_BYTES_MAX, RUN_REQUESTS_MAX, Routes
 from zdynamo.protocol.client import (
     REDIS_SORTED_SET,
     Absent,
@@ -135,7 +135,7 @@ def test_the_first_call_connects_to_every_seed_and_uses_the_first_that_is_up():
     assert at_first == [Connect(A), Connect(B)]
     assert connected == [
         Send(B, DescribeCluster(question(1), "")),
-        Send(B, replace(PUT, request=put.id, deadline_ms=930)),
+        Send(B, replace(PUT, request=put.id, deadline_ms=930, confirms_retries=True)),
     ]
 
 
@@ -436,6 +436,7 @@ def test_an_unresponsive_node_is_probed_and_the_call_also_sent_to_another():
 @pytest.mark.parametrize(("faster", "slower"), [(A, B), (B, A)])
 def test_a_write_that_was_sent_twice_succeeds_only_through_a_retry(faster, slower):
     core = core_that_knows(A, B)
+    core.step(Answered(A, replace(topology(question(2), A, B), level=NEWEST)), 0)
     put = submitted(core, PUT, 5_000)
     core.step(Tick(), 500)
 
@@ -734,8 +735,8 @@ def test_a_request_is_sent_if_the_upgrade_was_finalized_after_the_last_topology(
 
 @pytest.mark.parametrize(
     ("node_wall_ms", "call_at_ms", "expected_ms"),
-    [(7_000_000, 100, 7_000_100), (None, 100, 3_000_000 - 20), (7_000_000, CLOCK_KEPT_MS, FAR_FUTURE_MS - 20)],
-    ids=["the cluster's clock", "a node of release 0.4", "an outdated reading"],
+    [(7_000_000, 100, 7_000_100), (None, 100, 3_000_000 - 20), (7_000_000, 60_000, 7_060_030)],
+    ids=["the cluster's clock", "a node of release 0.4", "a reading that may have drifted"],
 )
 def test_a_retried_put_dates_its_call_by_the_clusters_clock(node_wall_ms, call_at_ms, expected_ms):
     core = ClientCore([A], client=CLIENT, wall_ms=lambda: 3_000_000)
@@ -748,3 +749,20 @@ def test_a_retried_put_dates_its_call_by_the_clusters_clock(node_wall_ms, call_a
     *_, retry = core.step(Disconnected(A), call_at_ms + 20)
 
     assert (retry.message.started_at_ms, retry.message.elapsed_ms) == (expected_ms, 20)
+
+
+@pytest.mark.parametrize(
+    ("reading_ms", "expected_ms"),
+    [(7_490, 7_500), (7_050, 7_450), (7_600, 8_000)],
+    ids=["delayed by a pause", "clock stepped back", "clock stepped forward"],
+)
+def test_a_slow_topology_changes_the_clusters_time_only_if_it_contradicts_it(reading_ms, expected_ms):
+    routes = Routes([A])
+    routes.links[A].up = True
+    discovery = Discovery(routes, HealthMonitor(routes.links, CLIENT), lambda: question(1), cluster="")
+
+    for sent_at_ms, received_at_ms, wall_ms in [(0, 0, 7_000), (100, 500, reading_ms)]:
+        discovery.refresh(sent_at_ms)
+        discovery.on_topology(routes.links[A], replace(topology(question(1), A), wall_ms=wall_ms), received_at_ms)
+
+    assert discovery.cluster_time_ms(500, wall_ms=0) == expected_ms

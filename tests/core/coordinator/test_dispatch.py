@@ -75,7 +75,7 @@ def test_a_get_is_coordinated_where_it_arrives() -> None:
 def test_requests_are_spread_over_the_owners() -> None:
     node, key = one_of_five()
 
-    asked = {forwards(node.submit(put(number, key)))[0][0] for number in range(30)}
+    asked = {forwards(node.submit(put(number, key, context=b"seen")))[0][0] for number in range(30)}
 
     assert asked == set(owners(node, key))
 
@@ -130,10 +130,10 @@ def test_an_unreachable_node_is_tried_last_until_it_responds() -> None:
     gone = owners(node, key)[0]
     node.step(PeerUnreachable(gone))
 
-    asked = {forwards(node.submit(put(number, key)))[0][0] for number in range(20)}
+    asked = {forwards(node.submit(put(number, key, context=b"seen")))[0][0] for number in range(20)}
     node.receive(gone)
     node.receive(gone, Forwarded(1, Done(request_id(99), b"")))
-    again = {forwards(node.submit(put(number, key)))[0][0] for number in range(30, 60)}
+    again = {forwards(node.submit(put(number, key, context=b"seen")))[0][0] for number in range(30, 60)}
 
     assert asked == set(owners(node, key)) - {gone}
     assert again == set(owners(node, key))
@@ -144,7 +144,7 @@ def test_a_member_that_is_down_is_not_asked() -> None:
     down = owners(node, key)[0]
     node.step(ViewChanged(view(me="a", others="bcde", layout="abcde", number=2, down=down)))
 
-    asked = {forwards(node.submit(put(number, key)))[0][0] for number in range(30)}
+    asked = {forwards(node.submit(put(number, key, context=b"seen")))[0][0] for number in range(30)}
 
     assert asked == set(owners(node, key)) - {down}
 
@@ -347,7 +347,7 @@ def test_a_condition_that_failed_after_an_attempt_that_may_have_been_written_lea
 
 def test_a_condition_that_failed_because_a_slow_attempt_was_written_is_not_the_answer() -> None:
     node, key = one_of_five()
-    ((first, _),) = forwards(node.submit(put(key=key, condition="absent")))
+    ((first, _),) = forwards(node.submit(put(key=key, condition="absent", confirms_retries=True)))
     ((second, forward),) = forwards(after(node, CONDITIONAL_PATIENCE * PATIENCE_MS))
 
     failed = node.receive(second, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
@@ -375,3 +375,11 @@ def test_a_callback_receives_the_response_of_a_get_without_expired_values():
         node.monotonic_ms += 1_000
 
     assert ([type(each) for each in received], effects) == ([Found, Absent], [])
+
+
+def test_puts_without_a_context_are_all_forwarded_to_the_first_owner() -> None:
+    node, key = one_of_five()
+
+    targets = {to for number in range(3) for to, _ in forwards(node.submit(put(number, key)))}
+
+    assert targets == {owners(node, key)[0]}

@@ -52,6 +52,11 @@ class Owners:
         dated = replace(request, started_at_ms=self.b.wall_ms) if type(request) is Put else request
         return self.call(replace(dated, attempt=2, confirms_retries=True), among)
 
+    def delay(self, request):
+        """Start a request on a, and return b's first response without delivering it."""
+        self.advance(5)
+        return self.b.receive("a", dict(sent(self.a.submit(request), (FetchReplica, StoreReplica)))["b"])
+
     def read(self, bucket="default"):
         return getattr(self.call(get(bucket=bucket, r=3), "bca"), "siblings", ())
 
@@ -196,8 +201,8 @@ def test_an_addition_reads_first_if_its_majority_can_leave_two_owners_behind(w, 
     assert bool(sent(node.submit(change_set(1, added=["x"], w=w)), FetchReplica)) == reads
 
 
-def increment(number, amount):
-    return Modify(request_id(number), "", 1_000, "counter", b"k", "counter", amount=amount)
+def increment(number, amount, **fields):
+    return Modify(request_id(number), "", 1_000, "counter", b"k", "counter", amount=amount, **fields)
 
 
 @pytest.mark.parametrize(
@@ -212,7 +217,7 @@ def increment(number, amount):
 def test_a_removal_spares_what_was_added_after_its_read(first, removal, later, expected, is_retried):
     owners = Owners()
     owners.call(first, "abc")
-    delayed = owners.b.receive("a", dict(sent(owners.a.submit(removal), FetchReplica))["b"])
+    delayed = owners.delay(removal)
     if is_retried:
         owners.retry(removal)
     owners.call(later, "ac")
@@ -277,3 +282,88 @@ def test_records_keep_the_format_of_release_0_4_below_the_feature_level():
     owners.retry(touch(EARLY, ttl_ms=0))
 
     assert [each.gone for each in owners.record.siblings] == [tuple(map(request_id, range(1, UNDATED_MAX + 1)))]
+
+
+@pytest.mark.parametrize("bucket", ["default", "lww"])
+@pytest.mark.parametrize(("write", "expected"), [(put, [b"v"]), (delete, [])])
+def test_a_put_that_lacked_a_receipt_is_not_written_again_over_its_successor(write, expected, bucket):
+    owners = Owners()
+    owners.retry(put(THIRD, bucket=bucket))
+    report = owners.delay(put(EARLY, value=b"old", bucket=bucket))
+    owners.call(write(LATER, bucket=bucket, context=owners.call(get(bucket=bucket)).context))
+
+    owners.deliver("b", report, "abc")
+
+    assert owners.values(bucket) == expected
+
+
+@pytest.mark.parametrize(("write", "expected"), [(put, [b"v"]), (delete, [])])
+def test_a_context_that_covers_a_first_attempt_also_covers_its_retry(write, expected):
+    owners = Owners()
+    owners.call(put(EARLY, value=b"old"))
+    context = owners.call(get()).context
+    owners.retry(put(EARLY, value=b"old"))
+
+    owners.call(write(LATER, context=context))
+
+    assert owners.values() == expected
+
+
+def test_the_late_retry_of_an_older_client_does_not_undo_a_touch():
+    owners = Owners()
+    read = owners.delay(put(EARLY, ttl_ms=9_000, attempt=2))
+    owners.call(put(EARLY, ttl_ms=9_000))
+    owners.call(touch(EARLY + 1, ttl_ms=0))
+
+    owners.deliver("b", read, "abc")
+
+    assert [value.expires_ms for value in owners.read()] == [0]
+
+
+def test_a_late_retry_does_not_win_over_a_retried_put_with_an_outdated_context():
+    owners = Owners()
+    context = owners.call(get(bucket="lww")).context
+    read = owners.delay(put(EARLY, bucket="lww", attempt=2, confirms_retries=True))
+    owners.retry(put(EARLY, bucket="lww"))
+    owners.retry(put(LATER, value=b"new", bucket="lww", context=context))
+    owners.advance(5)
+
+    owners.deliver("b", read, "abc")
+
+    assert owners.values("lww") == [b"new"]
+
+
+def test_a_retry_does_not_win_over_the_next_put_of_its_client():
+    owners = Owners()
+    owners.call(put(EARLY + 1, value=b"new", bucket="lww"))
+
+    owners.retry(put(EARLY, bucket="lww"))
+
+    assert owners.values("lww") == [b"new"]
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_every_attempt_of_a_delete_reports_whether_a_value_existed_and_only_one_retry_writes(exists):
+    owners = Owners()
+    if exists:
+        owners.call(put())
+    results = [owners.call(delete(EARLY)), owners.retry(delete(EARLY), "cb")]
+    record = owners.record
+
+    results.append(owners.retry(delete(EARLY)))
+
+    assert ([done.changed for done in results], owners.record) == ([exists] * 3, record)
+
+
+def test_a_late_touch_does_not_renew_a_counter_that_was_created_again():
+    owners = Owners()
+    owners.call(increment(1, 1, ttl_ms=9_000), "abc")
+    read = owners.delay(touch(EARLY, bucket="counter", ttl_ms=0))
+    owners.retry(touch(EARLY, bucket="counter", ttl_ms=0))
+    owners.call(delete(LATER, bucket="counter"))
+    owners.call(increment(THIRD, 1, ttl_ms=9_000))
+
+    owners.deliver("b", read, "abc")
+    owners.advance(9_000)
+
+    assert owners.values("counter") == []

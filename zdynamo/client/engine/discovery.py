@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from zdynamo.client.engine.events import Connect, Disconnect, Effect, Send
-from zdynamo.client.engine.health import NEVER_MS, HealthMonitor
+from zdynamo.client.engine.health import HealthMonitor
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.protocol.client import OTHER_CLUSTER, DescribeCluster, Refused, Topology
 
@@ -11,7 +11,7 @@ REFRESH_MS = 5_000  # Interval between topology refreshes while the client is in
 REFRESH_RETRY_MS = 1_000  # Retry interval for an unanswered refresh.
 REFRESH_SOON_MS = 100  # Minimum interval between refreshes when the topology appears to have changed.
 SECOND_OPINIONS = 2  # The number of nodes that are asked for their topology after an isolated node has sent its own.
-CLOCK_KEPT_MS = 2 * REFRESH_MS  # An older reading of the cluster's clock may have drifted.
+DRIFT = 0.0005  # The highest rate at which NTP slews a clock.
 FAR_FUTURE_MS = 2**52  # A Unix time that is later than any call.
 
 
@@ -29,8 +29,8 @@ class Discovery:
         self._refreshed_at_ms = -REFRESH_MS
         self._identified_at_ms = -REFRESH_SOON_MS
         self._refresh_request = b""  # The ID of the request sent at `_refreshed_at_ms`.
-        self._clock_read_at_ms = NEVER_MS
-        self._clock_reading_ms: int | None = None  # The `wall_ms` of the topology requested at that time.
+        self._clock_read_at_ms = 0
+        self._clock_reading_ms = FAR_FUTURE_MS  # The `wall_ms` of the topology requested at that time.
 
     def cluster_time_ms(self, now_ms: int, wall_ms: int) -> int:
         """Return a Unix time that no member's clock has passed, even if the client's own `wall_ms` is wrong.
@@ -40,10 +40,17 @@ class Discovery:
         topology = self._routes.topology
         if topology and topology.wall_ms is None:  # Releases before 0.5 do not report their time.
             return wall_ms
+        return self._clock_bound_ms(now_ms)
+
+    def _clock_bound_ms(self, now_ms: int) -> int:
         age_ms = now_ms - self._clock_read_at_ms
-        if self._clock_reading_ms is None or age_ms > CLOCK_KEPT_MS:
-            return FAR_FUTURE_MS
-        return self._clock_reading_ms + age_ms
+        return self._clock_reading_ms + age_ms + int(age_ms * DRIFT)
+
+    def _on_clock_reading(self, reading_ms: int, now_ms: int) -> None:
+        """Adopt a reading that lowers the bound or proves it too low. Any other reading may only have been delayed."""
+        if not self._clock_bound_ms(self._refreshed_at_ms) < reading_ms <= self._clock_bound_ms(now_ms):
+            self._clock_read_at_ms = self._refreshed_at_ms
+            self._clock_reading_ms = reading_ms
 
     def open(self, links: list[Link]) -> list[Effect]:
         unopened = [link for link in links if not link.opened]
@@ -108,9 +115,8 @@ class Discovery:
                 self._health.request_view(other, now_ms)
             if others and others[0].sees_majority and not is_news:
                 return None
-        if topology.request == self._refresh_request:
-            self._clock_read_at_ms = self._refreshed_at_ms
-            self._clock_reading_ms = topology.wall_ms
+        if topology.request == self._refresh_request and topology.wall_ms is not None:
+            self._on_clock_reading(topology.wall_ms, now_ms)
         self.cluster = topology.cluster
         self.refresh_at_ms = now_ms + REFRESH_MS
         closed: list[Effect] = [Disconnect(gone.address) for gone in routes.learn(topology) if gone.opened]

@@ -57,7 +57,7 @@ class Routes:
         self.linearizable: set[str] = set()  # The linearizable buckets of the newest layout and of later responses.
         self._lww: set[str] = set()  # The last-write-wins buckets of the newest layout.
         self.has_zones = False  # The members are in several zones, which may be distant.
-        self.has_receipts = False  # The feature level lets records keep the receipts of all retried writes.
+        self.has_receipts = True  # False if the feature level is too low for records to keep all receipts.
         self.is_pipelining = False
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
         self.suspended_gets = 0  # The number of gets before direct reads resume.
@@ -72,6 +72,10 @@ class Routes:
     def is_linearizable(self, request: ClientRequest) -> bool:
         """Return True if the request is known to read or write a key of a linearizable bucket."""
         return type(request) is Mutate or (isinstance(request, DataRequest) and request.bucket in self.linearizable)
+
+    def keeps_receipt(self, request: ClientRequest) -> bool:
+        """Return True if a retry of a write stores a receipt that its first attempt does not."""
+        return type(request) is Modify or (self.has_receipts and not self.is_linearizable(request))
 
     def at(self, address: str) -> Link:
         """Return the connection state for an address, creating it if necessary."""

@@ -221,8 +221,9 @@ class Dispatcher(Service):
             return answer(operation.origin, Refused(message.request, reason, retry=True))
         self._counters["requests.forwarded"] += 1
         if not operation.is_conditional:
-            # The first choice rotates, except for a `Modify`, because each coordinator adds an actor to the key.
-            start = 0 if type(message) is Modify else self._counters["requests.forwarded"] % len(up)
+            # The first choice rotates, unless a second coordinator would add an actor to a set or leave siblings.
+            prefers_first = type(message) is Modify or (type(message) is Put and not message.context)
+            start = 0 if prefers_first else self._counters["requests.forwarded"] % len(up)
             up = self._round_trips.nearest_first(up[start:] + up[:start])
         doubted = (
             self._peer_timeouts.lost if operation.is_conditional else self._peer_timeouts.lost | placement.suspects

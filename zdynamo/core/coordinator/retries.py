@@ -42,23 +42,24 @@ class Retries(Service):
         self._reads = reads
         self._writes = writes
 
-    def receipt_of(self, request: bytes, placement: Placement) -> Receipts:
+    def receipt_of(self, entry: WriteEntry, placement: Placement) -> Receipts:
         """Return the receipt that a retry stores."""
-        return new_receipt(request, self._clock.wall_ms) if placement.level >= RECEIPTS_LEVEL else (request,)
+        receipt = new_receipt(entry.request, self._clock.wall_ms)
+        return receipt if entry.needs_receipt else legacy_retries.unconfirmed(receipt, entry.request, placement.level)
 
     def begin(self, entry: WriteEntry, placement: Placement, now: Now) -> list[Effect]:
         """Read from the write's own quorum, and then write."""
         return self._read_write_quorum(entry, partial(self.write, entry), placement, now)
 
-    def repeat(self, first: Write, placement: Placement, now: Now) -> list[Effect]:
-        """Read, and write a first attempt again, because a late attempt may replace a version that lacks a receipt."""
+    def repeat(self, first: Write, missing: set[bytes], placement: Placement, now: Now) -> list[Effect]:
+        """Read, and write a first attempt again, because late attempts of the `missing` receipts may replace it."""
         entry = first.entry
         self._pending.drop(first)
         written_ms = max(wall_ms_of(each.time) for each in entry.staged.siblings if each.request == entry.request)
         entry.started_at_ms = written_ms + self._clock.behind_ms + ROUNDING_MS
         entry.may_be_stored = True
         entry.reports = ()
-        return self._read_write_quorum(entry, partial(self._write_again, entry, first.began_ms), placement, now)
+        return self._read_write_quorum(entry, partial(self._write_again, first, missing), placement, now)
 
     def read_owners(
         self, entry: WriteEntry, r: int, continuation: Continuation, placement: Placement, now: Now
@@ -102,40 +103,38 @@ class Retries(Service):
         return records.merge(self._replica.load(entry.key).record, read.record)
 
     def write(self, entry: WriteEntry, read: ReadResult, placement: Placement, now: Now) -> list[Effect]:
-        """Write the entry's version in place of its earlier attempts, unless the record shows that it is late."""
+        """Write the entry's version, unless the record shows that it is late."""
         local = self._replica.load(entry.key)
         record = records.merge(local.record, read.record)
-        replaced = self._replaced_by(entry, record)
+        replaced = _replaced_by(entry, record, self._clock)
         if attempt := records.written_by(record, entry.request):
             entry.may_be_stored = True
             if _is_final(attempt, entry, record, replaced):
                 entry.context = context_after(record, attempt, entry.seen or NOTHING_SEEN, entry.request)
                 return self.write_back(entry, read, placement, now)
             entry.draft = replace(entry.draft, expires_ms=max(attempt.expires_ms, entry.draft.expires_ms, key=end_of))
+        if entry.bucket_type.discards_conflicts and records.any_is_later(record.siblings, [entry.draft]):
+            return self.write_back(entry, read, placement, now)  # The same client's next write must stay the last.
         if entry.is_retry and _is_full(record, horizon_ms=self._writes.horizon_ms()):
             return entry.reject(Refused(entry.request, TOO_MANY_RETRIES))
         stage = partial(self._writes.stage_version, entry, local, record, replaced)
         return self._writes.replicate(entry, stage, placement, now, read.reaping_round)
 
     def _write_again(
-        self, entry: WriteEntry, began_ms: int, read: ReadResult, placement: Placement, now: Now
+        self, first: Write, missing: set[bytes], read: ReadResult, placement: Placement, now: Now
     ) -> list[Effect]:
+        entry = first.entry
         record = self.with_local_copy(entry, read)
-        if records.any_is_later(record.siblings, [entry.draft]) and not records.written_by(record, entry.request):
-            return self.write_back(entry, read, placement, now)  # The same client has replaced the value.
-        if placement.level < RECEIPTS_LEVEL and legacy_retries.may_be_forgotten(record, now.monotonic_ms - began_ms):
+        requests = {sibling.request for sibling in record.siblings}
+        running_ms = now.monotonic_ms - first.began_ms
+        if placement.level < RECEIPTS_LEVEL and legacy_retries.may_be_forgotten(record, running_ms):
             return entry.reject(Refused(entry.request, LATE, retry=True))
+        if entry.seen is None or entry.bucket_type.discards_conflicts:
+            if entry.request in requests:  # No version has replaced this write, so it may replace them all.
+                entry.seen = entry.seen or record.clock
+            elif requests.isdisjoint(missing):  # A later write has replaced it, and not a late attempt.
+                return self.write_back(entry, read, placement, now)
         return self.write(entry, read, placement, now)
-
-    def _replaced_by(self, entry: WriteEntry, record: Record) -> VersionVector:
-        """Return the versions that a write replaces: its earlier attempts, and its context or else its predecessors."""
-        replaced = [sibling for sibling in record.siblings if sibling.request == entry.request]
-        if entry.seen is None and entry.started_at_ms:
-            replaced += predecessors(record.siblings, entry.request, entry.started_at_ms)
-        if entry.bucket_type.discards_conflicts:  # A future timestamp would otherwise pass to the new version.
-            replaced += [sibling for sibling in record.siblings if self._clock.is_future(sibling.time)]
-        seen = entry.seen or NOTHING_SEEN
-        return with_dots(seen, [sibling.dot for sibling in replaced]) if replaced else seen
 
     def write_back(self, entry: WriteEntry, read: ReadResult, placement: Placement, now: Now) -> list[Effect]:
         """Replicate a record that was read, without a new version. A retry still adds its receipt."""
@@ -150,7 +149,24 @@ class Retries(Service):
             return self._replica.stage(entry.key, local.birth, record, local)
         if _is_full(record, horizon_ms=self._writes.horizon_ms()):
             return Refused(entry.request, TOO_MANY_RETRIES)
-        return self._writes.add_receipt(entry, local, record, self.receipt_of(entry.request, placement))
+        return self._writes.add_receipt(entry, local, record, self.receipt_of(entry, placement))
+
+
+def _replaced_by(entry: WriteEntry, record: Record, clock: HybridClock) -> VersionVector:
+    """Return the versions that a write replaces: all under last-write-wins, else its context or its predecessors.
+
+    A retry keeps its first attempt as a twin, because another client may have read it and use that context.
+    """
+    if entry.bucket_type.discards_conflicts:
+        may_be_late = entry.is_retry and not entry.needs_receipt
+        has_future = any(clock.is_future(each.time) for each in record.siblings)  # It would pass to the new version.
+        if has_future or not may_be_late:
+            return records.join(record.clock, entry.seen or NOTHING_SEEN)
+    replaced = [] if entry.is_retry else [each for each in record.siblings if each.request == entry.request]
+    if entry.seen is None and entry.started_at_ms:
+        replaced += predecessors(record.siblings, entry.request, entry.started_at_ms)
+    seen = entry.seen or NOTHING_SEEN
+    return with_dots(seen, [sibling.dot for sibling in replaced]) if replaced else seen
 
 
 def _is_final(attempt: Sibling, entry: WriteEntry, record: Record, replaced: VersionVector) -> bool:
@@ -158,10 +174,10 @@ def _is_final(attempt: Sibling, entry: WriteEntry, record: Record, replaced: Ver
     if attempt.request != entry.request:  # Another request has replaced it.
         return True
     if entry.needs_receipt:
-        return entry.request in records.receipts_in([attempt])
+        return entry.request in records.receipts_in(record.siblings)
     if entry.request in attempt.gone:
         return True
-    return entry.is_retry and legacy_retries.would_only_replace_itself(record, replaced, entry.request)
+    return entry.is_retry and legacy_retries.is_redundant(record, replaced, entry.request)
 
 
 def _is_full(record: Record, *, horizon_ms: int) -> bool:

@@ -279,7 +279,7 @@ def _apply(
         kept = [sibling for sibling in kept if sibling.content_type != MARKER or is_sealed(sibling)]
         unlisted = outdated.union([sibling.dot for sibling in kept])
         discarded = [sibling for sibling in record.siblings if sibling.dot not in unlisted]
-        removed = {sibling.dot for sibling in dropped if sibling.content_type == ENTRY}
+        removed = {sibling.dot for sibling in dropped if sibling.content_type in (ENTRY, RENEWAL)}
         value, gone = marker_contents(record, discarded, removed, (*twins, edit.request) if edit.is_retry else ())
         added = [*added, Sibling(edit.mint(), edit.time, 0, True, MARKER, value, edit.request, gone)]
     return Record(join(record.clock, VersionVector((added[-1].dot,))), tuple(sorted(kept + added, key=_by_dot)))

@@ -22,7 +22,7 @@ from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
 
 from zdynamo.core.records.hybrid_clock import wall_ms_of
-from zdynamo.core.records.record import Record, Sibling
+from zdynamo.core.records.record import Record, Sibling, current
 
 LIFETIMES, RENEWAL = "lifetimes", "renewal"  # The content types of the tombstones.
 LIFETIMES_MAX = 8  # Beyond this, the oldest ones are listed as one.
@@ -68,9 +68,11 @@ def as_renewed(record: Record) -> Record:
 
 
 def renewals(record: Record) -> list[Lifetime]:
-    """Return the renewals of a counter in the order of their start. Skip invalid siblings."""
+    """Return the renewals of a counter in the order of their start. Skip invalid siblings and hidden twins."""
     found = []
     for sibling in [each for each in record.siblings if each.content_type == RENEWAL]:
+        if sibling not in current(record):
+            continue
         with suppress(msgspec.DecodeError):
             found.append(Lifetime(_START.decode(sibling.value), sibling.expires_ms))
     return sorted(found)

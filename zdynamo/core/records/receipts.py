@@ -11,8 +11,8 @@ Every write that starts after a call has returned therefore carries that call's 
 replace such a write sees the receipt too. Sets and maps keep their receipts in markers (`markers.py`).
 
 `Sibling.gone` starts with the latest *undated* IDs. They belong to deletes, so that a retry spares a value that has
-replaced the tombstone, and to retries below feature level 4. Each date that follows, oldest first, is followed by the
-receipts of that time. A dated receipt is forgotten only by age.
+replaced the tombstone, and to retries that skip step 1 (`legacy_retries.py`). Then each date, oldest first, precedes
+the receipts of that time. A dated receipt is forgotten only by age.
 """
 
 from collections.abc import Callable, Sequence
@@ -43,6 +43,11 @@ def dates_of(receipts: Receipts) -> dict[bytes, int]:
         else:
             dates[item] = date_ms
     return dates
+
+
+def is_confirmed(receipts: Receipts, request: bytes) -> bool:
+    """Return True if the request has a receipt, and its call cannot have returned without one."""
+    return request in receipts and receipts.index(request) > _undated_count(receipts)
 
 
 def combine(lists: Sequence[Receipts]) -> Receipts:
