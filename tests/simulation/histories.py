@@ -20,13 +20,19 @@ def delete(begin_ms: int, end_ms: int, seen: str | None = None, **fields: Any) -
     return _operation("delete", begin_ms, end_ms, context_values=_letters(seen), **fields)
 
 
+def touch(begin_ms: int, end_ms: int, **fields: Any) -> Operation:
+    return _operation("touch", begin_ms, end_ms, **fields)
+
+
 def get(shown: str, begin_ms: int, end_ms: int, **fields: Any) -> Operation:
     return _operation("get", begin_ms, end_ms, siblings=_letters(shown) or (), **fields)
 
 
-def broken(*operations: Operation, final: str | dict[str, str] | None = None, lww: bool = False) -> list[str]:
+def broken(
+    *operations: Operation, final: str | dict[str, str] | None = None, lww: bool = False, **fields: Any
+) -> list[str]:
     """Return the names of the violated invariants. `final` is the end state of all replicas, or of each."""
-    history = History(operations=list(operations), ended_ms=100_000, lww=frozenset({BUCKET} if lww else ()))
+    history = History(operations=list(operations), ended_ms=100_000, lww=frozenset({BUCKET} if lww else ()), **fields)
     if final is not None:
         held = final if isinstance(final, dict) else dict.fromkeys("abc", final)
         history.final = {(BUCKET, KEY): {name: _letters(values) or () for name, values in held.items()}}

@@ -7,9 +7,8 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Sibling, encode_record
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import Done
-from zdynamo.simulation.checks.acknowledgements import CommitLog, puts_overwrite
+from zdynamo.simulation.checks.acknowledgements import CommitLog
 from zdynamo.simulation.checks.history import History, Operation
-from zdynamo.simulation.faults.schedule import FaultRecord
 
 
 def operation(kind, at_ms, **fields):
@@ -29,16 +28,3 @@ def test_a_reply_requires_earlier_commits_on_w_disks(before_reply, violations):
     log.on_commit("c", staged)
 
     assert len(list(log.durable_at_reply(history, w=2, partitions=16))) == violations
-
-
-@pytest.mark.parametrize(("at_ms", "fault", "violations"), [(100, "pause", 1), (5, "pause", 0), (100, "lost-disk", 0)])
-def test_a_retried_put_must_replace_a_value_acknowledged_before_it(at_ms, fault, violations):
-    operations = [
-        operation("put", 0, value=b"old"),
-        operation("put", at_ms, value=b"new", doubled=True),
-        operation("get", 200, siblings=(b"old", b"new")),
-    ]
-
-    found = puts_overwrite(History(operations=operations, ended_ms=1_000), [FaultRecord(fault, "a", 50)])
-
-    assert len(list(found)) == violations

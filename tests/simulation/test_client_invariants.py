@@ -80,9 +80,9 @@ def test_lww_buckets_are_exempt_from_the_lost_write_check() -> None:
     assert broken(put("a", 0, 5), delete(10, 15, ""), final="", lww=True) == []
 
 
-def test_lww_buckets_are_exempt_from_the_resurrection_check() -> None:
-    assert broken(put("a", 0, 5), put("b", 10, 15, "a"), final="a", lww=True) == [BACK]
-    assert broken(put("a", 0, 5), put("b", 10, 15, "a"), get("a", 20, 25), final="b", lww=True) == [BACK]
+def test_a_replaced_value_must_not_return_in_an_lww_bucket() -> None:
+    assert broken(put("a", 0, 5), put("b", 10, 15, "a"), final="a", lww=True) == [LOST, BACK]
+    assert broken(put("a", 0, 5), put("b", 10, 15, "a"), get("a", 20, 25), final="b", lww=True) == [BACK, STALE]
 
 
 # no-resurrection
@@ -107,7 +107,11 @@ def test_a_strict_delete_without_a_context_must_remove_values_it_must_have_seen(
 def test_a_value_that_a_delete_without_a_context_could_have_missed_may_remain() -> None:
     for missed in (put("a", 0, 12), put("a", 0, 5, strict=False), put("a", 0, 5, outcome="unknown")):
         assert broken(missed, delete(10, 15), get("a", 20, 25), final="a") == []
-    assert broken(put("a", 0, 5), delete(10, 15, strict=False), get("a", 20, 25), final="a") == []
+    assert broken(put("a", 0, 5), delete(10, 15, strict=False), get("a", 20, 25), final="") == []
+
+
+def test_a_sloppy_delete_without_a_context_must_finally_remove_strict_puts() -> None:
+    assert broken(put("a", 0, 5), delete(10, 15, strict=False), final="a") == [BACK]
 
 
 def test_a_delete_of_a_value_that_would_have_expired_counts_like_any_other() -> None:
@@ -141,13 +145,6 @@ def test_a_rewritten_value_is_not_a_resurrection() -> None:
 
 def test_a_delete_with_an_unknown_outcome_guarantees_nothing() -> None:
     assert broken(put("a", 0, 5), delete(10, 1_010, "a", outcome="unknown"), get("a", 2_000, 2_005), final="a") == []
-
-
-def test_a_delayed_duplicate_may_restore_a_value_only_temporarily() -> None:
-    doubled = put("a", 0, 5, doubled=True)
-
-    assert broken(doubled, delete(10, 15, "a"), get("a", 20, 25), final="a") == []
-    assert broken(doubled, delete(10_000, 10_005, "a"), get("a", 11_000, 11_005)) == [BACK]
 
 
 def test_an_expired_value_in_the_final_state_is_a_resurrection() -> None:

@@ -4,6 +4,7 @@ from itertools import count
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from zdynamo.core.records.record import VersionVector
 from zdynamo.protocol.cluster import DataType
@@ -146,7 +147,7 @@ def test_the_late_attempt_of_a_delete_that_found_nothing_may_be_lost() -> None:
 def test_a_late_remove_need_not_cancel_a_later_add_of_its_client() -> None:
     later = add(50, request=b"clientid2")
 
-    assert verdicts(later, remove(0, later, request=b"clientid1")) == EITHER
+    assert verdicts(later, remove(0, later, request=b"clientid1", may_act_late=True)) == EITHER
 
 
 def test_a_member_lives_until_its_last_expiry() -> None:
@@ -182,3 +183,35 @@ def test_the_checker_counts_its_obligations() -> None:
 
     assert list(counted.violations()) == []
     assert (len(counted.kept), counted.removed, len(counted.expired)) == (2, {first}, 1)
+
+
+def test_a_remove_with_a_receipt_must_spare_an_add_that_began_after_it_returned() -> None:
+    later = add(100)
+
+    assert violated("set", None, retried(remove(0), later), later) == ["no-lost-update"]
+    assert violated("set", None, retried(remove(0, may_act_late=True), later), later) == []
+
+
+@pytest.mark.parametrize(("arrived_ms", "expected"), [(99, ABSENT), (105, EITHER)])
+def test_a_remove_may_spare_only_an_add_that_arrived_during_its_call(arrived_ms: int, expected: object) -> None:
+    added = add(95)
+    removal = remove(100, added)
+    removal.attempts = [replace(removal.attempts[0], kept_since_ms={added.request: arrived_ms})]
+
+    assert verdicts(added, removal) == expected
+
+
+def test_a_default_remove_must_observe_an_earlier_add_if_only_owners_took_part() -> None:
+    added = add(0, on_owners=True)
+
+    assert violated("set", ["x"], added, remove(100, on_owners=True)) == ["removes-hold"]
+    assert violated("set", ["x"], added, remove(100)) == []
+
+
+@pytest.mark.parametrize(("may_act_late", "violations"), [(False, 1), (True, 0)])
+def test_a_touch_with_a_receipt_must_not_act_late(may_act_late: bool, violations: int) -> None:
+    history = TypedHistory(place=("bucket", b"key"), kind="set", updates=[add(0, ttl_ms=1_000)])
+    history.touches.append(update(100, ttl_ms=1_000, may_act_late=may_act_late))
+    history.readings.append(Reading(client="r", value=["x"], begin_ms=3_000, end_ms=3_010))
+
+    assert len(list(TypeChecker(history, lambda _: 0, TOLERANCE_MS).violations())) == violations

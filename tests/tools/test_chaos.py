@@ -29,6 +29,7 @@ from fault_tests.experiment.history import (
     Recorder,
     RestoredValues,
     UnownedData,
+    UpgradeSpan,
     check_complete,
     read,
     written_keys,
@@ -63,6 +64,20 @@ def call(kind: str, at_ms: float, *, bucket: str = STRICT, key: str = "k", **fie
 def violations(*lines: Line) -> dict[str, int]:
     """Count the violations by guarantee."""
     return {promise: count for promise, count in judge(lines).promises.items() if count}
+
+
+def test_a_retried_put_may_return_only_after_a_fallback_a_lost_disk_or_before_an_upgrade() -> None:
+    three_nodes = Header("kills", 1, 3, owners_only=True)
+    lines = (
+        put("one", 10, bucket=SLOPPY, doubled=True),
+        call("delete", 20, bucket=SLOPPY, context_values=("one",)),
+        FinalValues(SLOPPY, "k", ("one",)),
+    )
+
+    assert violations(three_nodes, *lines) == {"no-resurrection": 1}
+    assert violations(Header("links", 1, 5), *lines) == {}
+    assert violations(three_nodes, FaultRecord(kind="lost-disk", what="a", at_ms=0, ended_ms=5), *lines) == {}
+    assert violations(three_nodes, UpgradeSpan("0.4", 0, 15), *lines) == {}
 
 
 def test_valid_history_has_no_violations() -> None:
@@ -228,7 +243,7 @@ def test_restored_cluster_must_contain_earlier_writes_and_no_later_ones(
     held: tuple[str, ...], broken: dict[str, int]
 ) -> None:
     there = FinalValues(STRICT, "k", ("before", "during", "after"))
-    puts = replace(put("before", 0), took_ms=5), put("during", 15), put("after", 40)
+    puts = [put(value, at_ms, context_values=()) for value, at_ms in {"before": 0, "during": 15, "after": 40}.items()]
 
     verdict = judge([*puts, BackupSpan(10, 30), there, RestoredValues(STRICT, "k", held)])
 

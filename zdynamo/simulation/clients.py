@@ -83,7 +83,9 @@ class SimulatedClient(UnreliableDriver):
     ) -> None:
         """Create a client that initially knows the nodes in `names`."""
         routes = partial(RandomRoutes, random=random) if routes_randomly else Routes
-        super().__init__(simulation, names, random=random, routes=routes)
+        super().__init__(
+            simulation, names, random=random, routes=routes, clock_offset_ms=random.choice(CLOCK_OFFSETS_MS)
+        )
         self.name = name
         self._in_flight: dict[bytes, Operation] = {}
         self._sent: set[bytes] = set()  # Requests in progress that have been sent at least once.
@@ -111,12 +113,11 @@ class SimulatedClient(UnreliableDriver):
         then(operation, outcome)
 
     def send(self, address: str, messages: list[ClientRequest]) -> None:
-        network = self.simulation.network
         for message in messages:
             operation = self._in_flight.get(message.request)
             if operation is not None:
-                if message.request in self._sent or network.duplication:
-                    operation.doubled = True  # The network may also duplicate a forwarded request.
+                if message.request in self._sent:
+                    operation.doubled = True
                 self._sent.add(message.request)
         super().send(address, messages)
 

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from zdynamo.client.engine.discovery import REFRESH_MS
 from zdynamo.console import WrongUsage
 from zdynamo.simulation.checks.history import History, Operation, OperationKind, OperationOutcome
 from zdynamo.simulation.checks.register_model import Operation as RegisterOperation
@@ -27,6 +28,7 @@ REDIS = "redis:"  # Prefix of the keys of Redis clients.
 SENTINEL = "sentinel"  # Prefix of the names of the Redis clients that use Sentinel discovery.
 EVERYWHERE = "every replica"
 RESTORED = "the restored cluster"
+LEVEL_LEARNED_MS = 2 * REFRESH_MS  # Clients learn of a new feature level when they refresh the topology.
 
 
 class HistoryDamaged(WrongUsage):
@@ -43,6 +45,8 @@ class Header(Struct, tag="header"):
     must_p999_ms: float = 0.0
     must_p99_times: float = 0.0
     required: list[str] = []  # The kinds of operation that must make progress. See `coverage.required_kinds`.
+    owners_only: bool = False  # Every node owns every key, with the default quorums, so no fallback exists.
+    memory: bool = False  # A node loses its data whenever it stops.
 
 
 class Call(Struct, tag="call", omit_defaults=True, kw_only=True):
@@ -407,7 +411,7 @@ def check_complete(lines: Sequence[Line]) -> None:
         raise HistoryDamaged(f"the history is incomplete: it lacks {', '.join(missing)}")
 
 
-def history_of(lines: Iterable[Line]) -> History:
+def history_of(lines: Sequence[Line]) -> History:
     """Convert history lines to the input of the simulator's invariant checks."""
     operations: list[Operation] = []
     history = History(operations=operations, ended_ms=0, lww=frozenset({LWW}))
@@ -421,7 +425,23 @@ def history_of(lines: Iterable[Line]) -> History:
             history.final[line.bucket, line.key.encode()] = {EVERYWHERE: ()}
         elif isinstance(line, LoadSpan):
             history.ended_ms = max(history.ended_ms, line.until_ms)
+    _add_conditions(history, lines)
     return history
+
+
+def _add_conditions(history: History, lines: Sequence[Line]) -> None:
+    """Derive the quorums, feature level and clocks of the operations from the plan, the faults and the upgrade."""
+    header = next((line for line in lines if isinstance(line, Header)), Header("?", 0, 0))
+    faults = [line for line in lines if isinstance(line, FaultRecord) and not line.skipped]
+    losses = (fault for fault in faults if header.memory or fault.kind in ("lost-disk", "power-cut"))
+    intact_until_ms = min((fault.at_ms for fault in losses), default=math.inf)
+    upgraded_ms = max((line.ended_ms + LEVEL_LEARNED_MS for line in lines if isinstance(line, UpgradeSpan)), default=-1)
+    clock_faults = (fault for fault in faults if fault.kind == "clock")
+    history.clock_steps_ms = [at_ms for fault in clock_faults for at_ms in (fault.at_ms, fault.ended_ms)]
+    for operation in history.operations:
+        operation.degraded = operation.decided_ms >= intact_until_ms
+        operation.strict |= header.owners_only and not operation.degraded
+        operation.legacy = operation.begin_ms <= upgraded_ms
 
 
 def restored_history_of(lines: Sequence[Line]) -> History | None:

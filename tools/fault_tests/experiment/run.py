@@ -299,7 +299,8 @@ def is_exit_expected(name: str, faults: Sequence[FaultRecord]) -> bool:
 def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder, progress: Progress) -> None:
     """Run a plan and record its history. Raises: ClusterFailed, RequestError if no verdict is possible."""
     limits = plan.must_converge_s, plan.must_p999_ms, plan.must_p99_times
-    recorder.add(Header(name, seed, plan.nodes, *limits, required_kinds(plan)))
+    owners_only = plan.nodes == 3 and not plan.joining and plan.node.keys().isdisjoint({"quorum", "cluster", "buckets"})
+    recorder.add(Header(name, seed, plan.nodes, *limits, required_kinds(plan), owners_only, plan.memory))
     progress(description="starting")
     with ExitStack() as stack:
         if plan.upgrade_from:

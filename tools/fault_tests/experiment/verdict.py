@@ -60,6 +60,7 @@ GUARANTEES = (
     "no-resurrection",
     "regular-reads",
     "no-needless-siblings",
+    "puts-overwrite",
     "one-answer",
     "convergence",
     "hints-drain",

@@ -1,23 +1,16 @@
-"""Invariants of an acknowledged put: W disks stored it before the reply, and it replaced the earlier values."""
+"""The invariant that W disks have stored a put before it is acknowledged."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, covers, decode_record
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import ClientAnswer, Done, Modified
 from zdynamo.protocol.cluster import Dot
-from zdynamo.simulation.checks.client_invariants import Violation, name, text
+from zdynamo.simulation.checks.client_invariants import Violation, name
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END
-from zdynamo.simulation.checks.history import History, Operation
-from zdynamo.simulation.faults.schedule import FaultRecord
-
-# Under these faults, clocks are correct and any two strict write quorums share a replica that has kept its data.
-TIMING_FAULTS = frozenset({
-    "kill", "kill-in-turn", "restart", "slow-start", "pause", "pause-all", "pause-in-turn", "slow-disk",
-    "loss", "duplicate", "delay", "slow-link", "bandwidth", "one-way", "isolate", "halves", "bridge", "site-isolate",
-})  # fmt: skip
+from zdynamo.simulation.checks.history import History
 
 
 class CommitLog:
@@ -69,30 +62,3 @@ class CommitLog:
         if stored not in self._records:
             self._records[stored] = decode_record(stored[BIRTH_BYTES:])
         return self._records[stored]
-
-
-def puts_overwrite(history: History, faults: Iterable[FaultRecord]) -> Iterator[Violation]:
-    """Check that no strict read returns a value after a strict put without a context has replaced it.
-
-    Strict operations use intersecting quorums without fallbacks. The caller ensures that 2W > N.
-
-    The check applies until the first fault outside `TIMING_FAULTS`. It includes retried
-    puts, but not puts that overlap another write of their key, which may leave siblings.
-    """
-    until_ms = min((fault.begin_ms for fault in faults if fault.name not in TIMING_FAULTS), default=history.ended_ms)
-    for operations in history.by_key().values():
-        writes = [each for each in operations if each.has_written]
-        strict = [each for each in operations if each.strict and each.outcome == "ok" and each.end_ms < until_ms]
-        puts = [each for each in strict if each.kind == "put"]
-        for put in puts:
-            if put.context_values is not None or any(_overlaps(put, other) for other in writes if other is not put):
-                continue
-            replaced = {old.value for old in puts if old.end_ms < put.begin_ms and not old.twins}
-            for read in (each for each in strict if each.begin_ms > put.end_ms):
-                for value in sorted(replaced.intersection(read.siblings)):
-                    description = f"{name(read)} shows {text(value)}, which the {name(put)} should have replaced"
-                    yield Violation("puts-overwrite", description, put.place)
-
-
-def _overlaps(put: Operation, other: Operation) -> bool:
-    return other.begin_ms <= put.end_ms and put.begin_ms <= other.at_work_until_ms

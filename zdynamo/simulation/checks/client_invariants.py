@@ -13,6 +13,8 @@ from msgspec import Struct
 from zdynamo.simulation.checks.history import History, Key, Operation
 from zdynamo.simulation.checks.key_history import KeyHistory
 
+CLOCK_STEP_MS = 10_000  # For this long after a clock step, a retried put may misjudge which values preceded its call.
+
 
 class Violation(Struct, frozen=True):
     """A violated invariant: its name, a description, and the affected key, if any."""
@@ -27,6 +29,7 @@ class Violation(Struct, frozen=True):
 
 def check(history: History) -> list[Violation]:
     """Return the violations of all client-visible invariants."""
+    history.mark_stale_contexts()
     found = list(one_answer(history))
     for key, operations in history.by_key().items():
         key_history = KeyHistory(key, operations, history)
@@ -52,7 +55,7 @@ def one_answer(history: History) -> Iterator[Violation]:
 
 def no_phantom_value(history: KeyHistory) -> Iterator[Violation]:
     """Check that every visible value comes from a put that was not reported to have written nothing."""
-    for observer, values in _observations(history):
+    for observer, values, _ in _observations(history):
         for value in values:
             put = history.put_of(value)
             if put is None:
@@ -87,9 +90,9 @@ def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
             earlier.append(strict.popleft())
             covered |= history.superseded_by(earlier[-1])
         if read.strict and read.vouched and covered & history.bits(read.siblings):
-            yield from _resurrections(name(read), read.siblings, earlier, history)
+            yield from _resurrections(name(read), read.siblings, earlier, history, read)
     for replica, values in history.final.items():
-        yield from _resurrections(f"the final state of {replica}", values, superseding, history)
+        yield from _resurrections(f"the final state of {replica}", values, superseding, history, read=None)
 
 
 def no_expired_value(history: KeyHistory) -> Iterator[Violation]:
@@ -106,7 +109,7 @@ def no_expired_value(history: KeyHistory) -> Iterator[Violation]:
 
 def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
     """Check that siblings are concurrent, as far as clients can determine, and that no value appears twice."""
-    for observer, values in _observations(history):
+    for observer, values, read in _observations(history):
         if len(values) < 2:
             continue
         if len(set(values)) < len(values):
@@ -114,7 +117,7 @@ def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
             yield Violation("no-needless-siblings", f"{observer} shows {text(twice)} more than once", history.key)
         shown = history.bits(values)
         for put in history.puts_in(shown):
-            for old in history.puts_in(shown & history.superseded_by(put)):
+            for old in history.resurrected(put, shown, read):
                 description = f"{observer} shows {text(old.value)} together with its successor {text(put.value)}"
                 yield Violation("no-needless-siblings", description, history.key)
 
@@ -122,12 +125,11 @@ def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
 def regular_reads(history: KeyHistory) -> Iterator[Violation]:
     """Check that a strict-quorum read sees each earlier acknowledged strict-quorum put, unless replaced or expired.
 
-    The same applies to any read that finds nothing, because *absent* requires R recovered owners. Other reads may be
-    stale, as may a read served by a node that has not yet learned that it was reverted to a snapshot.
+    The same applies to any read that finds nothing, because *absent* requires R recovered owners.
     """
     acknowledged = history.bits(put.value for put in history.puts if put.outcome == "ok" and put.strict)
     for read in history.reads:
-        if not read.vouched or (read.siblings and not read.strict):
+        if not read.vouched or (read.siblings and not read.strict):  # [exemption: stale-read]
             continue
         present = history.bits(read.siblings) | history.expired(read.end_ms)
         for put in history.puts_in(acknowledged & ~history.accounted(present, read.end_ms)):
@@ -136,8 +138,37 @@ def regular_reads(history: KeyHistory) -> Iterator[Violation]:
                 yield Violation("regular-reads", f"{name(read)} shows {shown} and has missed {name(put)}", history.key)
 
 
+def puts_overwrite(history: KeyHistory) -> Iterator[Violation]:
+    """Check that a put without a context replaces the earlier strict puts, for strict reads and in the final state."""
+    overwrites = [put for put in history.puts if _must_overwrite(put, history)]
+    for observer, values, read in _observations(history):
+        if read and not (read.strict and read.vouched):
+            continue
+        put = next((each for each in reversed(overwrites) if read is None or each.end_ms < read.begin_ms), None)
+        if put is None:
+            continue
+        for old in history.puts_in(history.bits(values)):
+            is_earlier = old.outcome == "ok" and old.strict and old.end_ms < put.begin_ms
+            if is_earlier and not history.may_reappear(old, read):
+                description = f"{observer} shows {text(old.value)}, which the {name(put)} should have replaced"
+                yield Violation("puts-overwrite", description, history.key)
+
+
+def _must_overwrite(put: Operation, history: KeyHistory) -> bool:
+    if put.outcome != "ok" or put.context_values is not None or not put.meets_earlier_writes:
+        return False
+    is_after_step = any(put.begin_ms - CLOCK_STEP_MS <= at_ms <= put.end_ms for at_ms in history.clock_steps_ms)
+    if put.doubled and is_after_step:  # [exemption: retry-clocks]
+        return False
+    others = (each for each in (*history.puts, *history.deletes) if each.begin_ms <= put.end_ms and each is not put)
+    return not any(  # [exemption: overlapping-puts]
+        each.has_written and put.begin_ms <= history.effective_until_ms(each, put.end_ms) for each in others
+    )
+
+
 KEY_INVARIANTS: tuple[Callable[[KeyHistory], Iterator[Violation]], ...] = (
     no_phantom_value, no_lost_write, no_resurrection, no_expired_value, no_needless_siblings, regular_reads,
+    puts_overwrite,
 )  # fmt: skip
 
 
@@ -153,18 +184,18 @@ def text(value: bytes) -> str:
 
 
 def _resurrections(
-    observer: str, values: tuple[bytes, ...], superseding: list[Operation], history: KeyHistory
+    observer: str, values: tuple[bytes, ...], superseding: list[Operation], history: KeyHistory, read: Operation | None
 ) -> Iterator[Violation]:
     """Yield a violation for each of `values` that a write in `superseding` has certainly superseded."""
     shown = history.bits(values)
     for write in superseding:
-        for put in history.puts_in(shown & history.superseded_by(write)):
+        for put in history.resurrected(write, shown, read):
             description = f"{observer} shows {text(put.value)}, which the {name(write)} had replaced"
             yield Violation("no-resurrection", description, history.key)
 
 
-def _observations(history: KeyHistory) -> Iterator[tuple[str, tuple[bytes, ...]]]:
-    """Iterate over a label and the visible values of every read and of every replica's final state."""
-    reads = ((name(read), read.siblings) for read in history.reads)
-    final = ((f"the final state of {replica}", values) for replica, values in history.final.items())
+def _observations(history: KeyHistory) -> Iterator[tuple[str, tuple[bytes, ...], Operation | None]]:
+    """Iterate over the label, values and operation of every read. A replica's final state has no operation."""
+    reads = ((name(read), read.siblings, read) for read in history.reads)
+    final = ((f"the final state of {replica}", values, None) for replica, values in history.final.items())
     return chain(reads, final)

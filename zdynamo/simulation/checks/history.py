@@ -30,12 +30,16 @@ class Operation(Struct, kw_only=True):
     context_ms: int = -1  # When the observation that produced the context began. If -1, `begin_ms` applies.
     ttl_ms: int = 0  # The TTL of a put or touch. If zero, the value never expires.
     ttl_from: "Operation | None" = None  # The put whose expiry this one keeps. Without a context, it may miss that put.
-    strict: bool = False  # Read and write quorums intersect: pr=R and pw=W, with R + W > N.
+    strict: bool = False  # R + W > N, and the quorum consisted of owners, because of `pr` and `pw` or as observed.
+    degraded: bool = False  # The write's quorum may lack earlier strict writes: an owner was recovering, or 2W <= N.
+    has_stale_context: bool = False  # Its context came from a read that was not strict.
+    legacy: bool = False  # Its client or one of its nodes did not follow the rule for receipts of feature level 4.
     begin_ms: int
     deadline_ms: int  # Relative to `begin_ms`.
-    doubled: bool = False  # Retries or network duplication may have put several copies in flight.
+    doubled: bool = False  # The client or a forwarding node may have made several attempts.
+    # [exemption: reverted-node] [exemption: replaced-node]
     vouched: bool = True  # False if a reverted or replaced node may have taken part before its peers informed it.
-    twins: bool = False  # It is known to have been written under several dots, one of which may surface late.
+    twins: bool = False  # It is known to have been written under several dots.
     end_ms: int = -1  # -1 while in progress.
     outcome: OperationOutcome = ""
     answer: str = ""  # The human-readable name of the response.
@@ -61,8 +65,18 @@ class Operation(Struct, kw_only=True):
         return self.begin_ms if self.context_ms < 0 else self.context_ms
 
     @property
-    def at_work_until_ms(self) -> int:
-        """The latest time at which any copy of the request can take effect."""
+    def meets_earlier_writes(self) -> bool:
+        """True if this write's quorum intersects that of every earlier strict write, in an intact copy."""
+        return self.strict and self.vouched and not self.degraded
+
+    @property
+    def decided_ms(self) -> int:
+        """The time by which the call has taken effect, if it ever does. [exemption: unknown-outcome]"""
+        return self.end_ms if self.outcome == "ok" else self.last_attempt_ms
+
+    @property
+    def last_attempt_ms(self) -> int:
+        """The latest time at which a node can execute an attempt. After `decided_ms`, that should change nothing."""
         if self.outcome == "ok" and not self.doubled:
             return self.end_ms
         return self.begin_ms + self.deadline_ms + LATE_MS
@@ -85,14 +99,25 @@ class History(Struct, kw_only=True):
     final: dict[Key, dict[str, tuple[bytes, ...]]] = {}  # The sibling values of each key, by replica.
     lww: frozenset[str] = frozenset()  # Last-write-wins buckets.
     clock_skew_ms: int = 500  # A value may always expire this much early or late.
+    # [exemption: wrong-clocks]
     clock_errors: list[ClockError] = []  # Errors that the nodes could not detect. They add to the skew.
+    clock_steps_ms: list[float] = []  # When any node's clock was stepped. Until the first step, all are exact.
     answers_late_ms: int = 200  # How long after its deadline a response may arrive.
+
+    def mark_stale_contexts(self) -> None:
+        """Set `has_stale_context` on each write, from the read that returned its context."""
+        reads = (each for each in self.operations if each.kind == "get" and not (each.strict and each.vouched))
+        stale = {(read.client, read.place, read.begin_ms) for read in reads}
+        for each in self.operations:
+            each.has_stale_context |= (each.client, each.place, each.context_ms) in stale
 
     def as_of_backup(self, began_ms: float, ended_ms: float) -> list[Operation]:
         """Return the writes and touches that a cluster restored from a backup is checked against.
 
         An operation that ended before the backup began must be present. One that overlaps the backup may be present.
+        [exemption: during-backup]
         """
+        self.mark_stale_contexts()
         return [
             each if each.end_ms < began_ms or each.outcome == "nothing" else replace(each, outcome="unknown")
             for each in self.operations

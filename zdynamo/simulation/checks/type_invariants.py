@@ -29,6 +29,7 @@ class Attempt(Struct, frozen=True):
     dot: Dot
     clock: VersionVector  # The clock of the resulting record, which covers every attempt that this one observed.
     level: int = NEWEST_LEVEL  # The feature level of the coordinator.
+    kept_since_ms: dict[bytes, int] = {}  # By request, when the entries that remain had reached the coordinator.
 
 
 class Update(Struct, kw_only=True, eq=False):
@@ -40,7 +41,10 @@ class Update(Struct, kw_only=True, eq=False):
     is_delete: bool = False
     ttl_ms: int = 0
     strict: bool = False  # The update used pw=W, with R + W > N.
+    on_owners: bool = False  # Only intact owners took part, with R + W > N and 2W > N.
     vouched: bool = True  # See `Operation.vouched`.
+    # An attempt was open when the call returned, and may not meet a receipt.
+    may_act_late: bool = False  # [exemption: unknown-outcome] [exemption: disjoint-quorums] [exemption: legacy]
     begin_ms: int
     end_ms: int = -1
     request: bytes = b""
@@ -53,6 +57,11 @@ class Update(Struct, kw_only=True, eq=False):
         parts += [f"remove {name}" for name in self.removed] + ["delete"] * self.is_delete
         return f"[{', '.join(parts) or 'touch'}] by {self.client} at {self.begin_ms} ms"
 
+    @property
+    def intersects(self) -> bool:
+        """True if the update's quorums intersect those of other such updates, and of strict readings."""
+        return self.strict or self.on_owners
+
     def removes(self, name: str) -> bool:
         return self.is_delete or name in self.removed
 
@@ -64,7 +73,12 @@ class Update(Struct, kw_only=True, eq=False):
         return any(covers(mine.clock, theirs.dot) for mine in self.attempts for theirs in other.attempts)
 
     def has_observed(self, other: "Update") -> bool:
-        """Return True if the acknowledged attempt, whichever it was, observed every attempt of `other`."""
+        """Return True if the acknowledged attempt, whichever it was, observed every attempt of `other`.
+
+        An entry that reached the coordinator during the call may have missed its read. [exemption: concurrent-add]
+        """
+        if any(mine.kept_since_ms.get(other.request, -1) >= self.begin_ms for mine in self.attempts):
+            return False
         observations = [covers(mine.clock, theirs.dot) for mine in self.attempts for theirs in other.attempts]
         return bool(observations) and all(observations) and not self.found_nothing
 
@@ -76,14 +90,15 @@ class Reading(Struct, kw_only=True):
     value: Any  # None if the key was absent.
     begin_ms: int
     end_ms: int
-    strict: bool = False  # The get used pr=R, with R + W > N, and is vouched.
+    strict: bool = False  # The get read R intact owners, with R + W > N, and is vouched.
+    is_get: bool = False
     is_final: bool = False  # All updates had ended, and the replicas had converged.
 
     def __str__(self) -> str:
         return f"the {'final read' if self.is_final else f'read by {self.client}'} at {self.begin_ms} ms"
 
     def must_reflect(self, update: Update) -> bool:
-        is_ordered = self.is_final or (self.strict and update.strict)
+        is_ordered = self.is_final or (self.strict and update.intersects)
         return update.outcome == "ok" and update.end_ms < self.begin_ms and is_ordered
 
 
@@ -181,7 +196,7 @@ class TypeChecker:
         ended = {
             write
             for write in writes
-            if any(removal.may_have_observed(write) for removal in removals)
+            if any(_may_remove(removal, write) for removal in removals)
             or self._earliest_expiry_ms(write, reading) <= by_ms
         }
         while replaced := {old for old in writes if old not in ended and any(_may_replace(new, old) for new in ended)}:
@@ -198,6 +213,7 @@ class TypeChecker:
         expires_ms = self._first_expiry_ms(write, reading)
         margin_ms = self._tolerance_ms(reading.end_ms) + self._disorder_ms(reading.end_ms)
         for touch in self._history.touches:
+            # [exemption: hidden-touch]
             is_strict = all(each.strict and each.vouched for each in (touch, *self._updates))
             is_earlier = self._history.kind == "counter" or (write.outcome == "ok" and write.end_ms < touch.begin_ms)
             is_in_time = touch.end_ms + margin_ms < expires_ms and not touch.found_nothing
@@ -214,17 +230,20 @@ class TypeChecker:
                 if update.has_observed(write):
                     return f"was observed by {update}"
                 if self._must_observe(name, update, write):
-                    return f"was acknowledged before the strict {update}"
+                    return f"was acknowledged before {update}"
         sources = self._expiry_sources(write, reading)
         expires_ms = max(_last_ms(each) + each.ttl_ms if each.ttl_ms else inf for each in sources)
-        expires_ms = max([expires_ms, *(touch.end_ms + LATE_MS + touch.ttl_ms for touch in self._history.touches)])
+        expires_ms = max([expires_ms, *(_renewed_until_ms(touch) for touch in self._history.touches)])
         return _EXPIRED if expires_ms + self._tolerance_ms(reading.end_ms) < reading.begin_ms else ""
 
     def _must_observe(self, name: str, update: Update, write: Update) -> bool:
-        """Return True if the update had to read the write from a quorum, and to hide its other attempts."""
+        """Return True if the update had to read the write from a quorum, and to hide its other attempts.
+
+        Otherwise, it need only replace what its attempts observed. [exemption: sloppy-remove]
+        """
         reads_first = update.removes(name) or self._history.kind == "map"
         is_earlier = write.outcome == "ok" and write.end_ms < update.begin_ms
-        return reads_first and is_earlier and update.strict and update.vouched and write.strict
+        return reads_first and is_earlier and update.intersects and update.vouched and write.intersects
 
     def _expiry_sources(self, write: Update, reading: Reading) -> list[Update]:
         """Return the updates that may determine a write's expiry. An increment inherits the expiry of its counter."""
@@ -250,6 +269,7 @@ class TypeChecker:
 
     def _disorder_ms(self, until_ms: int) -> int:
         """Return how much later than another an update can happen, and still have the earlier timestamp."""
+        # [exemption: counter-clocks]
         return self._tolerance_ms(until_ms) if self._was_skewed else self._clock_error_ms(until_ms)
 
     def _tolerance_ms(self, until_ms: int) -> int:
@@ -262,9 +282,17 @@ class TypeChecker:
 _EXPIRED = "has expired"
 
 
+def _may_remove(removal: Update, write: Update) -> bool:
+    return removal.may_have_observed(write) and (write.begin_ms <= removal.end_ms or removal.may_act_late)
+
+
 def _may_replace(new: Update, old: Update) -> bool:
     """Return True if `new` observed `old`, or if `old` arrived late and yielded to its client's later write."""
     return new is not old and (new.may_have_observed(old) or (new.is_later(old) and old.may_have_observed(new)))
+
+
+def _renewed_until_ms(touch: Update) -> int:
+    return touch.end_ms + touch.ttl_ms + (LATE_MS if touch.may_act_late else 0)
 
 
 def _last_ms(update: Update) -> int:

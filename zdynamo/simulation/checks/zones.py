@@ -96,7 +96,7 @@ class ZoneObserver:
             return
         self._coverage["writes acknowledged in one zone"] += 1
         since_ms = replication.began_ms - AFTERMATH_MS
-        if any(max(fault.begin_ms, fault.end_ms) >= since_ms for fault in self._faults.log):
+        if any(max(fault.begin_ms, fault.end_ms) >= since_ms for fault in self._faults.log):  # [exemption: late-zone]
             return
         ignored = replication.responsive & self._responsive(name)
         ignored = {each for each in ignored if self._refused_ms.get((each, name), since_ms) <= since_ms}

@@ -4,12 +4,13 @@ from collections import defaultdict
 
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.markers import REQUEST_BYTES
-from zdynamo.core.records.record import decode_stored
+from zdynamo.core.records.record import Record, decode_stored
 from zdynamo.protocol.cluster import DataType, Dot
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, place_of
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.trace import Line
 from zdynamo.simulation.checks.type_invariants import Attempt, TypedHistory
+from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.simulation.simulator import Simulation
 
 KINDS: dict[str, DataType] = {"counters": "counter", "sets": "set", "maps": "map"}  # by bucket
@@ -28,6 +29,7 @@ class TypeRecorder:
         self.attempts: defaultdict[bytes, list[Attempt]] = defaultdict(list)  # by request
         self._simulation = simulation
         self._dots: set[Dot] = set()
+        self._arrived_ms: dict[tuple[SimulatedStore, bytes], dict[Dot, int]] = {}  # For the siblings of each copy.
 
     def is_typed(self, key: bytes) -> bool:
         """Return True if a key of a store belongs to a counter, set or map."""
@@ -42,8 +44,17 @@ class TypeRecorder:
         self._dots.update(sibling.dot for sibling in new)
         node = self._simulation.nodes.get(name)
         level = node.node.placement.level if node and node.node.placement else 0
+        kept = self._track_arrivals(node.disk.store, key, record) if node else {}
         for request, dot in {sibling.request[:REQUEST_BYTES]: sibling.dot for sibling in new}.items():
-            self.attempts[request].append(Attempt(self._simulation.time_ms, dot, record.clock, level))
+            self.attempts[request].append(Attempt(self._simulation.time_ms, dot, record.clock, level, kept))
+
+    def _track_arrivals(self, store: SimulatedStore, key: bytes, record: Record) -> dict[bytes, int]:
+        """Date the new siblings of a copy. Return the latest arrival of its other siblings, by request."""
+        known = self._arrived_ms.get((store, key), {})
+        now_ms = self._simulation.time_ms
+        self._arrived_ms[store, key] = {each.dot: known.get(each.dot, now_ms) for each in record.siblings}
+        kept = sorted((known[each.dot], each.request) for each in record.siblings if each.dot in known)
+        return {request[:REQUEST_BYTES]: at_ms for at_ms, request in kept}
 
     def rewind(self, began_ms: int, ended_ms: int) -> None:
         """Keep only the updates that a backup made in this interval may contain, and forget all readings.

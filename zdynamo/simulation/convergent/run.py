@@ -17,10 +17,11 @@ from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.acknowledgements import CommitLog
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry, owners_by_partition, place_of, records
-from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.checks.history import LATE_MS, Key
+from zdynamo.simulation.checks.participants import Participants
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.checks.trace import Versions, format_trace
-from zdynamo.simulation.checks.type_invariants import TypeChecker, TypedHistory
+from zdynamo.simulation.checks.type_invariants import Reading, TypeChecker, TypedHistory, Update
 from zdynamo.simulation.checks.watch_invariants import WatchHistory, converged
 from zdynamo.simulation.clients import connect
 from zdynamo.simulation.convergent.consumer import Consumer
@@ -96,6 +97,7 @@ class ConvergentRun(Run):
         chosen = {name: SHORT_KINDS[name] for name in kinds}
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=w - 1, lanes=LANES, pace=FAULT_PACE)
         super().__init__(plan, random, simulation, faults, count)
+        self._participants = Participants(faults)
         self.recorder = TypeRecorder(simulation)
         self.consumers: list[Consumer] = []
         self._scripts, self._dots, self._commits = Scripts(simulation), DotRegistry(), CommitLog()
@@ -307,13 +309,26 @@ class ConvergentRun(Run):
     def _checkers(self) -> Iterator[TypeChecker]:
         """Yield a checker for the history of each typed key."""
         is_vouched, clock_errors_ms = self._vouched_predicate(), expiry_tolerance_ms(self.faults)
+        has_write_majority = 2 * self.simulation.limits.w > self.simulation.n
         was_skewed = any(fault.name == "skew" for fault in self.faults.log)
         for place, history in self.recorder.histories.items():
             for update in (*history.updates, *history.touches):
                 update.vouched = is_vouched(place, update.begin_ms, update.end_ms)
+                update.on_owners = has_write_majority and self._is_on_owners(place, update)
+                update.may_act_late = self._may_act_late(place, update)
             for reading in history.readings:
+                reading.strict |= reading.is_get and self._is_on_owners(place, reading)
                 reading.strict &= is_vouched(place, reading.begin_ms, reading.end_ms)
             yield TypeChecker(history, clock_errors_ms, self.simulation.limits.clock_skew_ms, was_skewed=was_skewed)
+
+    def _is_on_owners(self, place: Key, call: Update | Reading) -> bool:
+        return self._participants.roles(place, call.begin_ms, call.end_ms) <= {"legacy"}
+
+    def _may_act_late(self, place: Key, update: Update) -> bool:
+        if not self._participants.has_open_attempt(update.request, update.end_ms):
+            return False
+        roles = self._participants.roles(place, update.begin_ms, update.end_ms + LATE_MS)
+        return update.outcome != "ok" or not update.on_owners or bool(roles)
 
     def _check_restored(self) -> Iterator[Violation]:
         for checker in self._checkers():

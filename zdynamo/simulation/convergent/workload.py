@@ -135,7 +135,9 @@ class Session:
             client=self._name, ttl_ms=RENEWED_TTL_MS, strict=self._has_strict_buckets, begin_ms=simulation.time_ms
         )
         history.touches.append(touch)
-        outcome = yield self._call(make_touch(place[1], place[0], ttl_ms=touch.ttl_ms))
+        submitted = self._call(make_touch(place[1], place[0], ttl_ms=touch.ttl_ms))
+        outcome = yield submitted
+        touch.request = submitted.id
         touch.end_ms, touch.outcome = simulation.time_ms, _classify(outcome)
         touch.found_nothing = isinstance(outcome, Done) and not outcome.changed
         yield Pause(max(0, touch.begin_ms + FIRST_TTL_MS + simulation.limits.clock_skew_ms - simulation.time_ms))
@@ -188,7 +190,7 @@ class Session:
         outcome = yield self._call(make_get(history.place[1], history.place[0], pr=self._pr))
         if isinstance(outcome, Found | Absent):
             is_strict = self._has_strict_buckets or self._is_strict
-            self._record_reading(history, value_of(outcome).value, begin_ms, strict=is_strict)
+            self._record_reading(history, value_of(outcome).value, begin_ms, strict=is_strict, is_get=True)
 
     def _put_plain(self) -> Steps:
         bucket, key = self._random.choice(PLAIN_PLACES)

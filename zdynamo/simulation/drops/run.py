@@ -19,11 +19,21 @@ from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, Audit, place_of
 from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.checks.participants import Participants
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.checks.trace import Line, format_trace
 from zdynamo.simulation.clients import connect
 from zdynamo.simulation.disk import SimulatedStore
-from zdynamo.simulation.drops.workload import DROPPED, KEPT, KEPT_EXACT, LABEL, LINEARIZABLE, SHARED_KEY, DropWorkload
+from zdynamo.simulation.drops.workload import (
+    DROPPED,
+    KEPT,
+    KEPT_EXACT,
+    LABEL,
+    LINEARIZABLE,
+    SHARED_KEY,
+    Access,
+    DropWorkload,
+)
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.run_base import CONVERGENCE_MS, SHORT_KINDS, Run, RunPlan
@@ -63,6 +73,7 @@ class DropRun(Run):
         if not chosen:
             faults.add_kinds({name: SHORT_KINDS[name] for name in allowed})
         super().__init__(plan, random, simulation, faults, count)
+        self._participants = Participants(faults)
         self.workload = DropWorkload(simulation, self._fork())
         self._scripts = Scripts(simulation)
         self._ended_ms: dict[BucketDrop, int] = {}  # When a node first adopted a layout without each drop, or 0.
@@ -97,6 +108,7 @@ class DropRun(Run):
         return self._until([self._scripts.finished], CONVERGENCE_MS)
 
     def check(self) -> Iterator[Violation]:
+        self._date_completed_writes()
         is_vouched = self._vouched_predicate()
         for read in self.workload.reads:
             if is_vouched(read.place, read.begin_ms, read.end_ms):
@@ -141,6 +153,13 @@ class DropRun(Run):
         has_records = is_working and any(isinstance(message, WITH_RECORDS) for message in messages)
         return random.randint(1, STRAGGLER_MS) if has_records and random.random() < STRAGGLER_RATIO else 0
 
+    def _date_completed_writes(self) -> None:
+        """Date each acknowledged write by the end of its call at the latest, unless an attempt was still open."""
+        for write in self.workload.writes:
+            if not self._participants.has_open_attempt(write.request, write.end_ms):  # [exemption: late-after-drop]
+                (label,) = write.labels
+                self._stored_ms[label] = min(self._stored_ms.get(label, write.end_ms), write.end_ms)
+
     def _drops_of(self, bucket: str) -> list[int]:
         return [at_ms for drop, at_ms in self._ended_ms.items() if drop.name == bucket and at_ms]
 
@@ -166,11 +185,7 @@ class DropRun(Run):
                 yield Violation("tokens-rise", f"version {write.version} was issued after {max(earlier)}", write.place)
 
     def _lost_writes(self) -> Iterator[Violation]:
-        """Check the keys that were written once, in a kept bucket or after the last drop.
-
-        Recovery does not rebuild hints. Faults can therefore destroy all W copies of a sloppy write one after another.
-        """
-        intact = {disk.store for disk in self.simulation.disks.values()}
+        """Check the keys that were written once, in a kept bucket or after the last drop."""
         found = {read.place for read in self.workload.reads if read.begin_ms >= self._final_ms}
         for write in self.workload.writes:
             bucket, key = write.place
@@ -179,13 +194,19 @@ class DropRun(Run):
             if write.place in found:
                 self.coverage["kept writes verified"] += 1
                 self.coverage["kept writes verified, sloppy"] += write.is_sloppy
-            elif write.is_sloppy and len(self._stores[write.place] - intact) >= self.simulation.limits.w:
+            elif self._has_lost_all_copies(write):
                 self.coverage["sloppy writes lost with W disks"] += 1
             else:
                 yield Violation("no-lost-write", f"the write acknowledged at {write.end_ms} ms is lost", write.place)
 
+    def _has_lost_all_copies(self, write: Access) -> bool:
+        """Return True if a fallback took part in a write, and W of its disks are gone. [exemption: lost-hints]"""
+        has_fallback = "fallback" in self._participants.roles(write.place, write.begin_ms, write.end_ms)
+        destroyed = self._stores[write.place] - {disk.store for disk in self.simulation.disks.values()}
+        return write.is_sloppy and has_fallback and len(destroyed) >= self.simulation.limits.w
+
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
-        """Note the drops that have ended, and the writes that have been executed. A late request counts as new."""
+        """Note the drops that have ended, and the writes that have been executed."""
         at_ms, node = self.simulation.time_ms, self.simulation.nodes.get(name)
         if node and node.node.placement:
             layout = node.node.placement.view.layout

@@ -42,6 +42,7 @@ class Access(NamedTuple):
     labels: tuple[bytes, ...]
     version: int = 0  # Of a write to a linearizable bucket.
     is_sloppy: bool = False  # Fallbacks could count towards the write's quorum.
+    request: bytes = b""  # The ID of a write.
 
 
 class DropWorkload:
@@ -119,14 +120,16 @@ class DropWorkload:
         is_sloppy = kind != LINEARIZABLE and (is_shared or self._random.random() < SLOPPY_RATIO)
         pw = None if is_sloppy or kind == LINEARIZABLE else self._simulation.limits.w
         request = make_delete(key, bucket) if is_delete else _update(bucket, kind, key, label, pw)
-        outcome = yield call(request, DEADLINE_MS)
+        submitted = call(request, DEADLINE_MS)
+        outcome = yield submitted
         is_done = isinstance(outcome, Done | Modified)
         self.outcomes.append(
             (f"write to a {'dropped' if bucket in DROPPED else 'kept'} bucket", "ok" if is_done else "unknown")
         )
         if is_done and not is_delete:
             version = version_in(outcome.context) or 0 if isinstance(outcome, Done) else 0
-            self.writes.append(Access((bucket, key), begin_ms, self._simulation.time_ms, (label,), version, is_sloppy))
+            end_ms = self._simulation.time_ms
+            self.writes.append(Access((bucket, key), begin_ms, end_ms, (label,), version, is_sloppy, submitted.id))
 
     def _on_read(self, place: Key, begin_ms: int, outcome: Outcome) -> None:
         if isinstance(outcome, Found):

@@ -12,10 +12,11 @@ from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.levels import OLDEST_LEVEL
 from zdynamo.protocol.peer import Hello, Ping, Pong, Table
 from zdynamo.simulation.checks import cluster_invariants
-from zdynamo.simulation.checks.acknowledgements import CommitLog, puts_overwrite
+from zdynamo.simulation.checks.acknowledgements import CommitLog
 from zdynamo.simulation.checks.client_invariants import Violation, check
 from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry
-from zdynamo.simulation.checks.history import History, Key
+from zdynamo.simulation.checks.history import History, Key, Operation
+from zdynamo.simulation.checks.participants import Participants
 from zdynamo.simulation.checks.trace import Versions, format_trace
 from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.eventual.workload import BURST, LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
@@ -69,6 +70,7 @@ class RandomRun(Run):
         kinds = {name: KINDS[name] for name in plan.faults if name in KINDS}
         faults = FaultSchedule(simulation, Random(random.getrandbits(64)), kinds, losses=w - 1)
         super().__init__(plan, random, simulation, faults, count)
+        self._participants = Participants(faults)
         if random.random() < BOUNDED_MONITORING:
             simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
         self.versions = Versions(versions_of, simulation.partitions) if versions_of else None
@@ -81,8 +83,7 @@ class RandomRun(Run):
         yield from self.dots.violations
         yield from check(history)
         yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions)
-        if 2 * w > self.simulation.n:
-            yield from puts_overwrite(history, self.faults.log)
+        self._count_intersections()
 
     def outcomes(self) -> Iterator[tuple[str, str]]:
         return ((each.kind, each.outcome) for each in self.workload.operations)
@@ -141,9 +142,7 @@ class RandomRun(Run):
         is_vouched = self._vouched_predicate()
         for operation in self.workload.operations:
             operation.vouched = is_vouched(operation.place, operation.begin_ms, operation.end_ms)
-            operation.twins = self.dots.has_twins(operation.request)
-            if operation.twins or self.simulation.forwarded[operation.request] > 1:
-                operation.doubled = True
+            self._add_observations(operation)
         return History(
             operations=self.workload.operations,
             ended_ms=self.simulation.time_ms,
@@ -153,8 +152,28 @@ class RandomRun(Run):
             lww=frozenset({LATEST}),
             clock_skew_ms=self.simulation.limits.clock_skew_ms,
             clock_errors=undetectable_errors(self.faults),
+            clock_steps_ms=[at_ms for error in self.faults.clock_errors for at_ms in (error.begin_ms, error.end_ms)],
             answers_late_ms=0,  # Simulated client timers are exact.
         )
+
+    def _add_observations(self, operation: Operation) -> None:
+        """Record the attempts and the quorums of a call, which its client cannot see."""
+        simulation = self.simulation
+        operation.twins = self.dots.has_twins(operation.request)
+        forwards = simulation.forwarded[operation.request]
+        operation.doubled |= forwards > 1 or (forwards == 1 and operation.twins)
+        operation.doubled |= self._participants.has_open_attempt(operation.request, operation.end_ms)
+        roles = self._participants.roles(operation.place, operation.begin_ms, operation.decided_ms)
+        operation.strict |= roles <= {"legacy"}  # All `QUORUMS` have R + W > N.
+        operation.degraded = "recovering" in roles or 2 * simulation.limits.w <= simulation.n
+        operation.legacy = "legacy" in roles
+
+    def _count_intersections(self) -> None:
+        """Count the successful calls, and those to which the strongest checks apply."""
+        for call in self.workload.operations:
+            if call.outcome == "ok":
+                self.coverage["successful calls"] += 1
+                self.coverage["successful calls on quorums of owners"] += call.strict
 
     def _count_shortcuts(self) -> None:
         """Count how often the running nodes have taken a shortcut."""

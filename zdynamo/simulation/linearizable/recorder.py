@@ -78,12 +78,25 @@ class Recorder:
         return replace(operation, expires_after=after - tolerance(after), expires_by=by + tolerance(inf))
 
     def _watched_put(self, put: Operation, watched_at: float, tolerance: ClockTolerance) -> Operation:
-        """Describe a put that copies the expiry of a read, and may fail although the version is unchanged."""
+        """Describe a put that copies the expiry of a read, and fails after any change to the key."""
         if put.outcome == "condition_failed":
-            return replace(put, outcome="not_applied")
+            # [exemption: watch-aborts]
+            may_keep_version = not put.if_version or self._may_be_touched(put, watched_at)
+            return replace(put, outcome="not_applied") if may_keep_version else put
         # Reaping resets the revision of an absent key, but not within the clock skew of its deletion.
         is_remembered = put.returned - watched_at < self._simulation.limits.clock_skew_ms and not tolerance(inf)
         return replace(put, keeps_expiry=True, unchanged_since=watched_at if put.if_version or is_remembered else None)
+
+    def _may_be_touched(self, put: Operation, watched_at: float) -> bool:
+        """Return True if a touch may have taken effect between a put and the read that returned at `watched_at`."""
+        calls = [call for call in self.calls if call.request.key.decode() == put.key]
+        read = max((call for call in calls if call.returned < watched_at), key=lambda call: call.returned)
+        touches = (call for call in calls if _arguments(call.request)["action"] == "touch")
+        return any(
+            touch.returned > read.called or _answer(touch.outcome).get("outcome") == "unknown"
+            for touch in touches
+            if touch.called < put.returned
+        )
 
 
 def _arguments(request: DataRequest) -> dict[str, Any]:

@@ -1,0 +1,70 @@
+"""The observer reports fallbacks, recovering owners and open attempts only where a run has them."""
+
+from random import Random
+
+from support.scenarios import BUCKET, DEADLINE_MS, cluster, get, owners, put, request_id
+
+from zdynamo.protocol.client import Put
+from zdynamo.simulation.checks.participants import Participants
+from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.simulator import Simulation
+
+KEY = b"k"
+
+
+def observed_cluster(names: str) -> tuple[Simulation, Participants]:
+    simulation = cluster(names=tuple(names), partitions=4)
+    return simulation, Participants(FaultSchedule(simulation, Random(0), {}, losses=0))
+
+
+def test_a_node_is_a_fallback_when_it_replaces_an_owner_but_not_when_it_forwards() -> None:
+    simulation, participants = observed_cluster("abcd")
+    first, *others = owners(simulation, KEY)
+    (outsider,) = simulation.nodes.keys() - {first, *others}
+
+    put(simulation, outsider, KEY, b"one", confirms_retries=True)
+    get(simulation, outsider, KEY)
+    healthy_until_ms = simulation.time_ms
+    for name in others:
+        simulation.pause(name)
+    put(simulation, first, KEY, b"two", confirms_retries=True)
+
+    assert participants.roles((BUCKET, KEY), 0, healthy_until_ms) == set()
+    assert participants.roles((BUCKET, KEY), healthy_until_ms, simulation.time_ms) == {"fallback"}
+    assert participants.roles((BUCKET, b"other"), 0, simulation.time_ms) == set()
+
+
+def test_an_owner_is_recovering_after_a_power_cut() -> None:
+    simulation, participants = observed_cluster("abc")
+    put(simulation, "a", KEY, b"one", confirms_retries=True)
+    simulation.pause("c")  # Recovery needs both other owners.
+    simulation.cut_power("b")
+    simulation.start("b")
+    simulation.run(500)
+
+    put(simulation, "a", KEY, b"two", confirms_retries=True)
+
+    assert participants.roles((BUCKET, KEY), 0, simulation.time_ms) == {"recovering"}
+
+
+def test_a_client_that_does_not_confirm_its_retries_is_legacy() -> None:
+    simulation, participants = observed_cluster("abc")
+
+    put(simulation, "a", KEY, b"one", confirms_retries=False)
+
+    assert participants.roles((BUCKET, KEY), 0, simulation.time_ms) == {"legacy"}
+
+
+def test_an_attempt_is_open_until_its_node_responds() -> None:
+    simulation, participants = observed_cluster("abc")
+    request = request_id()
+    simulation.pause("a")
+    simulation.request("a", Put(request, "", DEADLINE_MS, BUCKET, KEY, b"one", ""), lambda _: None)
+
+    put(simulation, "b", KEY, b"one", request=request, attempt=2)
+    returned_ms = simulation.time_ms
+    simulation.resume("a")
+    simulation.run(200)
+
+    assert participants.has_open_attempt(request, returned_ms)
+    assert not participants.has_open_attempt(request, simulation.time_ms)

@@ -1,0 +1,156 @@
+"""Observes which nodes took part in the reads and writes of each key, so that exemptions rest on facts of the run.
+
+A node takes part when it sends a request to a replica, responds to one, or responds to a client from its own copy.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from typing import Literal, get_args
+
+from zdynamo.keyspace import partition_of_storage_key, storage_key
+from zdynamo.protocol.client import Absent, DataRequest, Delete, Done, Found, Modified, Modify, Put, Touch, Vote
+from zdynamo.protocol.levels import RECEIPTS_LEVEL
+from zdynamo.protocol.peer import (
+    DataAnswer,
+    FetchReplica,
+    FetchReplicas,
+    Forward,
+    Forwarded,
+    ReplicaFetched,
+    ReplicasAgreed,
+    ReplicaStored,
+    StoreHint,
+    StoreReplica,
+    StoreReplicas,
+)
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.faults.schedule import FaultSchedule
+
+# A "recovering" owner may lack acknowledged writes. A "legacy" node or client is below `RECEIPTS_LEVEL`.
+Role = Literal["fallback", "recovering", "legacy"]
+
+ReplicaRequest = StoreReplica | StoreHint | FetchReplica | StoreReplicas | FetchReplicas
+ReplicaResponse = ReplicaStored | ReplicaFetched | ReplicasAgreed
+Success = Found | Absent | Done | Modified | Vote
+Observed = ReplicaRequest | ReplicaResponse | DataRequest | DataAnswer | Vote | Forward | Forwarded
+OBSERVED = frozenset(get_args(Observed))  # Most messages are gossip, which one lookup excludes.
+
+
+class Participants:
+    """The unusual participants of each key, and the attempts of each request."""
+
+    def __init__(self, faults: FaultSchedule) -> None:
+        """Start to observe the messages of the simulation, in addition to its current observer."""
+        self._faults = faults
+        self._simulation = faults.simulation
+        self._roles: defaultdict[bytes, set[tuple[int, Role]]] = defaultdict(set)  # With their times, by storage key.
+        self._key_of: dict[bytes, bytes] = {}  # By client request.
+        self._asked: dict[tuple[str, int], list[bytes]] = {}  # Storage keys, by coordinator and operation number.
+        self._hinted: set[tuple[str, int, str]] = set()  # Coordinator, operation number and fallback.
+        # The number of replicas that a non-owner has asked at once, by storage key, and then by time and operation.
+        self._outside_reads: defaultdict[bytes, Counter[tuple[int, int]]] = defaultdict(Counter)
+        self._relayed: dict[tuple[str, bytes], DataAnswer] = {}  # By forwarding node and client request.
+        self._attempts: Counter[bytes] = Counter()
+        self._responded_ms: defaultdict[bytes, list[int]] = defaultdict(list)
+        self._other_observer = self._simulation.on_send
+        self._simulation.on_send = self._on_send
+
+    def roles(self, place: Key, begin_ms: int, end_ms: int) -> set[Role]:
+        """Return the unusual roles of the nodes that took part in any read or write of a key in an interval."""
+        key = self._storage_key(*place)
+        roles = {role for at_ms, role in self._roles[key] if begin_ms <= at_ms <= end_ms}
+        asked = (count for (at_ms, _), count in self._outside_reads[key].items() if begin_ms <= at_ms <= end_ms)
+        if any(count < self._simulation.limits.r for count in asked):  # The coordinator may have counted itself.
+            roles.add("fallback")
+        return roles
+
+    def has_open_attempt(self, request: bytes, at_ms: int) -> bool:
+        """Return True if a node was sent the request, by a client or a peer, and had not responded by that time."""
+        return self._attempts[request] > sum(each <= at_ms for each in self._responded_ms[request])
+
+    def _on_send(self, sender: str, target: str, message: object) -> None:
+        if self._other_observer:
+            self._other_observer(sender, target, message)
+        if type(message) not in OBSERVED:
+            return
+        if isinstance(message, ReplicaRequest):
+            self._on_replica_request(sender, target, message)
+        elif isinstance(message, ReplicaResponse):
+            self._on_replica_response(sender, target, message)
+        elif isinstance(message, DataRequest):
+            self._on_attempt(message)
+        elif isinstance(message, Forward):
+            self._on_attempt(message.message)
+        elif isinstance(message, Forwarded):
+            self._on_response(sender, message.answer)
+            self._relayed[target, message.answer.request] = message.answer
+        elif isinstance(message, DataAnswer | Vote):
+            self._on_response(sender, message)
+
+    def _on_attempt(self, request: DataRequest) -> None:
+        self._attempts[request.request] += 1
+        key = self._storage_key(request.bucket, request.key)
+        self._key_of[request.request] = key
+        if isinstance(request, Put | Delete | Touch | Modify) and not request.confirms_retries:
+            self._roles[key].add((self._simulation.time_ms, "legacy"))
+
+    def _on_response(self, sender: str, response: DataAnswer | Vote) -> None:
+        request = response.request
+        self._responded_ms[request].append(self._simulation.time_ms)
+        is_relayed = self._relayed.get((sender, request)) == response
+        key = self._key_of.get(request)
+        if key is None or is_relayed or not isinstance(response, Success):
+            return
+        if not (isinstance(response, Found | Absent) and self._is_outsider(sender, key)):
+            self._record_node(sender, [key])
+
+    def _on_replica_request(self, sender: str, target: str, message: ReplicaRequest) -> None:
+        if isinstance(message, StoreReplicas | FetchReplicas):
+            keys = [each.key for each in message.group]
+            for number, key in enumerate(keys, message.request + 1):  # An item may get an individual response.
+                self._asked[sender, number] = [key]
+        else:
+            keys = [message.key]
+        self._asked[sender, message.request] = keys
+        if isinstance(message, StoreHint):
+            self._hinted.add((sender, message.request, target))
+        if isinstance(message, FetchReplica) and self._is_outsider(sender, message.key):
+            self._outside_reads[message.key][self._simulation.time_ms, message.request] += 1
+        else:
+            self._record_node(sender, keys)
+
+    def _on_replica_response(self, sender: str, target: str, message: ReplicaResponse) -> None:
+        keys = self._asked.get((target, message.request), [])
+        self._record_node(sender, keys)
+        if (target, message.request, sender) in self._hinted:
+            self._roles[keys[0]].add((self._simulation.time_ms, "fallback"))
+
+    def _is_outsider(self, name: str, key: bytes) -> bool:
+        """Return True if a node neither owns nor stores a key. It can coordinate a get without being a fallback."""
+        process = self._simulation.nodes.get(name)
+        if process is None or (placement := process.node.placement) is None:
+            return False
+        return placement.me not in placement.readers_of(key) and process.disk.store.get(key) is None
+
+    def _record_node(self, name: str, keys: Iterable[bytes]) -> None:
+        for key in keys:
+            for role in self._roles_of(name, partition_of_storage_key(key)):
+                self._roles[key].add((self._simulation.time_ms, role))
+
+    def _roles_of(self, name: str, partition: int) -> Iterable[Role]:
+        """Yield a node's roles. While a partition moves, an owner in one replica set is a fallback in the other."""
+        process = self._simulation.nodes.get(name)
+        if process is None or (placement := process.node.placement) is None:
+            yield "recovering"
+            return
+        owners = placement.readers[partition]
+        if placement.me not in owners or placement.me not in placement.changing.get(partition, owners):
+            yield "fallback"
+        is_intact = process.node.replica.partitions[partition].state == "settled" and name not in self._faults.losing
+        if placement.me in owners and not is_intact:
+            yield "recovering"
+        if placement.level < RECEIPTS_LEVEL:
+            yield "legacy"
+
+    def _storage_key(self, bucket: str, key: bytes) -> bytes:
+        return storage_key(bucket.encode(), key, self._simulation.partitions)
