@@ -197,7 +197,7 @@ def test_retried_updates_are_remembered_until_all_members_have_been_reachable_fo
 )
 def test_an_expired_member_is_dropped_only_by_a_clock_that_peers_have_confirmed(is_confirmed, siblings) -> None:
     node = node_with(r=1)
-    node.submit(add(ttl_ms=1_000, w=1))
+    node.answer_reads(node.submit(add(ttl_ms=1_000, w=1)))
     node.wall_ms += 5_000
     after(node, 5_000)
     if is_confirmed:
@@ -210,7 +210,7 @@ def test_an_expired_member_is_dropped_only_by_a_clock_that_peers_have_confirmed(
 
 def test_an_addition_without_a_read_keeps_an_expired_member_that_a_missed_touch_may_have_renewed() -> None:
     node = node_with()
-    node.submit(add(ttl_ms=1_000, w=1))
+    node.answer_reads(node.submit(add(ttl_ms=1_000, w=1)))
     node.wall_ms += 5_000
     after(node, 5_000)
     node.confirm_clock()

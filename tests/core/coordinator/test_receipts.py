@@ -367,3 +367,15 @@ def test_a_late_touch_does_not_renew_a_counter_that_was_created_again():
     owners.advance(9_000)
 
     assert owners.values("counter") == []
+
+
+@pytest.mark.parametrize("number", [EARLY, LATER], ids=["late attempt", "next addition"])
+def test_the_last_addition_decides_a_members_ttl_although_its_coordinator_is_behind(number):
+    owners = Owners()
+    owners.retry(change_set(EARLY, ["x"], ttl_ms=HOUR_MS if number == LATER else 5_000))
+    owners.advance(900)
+
+    owners.call(change_set(number, ["x"], ttl_ms=4_000 if number == LATER else 5_000), "ab")
+    owners.advance(4_500)
+
+    assert owners.values("set") == []

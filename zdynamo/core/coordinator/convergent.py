@@ -1,9 +1,9 @@
 """Updates, touches and deletes in counter, set and map buckets. `records/convergent.py` defines their effect.
 
-First attempts of set additions, and of increments of a counter that this node stores, change the local copy directly
-and are batched like puts. Other requests must observe the elements that they replace, or the TTL of an existing
-counter, so they first merge a read into the local copy. That read is sloppy, and needs no more nodes than the write,
-unless the request or the bucket requires owners.
+Most first attempts of set additions without a TTL, and of increments of a counter that this node stores, change the
+local copy directly and are batched like puts. Other requests must observe the elements that they replace, or the TTL of
+an existing counter, so they first merge a read into the local copy. That read is sloppy, and needs no more nodes than
+the write, unless the request or the bucket requires owners.
 
 Only a change that has read drops expired elements, because the local copy may have missed a touch that renewed them.
 Likewise, a change replaces only those elements of other clients that it has read, because a late attempt would have
@@ -112,7 +112,7 @@ class ConvergentWrites(Service):
         if entry.is_retry or not is_blind:
             return self._read_first(change, bucket.r, placement, now)
         local = self._replica.load(key)
-        if self._benefits_from_read(message, local.record) or _needs_receipts(change, local.record, placement):
+        if self._benefits_from_read(message, local.record) or _must_read(change, local.record, placement):
             return self._read_first(change, bucket.r, placement, now, is_optional=True)
         is_traced = message.trace and is_sampled(message.trace)
         entry.is_batchable = len(message.value) <= BATCHED_VALUE_BYTES_MAX and not is_traced
@@ -252,14 +252,17 @@ class ConvergentWrites(Service):
         )
 
 
-def _needs_receipts(change: Change, local: Record, placement: Placement) -> bool:
-    """Return True if a first attempt that only writes entries must still read the receipts of its key.
+def _must_read(change: Change, local: Record, placement: Placement) -> bool:
+    """Return True if a first attempt that only writes entries must still read its key.
 
-    It may be late itself, and replace a later entry. Or, if a majority quorum leaves two owners behind, a late attempt
-    on the other owner may read the new entry without a receipt.
+    - A member with a TTL must replace the entries that would outlast it, which this node may have missed.
+    - If a majority leaves two owners behind, a late attempt on the other one may read the new entry without a receipt.
+    - An attempt that would replace another client's entry may be late itself.
     """
     if not change.names:
         return False
+    if change.expires_ms and change.entry.bucket_type.data_type == "set":
+        return True
     n = placement.view.constants.n
     if n / 2 < change.entry.quorum.needed < n - 1:
         return True
