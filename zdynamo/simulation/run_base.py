@@ -309,6 +309,14 @@ def _with_small_pages(limits: NodeLimits, random: Random) -> NodeLimits:
     return replace(limits, page_bytes=2 * page_records * RECORD_BYTES, range_records=range_records)
 
 
+def enough_partitions(wanted: int, nodes: int, n: int = 3) -> int:
+    """Double the `wanted` number of partitions until each node of a new cluster owns one of their N replicas."""
+    partitions = wanted
+    while partitions * n < nodes:
+        partitions *= 2
+    return partitions
+
+
 def describe_error(error: Exception) -> str:
     """Format an exception and its source location as one line."""
     place = traceback.extract_tb(error.__traceback__)[-1]

@@ -115,7 +115,7 @@ def test_every_fault_is_documented() -> None:
         (["--faults", "kill", "--consistency", "sequential"], "use pause, delay, skew"),
         (["--seconds", "inf"], "expected a duration"),
         (["--seconds", "1e30"], "use at most 86400s"),
-        (["--nodes", "2"], "use 3 to 9, or 0"),
+        (["--nodes", "2"], "use 3 to 12, or 0"),
         (["--seed", "x"], "expected an integer or from-date"),
     ],
 )

@@ -21,7 +21,8 @@ from zdynamo.parsing.values import parse_choice
 if TYPE_CHECKING:
     from zdynamo.simulation.run_base import RunKind, RunPlan, RunResult
 
-NODES_MIN, NODES_MAX = 3, 9
+NODES_MIN = 3
+NODES_MAX = 12
 FROM_DATE = "from-date"
 SEEDS_PER_WEEK = 1_000_000  # Seeds reserved for each week.
 CHUNK = 4  # Maximum seeds sent to a worker at a time.

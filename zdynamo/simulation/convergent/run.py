@@ -39,7 +39,15 @@ from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
-from zdynamo.simulation.run_base import CONVERGENCE_MS, FORMING_MS, REAPED_MS, SHORT_KINDS, Run, RunPlan
+from zdynamo.simulation.run_base import (
+    CONVERGENCE_MS,
+    FORMING_MS,
+    REAPED_MS,
+    SHORT_KINDS,
+    Run,
+    RunPlan,
+    enough_partitions,
+)
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.simulator import Simulation
 
@@ -84,9 +92,9 @@ class ConvergentRun(Run):
             repair_interval_ms=random.choice((300, 1_000)),
             receipt_ms=LONG_DEADLINE_MS,
         )
-        simulation = Simulation(
-            random.getrandbits(64), n=n, partitions=random.choice((2, 4)), min_members=count, limits=limits
-        )
+        seed = random.getrandbits(64)
+        partitions = enough_partitions(random.choice((2, 4)), count, n)
+        simulation = Simulation(seed, n=n, partitions=partitions, min_members=count, limits=limits)
         if random.random() < SLOW_GOSSIP_RATIO:
             simulation.timing = replace(simulation.timing, heartbeat_ms=600, ping_ms=1_500)
         self.durability = random.choice(("always", "interval"))

@@ -36,7 +36,7 @@ from zdynamo.simulation.drops.workload import (
 )
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
-from zdynamo.simulation.run_base import CONVERGENCE_MS, SHORT_KINDS, Run, RunPlan
+from zdynamo.simulation.run_base import CONVERGENCE_MS, SHORT_KINDS, Run, RunPlan, enough_partitions
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
@@ -63,7 +63,7 @@ class DropRun(Run):
         limits = NodeLimits(
             reap_interval_ms=random.choice((300, 10_000)), repair_interval_ms=random.choice((300, 1_000))
         )
-        partitions = random.choice((2, 4))
+        partitions = enough_partitions(random.choice((2, 4)), count)
         simulation = Simulation(random.getrandbits(64), partitions=partitions, min_members=count, limits=limits)
         simulation.timing = replace(simulation.timing, heartbeat_ms=400, ping_ms=1_000)
         allowed = [name for name in plan.faults if name in SHORT_KINDS and name != LOST_MAJORITY]

@@ -16,7 +16,7 @@ from zdynamo.simulation.network import OneWayLink, between
 from zdynamo.simulation.node import PausePoint
 
 REJOIN_RATIO = 0.5  # The share of stale copies restored with `zdynamo restore --rejoin`, not as plain directories.
-MEMBERS_MAX = 10  # No node joins a cluster of this size.
+MEMBERS_MAX = 10  # After the first join of a run, no node joins a cluster of this size.
 START_DELAYS_MS = (5_000,) * 9 + (60_000,)  # Upper limits. The long ones are costly to simulate.
 JOINING = "joining"
 REMOVE_RETRY_MS = 1_000
@@ -136,7 +136,7 @@ def _slow_start(faults: FaultSchedule) -> ActiveFault:
 def _join(faults: FaultSchedule) -> ActiveFault:
     names = sorted(faults.simulation.disks)
     faults.claim(JOINING)
-    if len(names) >= MEMBERS_MAX:
+    if faults.joined and len(names) >= MEMBERS_MAX:
         raise FaultSkipped
     faults.joined += 1
     name = f"j{faults.joined}"

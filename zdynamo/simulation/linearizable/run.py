@@ -27,7 +27,15 @@ from zdynamo.simulation.faults.schedule import FaultSchedule, FaultSkipped
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.linearizable.administrator import Administrator
 from zdynamo.simulation.linearizable.workload import BUCKET, BUNDLED, LinearizablePlan, LinearizableWorkload
-from zdynamo.simulation.run_base import CONVERGENCE_MS, REAPED_MS, SHORT_KINDS, Run, RunPlan, RunResult
+from zdynamo.simulation.run_base import (
+    CONVERGENCE_MS,
+    REAPED_MS,
+    SHORT_KINDS,
+    Run,
+    RunPlan,
+    RunResult,
+    enough_partitions,
+)
 from zdynamo.simulation.scripts import until_answered
 from zdynamo.simulation.simulator import Simulation
 
@@ -71,9 +79,9 @@ class LinearizableRun(Run):
             receipt_ms=random.choice((200, 200, 400, 1_500)),
             receipts_max=random.choice((2, 8, 512)),
         )
-        simulation = Simulation(
-            random.getrandbits(64), n=n, partitions=random.choice((2, 4)), min_members=count, limits=limits
-        )
+        seed = random.getrandbits(64)
+        partitions = enough_partitions(random.choice((2, 4)), count, n)
+        simulation = Simulation(seed, n=n, partitions=partitions, min_members=count, limits=limits)
         if random.random() < SLOW_GOSSIP_RATIO:
             simulation.timing = replace(simulation.timing, heartbeat_ms=600, ping_ms=1_500)
         allowed = [name for name in plan.faults if name in SHORT_KINDS]

@@ -20,7 +20,7 @@ from zdynamo.simulation.checks.cluster_invariants import Audit
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.trace import format_trace
 from zdynamo.simulation.network import between
-from zdynamo.simulation.run_base import FORMING_MS, RunPlan, RunResult, describe_error
+from zdynamo.simulation.run_base import FORMING_MS, RunPlan, RunResult, describe_error, enough_partitions
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.sequential.delays import Delays
 from zdynamo.simulation.sequential.oracle import DEFAULT, LWW, MAPS, SETS, Oracle
@@ -50,7 +50,8 @@ class SequentialRun:
         self._random = Random(plan.seed)
         count = plan.nodes or self._random.choice(NODES)
         self._names = [chr(ord("a") + number) for number in range(count)]
-        self.simulation = Simulation(self._random.getrandbits(64), partitions=PARTITIONS, min_members=count)
+        partitions = enough_partitions(PARTITIONS, count)
+        self.simulation = Simulation(self._random.getrandbits(64), partitions=partitions, min_members=count)
         self._has_fallbacks = count > self.simulation.n
         self.simulation.buckets = _bucket_sections(owners=2 if self._has_fallbacks else 0)
         self.simulation.network.delay_ms = self._random.choice(MESSAGE_DELAYS_MS)
