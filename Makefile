@@ -34,6 +34,7 @@ SEED := from-date
 SEEDS := 1000
 soak: $(INSTALLED)
 	$(BIN)/zdynamo simulate --seed $(SEED) --seeds $(SEEDS) --jobs 2
+	$(BIN)/zdynamo simulate --seed $(SEED) --seeds $(SEEDS) --jobs 2 --consistency sequential
 	$(BIN)/python tools/mutate.py $(ARGS)
 
 # Inject faults into a temporary cluster under load. `make chaos ARGS=--help` lists the options.
