@@ -44,7 +44,7 @@ class PlainLane(Service):
         self._dots = dots
         limits = self._limits
         self._value_bytes_max = min(BATCHED_VALUE_BYTES_MAX, limits.value_bytes_max, limits.value_warn_bytes - 1)
-        if min(limits.siblings_warn, limits.siblings_max) <= 1:  # Even a single value is logged or checked.
+        if limits.siblings_warn <= 1:  # Even a single value is logged.
             self._value_bytes_max = -1
 
     def follow(self, request: Any) -> None:
@@ -87,7 +87,7 @@ class PlainLane(Service):
         """Stage a put that has seen the key's only version, or has no context. Otherwise return False."""
         key, request, local = entry.key, entry.request, self._replica.load(entry.key)
         seen, latest = local.record.clock, 0
-        if len(put.value) > self._value_bytes_max or len(local.encoded) > self._limits.record_bytes_max:
+        if len(put.value) > self._value_bytes_max:
             return False
         if put.context and put.context != encode_context(seen, key):
             return False
