@@ -4,11 +4,13 @@ import re
 from zlib import crc32
 
 import pytest
-from support.asgi import VALUE_BYTES_MAX, Http
+from support.asgi import VALUE_BYTES_MAX, Http, http_app
+from support.clusters import running
 from support.http_peers import GENERAL, HttpPeer, encode_request, exchange
 from support.redis_peers import until
 
 from zdynamo.http.app_state import SMALL_BYTES_MAX, UNSENT_BYTES_MAX
+from zdynamo.http.framework.request import INLINE_BYTES_MAX
 
 KEYS = "/v1/buckets/shortcut/keys"
 JSON = {"content-type": "application/json"}
@@ -40,6 +42,7 @@ def outline(response):
         ("", b"other host", {"host": "other.example"}, False),
         ("", b"repeated", {**JSON, "Content-Type": "text/plain"}, False),
         pytest.param("", bytes(VALUE_BYTES_MAX + 1), {"connection": "keep-alive"}, False, id="too large"),
+        pytest.param("", bytes(INLINE_BYTES_MAX + 1), {}, False, id="converted in a thread"),
     ],
 )
 def test_a_put_has_the_same_response_and_effect(
@@ -94,3 +97,43 @@ def test_pipelined_requests_keep_their_order_and_wait_for_a_client_that_does_not
         assert re.findall(rb"HTTP/1.1 (\d+)", peer.received) == [b"204", b"200", b"200"]
 
     http.run(run())
+
+
+@pytest.mark.parametrize(("method", "path"), [("DELETE", f"{KEYS}/absent"), ("GET", "/v1/buckets/unused/keys")])
+def test_other_methods_and_paths_are_left_to_the_application(http: Http, method: str, path: str) -> None:
+    assert exchange(http, method, path) == exchange(http, method, path, b"", GENERAL)
+
+
+def test_a_body_that_arrives_in_pieces_is_stored_whole(http: Http) -> None:
+    async def run() -> None:
+        peer = HttpPeer(http)
+        request = encode_request("PUT", f"{KEYS}/pieces", b"whole")
+        peer.connection.data_received(request[:-2])
+        peer.connection.data_received(request[-2:])
+        await until(lambda: not peer.server.tasks)
+
+    http.run(run())
+
+    assert http.get(f"{KEYS}/pieces").body == b"whole"
+
+
+def test_a_small_body_above_the_limit_of_the_cluster_gets_the_same_refusal() -> None:
+    request = "PUT", f"{KEYS}/limited", bytes(2_001)
+    with running(1, partitions=4, limits={"value_bytes_max": 2_000}) as cluster, http_app(cluster) as http:
+        http.run(http.state.client.topology())
+
+        assert exchange(http, *request)[0] == exchange(http, *request, GENERAL)[0]
+
+
+def test_a_cancelled_request_gets_one_response(http: Http, caplog: pytest.LogCaptureFixture) -> None:
+    async def run() -> bytes:
+        peer = HttpPeer(http)
+        peer.connection.data_received(encode_request("GET", f"{KEYS}/cancelled"))
+        (request,) = peer.server.tasks
+        request.cancel()
+        request.cancel()
+        await until(lambda: not peer.server.tasks)
+        return peer.received
+
+    assert http.run(run()).count(b"HTTP/1.1 ") == 1
+    assert not caplog.records  # The event loop logs the exception of a callback.

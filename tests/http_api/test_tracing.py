@@ -7,6 +7,7 @@ from contextlib import contextmanager
 import pytest
 from support.asgi import Http
 from support.clusters import eventually, running
+from support.http_peers import exchange
 from support.spans import Recorder, span_attribute
 
 from zdynamo.client.io.loop import LoopClient
@@ -115,3 +116,10 @@ def test_only_data_routes_are_traced(recorder: Recorder) -> None:
             http.get(path, traceparent=TRACEPARENT)
 
             assert recorder.spans == [], path
+
+
+def test_a_request_that_could_take_the_shortcut_is_traced(recorder: Recorder) -> None:
+    with traced(recorder) as http:
+        exchange(http, "PUT", PATH, b"value")
+
+        assert len(recorder.named(f"PUT {ROUTE}")) == 1

@@ -346,3 +346,16 @@ def test_a_drop_needs_feature_level_3():
     simulation.run(100)
 
     assert "requires feature level 3" in responses[0].reason
+
+
+def test_a_drop_removes_the_hints_for_a_member_that_is_down():
+    sim, db = cluster()
+    sim.kill("b")
+    sim.wait_until_down("b")
+    db.put("key", "old", bucket="shop")
+    assert core(sim, "a").replica.hints.backlogs
+
+    assert begin_drop(sim).is_dropping
+    sim.run_until(lambda: not stored(sim))
+
+    assert not core(sim, "a").replica.hints.backlogs

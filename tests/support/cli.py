@@ -6,13 +6,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from io import BytesIO, TextIOWrapper
 from subprocess import CompletedProcess
+from typing import TextIO
 
 from zdynamo.cli.main import main
 
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("ZDYNAMO_")}
 
 
-def zdynamo(*arguments: str, stdin: bytes = b"", **environment: str) -> CompletedProcess[bytes]:
+def zdynamo(*arguments: str, stdin: bytes | TextIO = b"", **environment: str) -> CompletedProcess[bytes]:
     """Run a command, and return its exit code and output. Commands that run nodes need a subprocess instead."""
     output = TextIOWrapper(BytesIO(), "utf-8", "surrogateescape")
     errors = TextIOWrapper(BytesIO(), "utf-8", "backslashreplace")
@@ -26,12 +27,12 @@ def as_text(done: CompletedProcess[bytes]) -> CompletedProcess[str]:
 
 
 @contextmanager
-def _process_inputs(stdin: bytes, environment: dict[str, str]) -> Iterator[None]:
+def _process_inputs(stdin: bytes | TextIO, environment: dict[str, str]) -> Iterator[None]:
     before, terminal = dict(os.environ), sys.stdin
     try:
         os.environ.clear()
         os.environ.update(ENVIRONMENT | environment)
-        sys.stdin = TextIOWrapper(BytesIO(stdin), "utf-8")
+        sys.stdin = TextIOWrapper(BytesIO(stdin), "utf-8") if isinstance(stdin, bytes) else stdin
         yield
     finally:
         os.environ.clear()

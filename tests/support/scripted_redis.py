@@ -1,7 +1,7 @@
 """A stand-in for the source of an import. It has only strings without expiry, and a test can replace any reply."""
 
 import socketserver
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from threading import Thread
 
@@ -16,6 +16,7 @@ class ScriptedRedis(socketserver.ThreadingTCPServer):
         self.url = f"redis://127.0.0.1:{self.server_address[1]}"
         self.strings: dict[bytes, bytes] = {}
         self.changed: list[bytes] = []  # Notifications that have not been sent yet.
+        self.before_pong: list[Callable[[], None]] = []  # Each is called once, after the next notifications.
         self.replies = {
             b"INFO": lambda section: b"redis_version:7.0.0\r\nredis_mode:standalone" if section == b"server" else b"",
             b"TIME": lambda: [b"1", b"0"],
@@ -48,6 +49,8 @@ class Handler(socketserver.StreamRequestHandler):
                 elif is_subscribed:
                     keys, self.server.changed = self.server.changed, []
                     self.wfile.write(encode([b"message", b"__redis__:invalidate", keys], 2))
+                    while self.server.before_pong:
+                        self.server.before_pong.pop()()
                     reply = [b"pong", b""]
                 else:
                     is_subscribed, reply = request[0] == b"SUBSCRIBE", self.server.reply_to(*request)

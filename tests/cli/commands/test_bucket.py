@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from io import StringIO
 
 import pytest
 from support.cli import as_text, zdynamo
@@ -130,3 +131,20 @@ def test_drop_needs_confirmation_and_frees_the_name(cluster):
     assert "no keys and no settings" not in dropped.stderr
     assert "no keys and no settings" in change(cluster, "drop", "typo", "--yes").stderr
     assert change(cluster, "create", "typo", "--conflict", "set").stdout == "Created bucket typo.\n"
+
+
+def test_confirming_the_drop_of_an_empty_bucket_does_not_drop_a_key_written_meanwhile(cluster):
+    class Terminal(StringIO):
+        def isatty(self):
+            return True
+
+        def readline(self):
+            client.put("k", "v", bucket="filled")
+            return "y\n"
+
+    with cluster.client(deadline_ms=SETUP_MS) as client:
+        options = f"--node={cluster.address('a')}", f"--timeout-ms={SETUP_MS}"
+        done = as_text(zdynamo("bucket", "drop", "filled", *options, stdin=Terminal()))
+
+        assert "(it has no keys)" in done.stderr
+        assert (done.returncode, client.get("k", bucket="filled").value) == (1, "v")

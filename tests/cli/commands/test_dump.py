@@ -15,6 +15,7 @@ from zdynamo.backup.jsonl import Stored, format_bucket_line, format_line, parse_
 from zdynamo.backup.loader import load_lines
 from zdynamo.cli.commands.dump import write_keys
 from zdynamo.client import BucketInfo
+from zdynamo.client.api.fairness import RESERVATION_PREFIX
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import Value, encode_value
 from zdynamo.protocol.client import Found, SiblingValue
@@ -143,3 +144,15 @@ def test_settings_are_read_as_typed() -> None:
 def test_a_dump_of_all_buckets_is_not_a_list_of_keys() -> None:
     with pytest.raises(ValueError, match="several buckets"):
         parse_key_line(format_bucket_line(BucketInfo('a"b')).strip(), "carts")
+
+
+def test_a_key_named_like_a_lock_waiter_is_dumped_from_a_bucket_that_cannot_have_locks(
+    cluster: InProcessCluster, capfdbinary: pytest.CaptureFixture[bytes]
+) -> None:
+    key = RESERVATION_PREFIX.decode() + "job"
+    with cluster.client() as client:
+        client.put(key, 1, bucket="waiters")
+
+    lines = written(cluster, "waiters", b"", capfdbinary).splitlines()
+
+    assert [json.loads(line)["key"] for line in lines] == [key]

@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 
 from zdynamo import errors
+from zdynamo.client.api import operations
 from zdynamo.testkit.simulated import SimulatedCluster
 
 
@@ -119,3 +120,16 @@ def test_additions_drop_expired_members_once_there_are_many(zdynamo_simulation: 
     db.set_update("k", add=["new"], bucket="set", w=3)
 
     assert max(len(replica.siblings) for replica in db.explain("k", "set").replicas) == 3
+
+
+@pytest.mark.zdynamo(partitions=4)
+def test_expire_does_not_restore_a_value_that_is_deleted_after_its_read(zdynamo_simulation: SimulatedCluster) -> None:
+    db = zdynamo_simulation.client()
+    db.put("k", 1)
+    steps = operations.expire(db, "k", 60_000)
+    found = db._wait(next(steps))
+
+    zdynamo_simulation.client().delete("k")
+    db._wait(steps.send(found))
+
+    assert not db.get("k").exists

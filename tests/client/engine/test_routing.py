@@ -7,7 +7,9 @@ import pytest
 from client.engine.test_core import GET, PUT, A, B, topology
 from msgspec.structs import astuple, replace
 
+from zdynamo.client.api.convergent import make_counter_add
 from zdynamo.client.engine.routing import RUN_BYTES_MAX, Link, Routes
+from zdynamo.protocol.client import ListKeys
 from zdynamo.protocol.cluster import MemberView
 
 
@@ -47,8 +49,29 @@ def test_the_shortcut_to_the_longest_run_chooses_like_the_comparison_of_all_owne
         )  # fmt: skip
 
     for _ in range(1_000):
-        owners, request = tuple(map(any_link, "abc")), random.choice([GET, PUT])
+        owners = tuple(map(any_link, "abc"))
+        request = random.choice([GET, PUT, ListKeys(bytes(16), "", 0, "default", 0)])
+        tried = random.choice([0, 0, 1])
         twins = tuple(map(copy, owners))
-        chosen, expected = routes.pick(request, (), owners), routes._pick_near(request, (), twins)
+        chosen = routes.pick(request, owners[:tried], owners)
+        expected = routes._pick_near(request, twins[:tried], twins)
 
         assert (chosen and astuple(chosen)) == (expected and astuple(expected))
+
+
+@pytest.mark.parametrize(
+    ("message", "tried", "expected"),
+    [
+        (PUT, 0, "first"),
+        (replace(PUT, context=b"seen"), 0, "run"),
+        (replace(PUT, context=b"seen", condition="unchanged"), 0, "first"),
+        (replace(PUT, context=b"seen", condition="unchanged"), 2, "run"),
+        (make_counter_add("k", "counters", amount=1, id="once"), 0, "first"),
+        (make_counter_add("k", "counters", amount=1, id=None), 0, "run"),
+    ],
+)
+def test_a_write_goes_to_the_first_healthy_owner_or_joins_a_run(message, tried: int, expected: str) -> None:
+    run = Link("run", member="alive", up=True, outstanding={b"a": 0}, run_requests_left=1, run_bytes_left=RUN_BYTES_MAX)
+    owners = Link("disconnected", member="alive"), Link("first", member="alive", up=True), run
+
+    assert Routes([]).pick(message, owners[:tried], owners).address == expected

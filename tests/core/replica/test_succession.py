@@ -4,9 +4,11 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import LoneNode, delete, put, sent, view
+from support.nodes import PARTITIONS, LoneNode, delete, layout_owned_by, put, sent, view
 from support.owners import Owners
 
+from zdynamo.core.events import ViewChanged
+from zdynamo.core.ring.layout import at_rest
 from zdynamo.protocol.client import Mutated
 from zdynamo.protocol.linearizable import Accept
 from zdynamo.protocol.peer import ReplicaRefused, ReplicaStored, StoreReplica
@@ -108,3 +110,48 @@ def test_a_successor_is_discarded_while_its_bucket_is_dropped():
     replica.node.buckets.dropping = frozenset({"default"})
     replica.receive("a", message)
     assert not replica.record(message.key)
+
+
+def test_a_successor_outside_every_partition_is_refused():
+    message = replace(message_for(LoneNode(), put()), key=b"\xff\xff\x01bk")
+
+    ((_, response),) = sent(replica_b().receive("a", message), object)
+
+    assert response == ReplicaRefused(message.request, "malformed")
+
+
+def test_a_successor_is_refused_by_a_former_owner():
+    message = replace(message_for(LoneNode(), put()), layout=2)
+    replica = replica_b()
+    replica.step(ViewChanged(replace(replica.view, number=2, layout=layout_owned_by(*["ac"] * PARTITIONS, number=2))))
+
+    ((_, response),) = sent(replica.receive("a", message), object)
+
+    assert response == ReplicaRefused(message.request, "stale layout", layout=2)
+
+
+def test_a_successor_does_not_overwrite_a_copy_that_awaits_quarantine():
+    coordinator = LoneNode()
+    first = message_for(coordinator, put(1))
+    second = message_for(coordinator, put(2))
+    direct = replica_b()
+    merging = replica_b()
+    for replica in (direct, merging):
+        replica.receive("a", first)
+        replica.node.replica.partitions.of(first.key).quarantine(2, "its copy is stale")
+
+    direct.receive("a", second)
+    merging.receive("a", replace(second, succession=None))
+
+    assert state_of(direct.node, direct.store) == state_of(merging.node, merging.store)
+
+
+def test_a_successor_of_another_layout_is_merged():
+    message = message_for(LoneNode(), put())
+    replica = replica_b()
+    replica.step(ViewChanged(replace(replica.view, number=2, layout=at_rest(replica.view.layout))))
+
+    replica.receive("a", message)
+
+    assert replica.record(message.key) == message.record
+    assert replica.node.replica.successors == 0

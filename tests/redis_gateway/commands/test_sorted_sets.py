@@ -28,6 +28,8 @@ def run(command, *more, state=STATE):
         ("ZRANGEBYSCORE k 1 (2.5", b"a"),
         ("ZRANGEBYSCORE k 3 1", b""),
         ("ZREVRANGEBYSCORE k +inf -inf LIMIT 1 2", b"cb"),
+        ("ZRANGEBYSCORE k 1 2.5 LIMIT 1 0", b""),
+        ("ZRANGEBYSCORE k 1 2.5 LIMIT 1 -1", b"bc"),
         ("ZRANGEBYLEX k (a [c", b"bc"),
     ],
 )

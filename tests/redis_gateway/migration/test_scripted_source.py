@@ -26,10 +26,20 @@ def source():
         yield server
 
 
-def test_changes_before_the_stop_are_copied_and_no_outdated_value_remains(source):
+@pytest.mark.parametrize("is_during_poll", [False, True])
+def test_changes_before_the_stop_are_copied_and_no_outdated_value_remains(source, is_during_poll):
     source.strings |= dict.fromkeys([b"kept", b"changed", b"deleted", b"unsupported"], b"old")
     source.strings[b""] = b"skipped until it is deleted"
     skipped = []
+    stop = asyncio.Event()
+
+    def change_and_stop():
+        source.changed = [b"changed", b"deleted", b"unsupported", b""]
+        source.strings[b"changed"] = b"new"
+        del source.strings[b"deleted"], source.strings[b""]
+        type_of = source.replies[b"TYPE"]
+        source.replies[b"TYPE"] = lambda key: b"stream" if key == b"unsupported" else type_of(key)
+        stop.set()
 
     async def follow(cluster):
         async with caller_of(cluster) as caller, open_source(parse_url(source.url), None, follow=True) as opened:
@@ -37,13 +47,10 @@ def test_changes_before_the_stop_are_copied_and_no_outdated_value_remains(source
             copier = Copier(opened, caller.client, caller.clock, writes, lambda key, _: skipped.append(key))
             async for _ in copier.scan():
                 pass
-            source.changed = [b"changed", b"deleted", b"unsupported", b""]
-            source.strings[b"changed"] = b"new"
-            del source.strings[b"deleted"], source.strings[b""]
-            type_of = source.replies[b"TYPE"]
-            source.replies[b"TYPE"] = lambda key: b"stream" if key == b"unsupported" else type_of(key)
-            stop = asyncio.Event()
-            stop.set()
+            if is_during_poll:
+                source.before_pong.append(change_and_stop)
+            else:
+                change_and_stop()
             async for _ in copier.follow(stop):
                 pass
             return copier.written, copier.deleted, copier.skipped

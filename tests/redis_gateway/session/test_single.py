@@ -9,8 +9,11 @@ from support.redis_gateway import TIMEOUT_MS, code_of, request
 from support.redis_peers import Peer, in_event_loop, unbound_server, until
 from support.redis_requests import Episode
 
+from zdynamo.core.settings import NodeLimits
 from zdynamo.gateway.stall_guard import StallDetector
-from zdynamo.redis.replies import OK
+from zdynamo.redis.commands import Operation
+from zdynamo.redis.database.hot_keys import HOT_MS, HOT_WRITES_MIN, SECOND_MS
+from zdynamo.redis.replies import OK, Error
 from zdynamo.redis.session.pipeline import SHUTTING_DOWN, STALE
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -113,3 +116,58 @@ async def test_a_single_command_is_answered_before_its_connection_closes(cluster
         await until(lambda: ending.is_closed and refused.is_closed)
 
         assert (await ending.replies(), await refused.replies()) == ([OK], [None, SHUTTING_DOWN])
+
+
+def is_taken(server, *words: bytes) -> bool:
+    operation = Operation(words[1], words, writes=True)
+    return server.gateway.database.try_single(b"", 0, operation, lambda result: None)
+
+
+@in_event_loop
+async def test_no_command_is_single_before_the_time_is_confirmed(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
+        assert not is_taken(server, b"set", b"early", b"1", b"ex", b"60")
+
+
+@in_event_loop
+async def test_a_write_without_a_native_form_is_not_single(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
+        await server.gateway.clock.confirm()
+
+        assert not is_taken(server, b"lpush", b"list", b"1")
+
+
+@in_event_loop
+async def test_a_write_is_not_single_in_the_quiet_window_of_its_key(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
+        await server.gateway.clock.confirm()
+        for _ in range(HOT_WRITES_MIN):
+            server.gateway.database._context.hot_keys.record(hash(("redis0", b"hot")), HOT_MS, now_ms=0)
+        server.gateway.clock.now_ms = lambda: SECOND_MS  # A window starts with the next second.
+
+        assert not is_taken(server, b"set", b"hot", b"1")
+        assert is_taken(server, b"set", b"cold", b"1")
+
+
+@in_event_loop
+async def test_lone_commands_that_depend_on_the_value_get_the_replies_of_redis(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
+        peer = await timed_peer(server)
+        replies = []
+
+        for command in ("SETNX lone a", "SETNX lone b", "GETSET lone c", "INCR lone"):
+            peer.send(request(*command.split()))
+            replies += await peer.replies()
+
+        assert replies == [1, 0, b"a", Error(b"ERR value is not an integer or out of range")]
+
+
+@in_event_loop
+async def test_a_single_write_that_is_refused_gets_an_error(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
+        peer = await timed_peer(server)
+
+        peer.send(request("SET", bytes(NodeLimits().key_bytes_max + 1), 1))
+
+        assert single_count(server) == 1
+        assert list(map(code_of, await peer.replies())) == ["ERR"]
