@@ -113,8 +113,6 @@ class Retries(Service):
                 entry.context = context_after(record, attempt, entry.seen or NOTHING_SEEN, entry.request)
                 return self.write_back(entry, read, placement, now)
             entry.draft = replace(entry.draft, expires_ms=max(attempt.expires_ms, entry.draft.expires_ms, key=end_of))
-        if entry.bucket_type.discards_conflicts and records.any_is_later(record.siblings, [entry.draft]):
-            return self.write_back(entry, read, placement, now)  # The same client's next write must stay the last.
         if entry.is_retry and _is_full(record, horizon_ms=self._writes.horizon_ms()):
             return entry.reject(Refused(entry.request, TOO_MANY_RETRIES))
         stage = partial(self._writes.stage_version, entry, local, record, replaced)
