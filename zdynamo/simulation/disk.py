@@ -63,6 +63,11 @@ class SimulatedStore(MemoryStore):
         self._synced = False
 
     @property
+    def staged_changes(self) -> dict[bytes, bytes | None]:
+        """The changes of the next commit. None marks a deletion."""
+        return self._staged
+
+    @property
     def has_staged(self) -> bool:
         return bool(self._staged)
 

@@ -57,6 +57,7 @@ class World(Protocol):
     limits: NodeLimits
     timing: MembershipTiming
     withheld: frozenset[type]
+    on_output: Callable[[str, object], None] | None
 
     @property
     def time_ms(self) -> int: ...
@@ -287,6 +288,7 @@ class SimulatedNode:
         if self.pause_before == "commit" and self._is_writing:
             self._interrupt(self._finish)
             return
+        self._report(self.disk.store.staged_changes)
         try:
             outgoing = self._turn.end()
         except StoreFailed as error:
@@ -336,6 +338,7 @@ class SimulatedNode:
 
     def _send(self, outgoing: Outgoing) -> None:
         world, name = self._world, self.name
+        self._report(outgoing.effects)
         for message in outgoing.to_router:
             self._step_router(message)
         for event in outgoing.to_log:
@@ -358,6 +361,10 @@ class SimulatedNode:
     def _reply(self, outgoing: Outgoing) -> None:
         for client, answers in outgoing.to_clients.items():
             self._world.answered(self.name, client, codec.encode(answers))
+
+    def _report(self, output: object) -> None:
+        if output and self._world.on_output:
+            self._world.on_output(self.name, output)
 
     def _encode(self, peer: NodeId, messages: list[PeerMessage]) -> bytes:
         return codec.encode(self.node.frame(peer, tuple(messages)))
@@ -403,6 +410,7 @@ class SimulatedNode:
 
     def _execute_router_effects(self, effects: list[MembershipEffect], *, is_saved: bool = False) -> None:
         """Execute effects in order. `is_saved` means that the first one is a slow save whose time has passed."""
+        self._report(effects)
         world, kept = self._world, True
         for index, effect in enumerate(effects):
             match effect:

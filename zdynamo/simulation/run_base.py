@@ -60,6 +60,7 @@ class RunPlan(Struct, frozen=True, kw_only=True):
     faults: tuple[str, ...] = tuple(ALL_KINDS)
     seconds: float = 20.0  # Duration of the workload and faults.
     kind: RunKind = "eventual"  # A convergent run tests watches, counters, sets and maps.
+    with_digest: bool = False
 
 
 class RunResult(Struct, kw_only=True):
@@ -73,6 +74,7 @@ class RunResult(Struct, kw_only=True):
     coverage: Counter[str] = field(default_factory=Counter)  # Rare events, and what the checks verified.
     history: list[Operation] = []  # The operations of a linearizable run.
     latencies_ms: Counter[int] = field(default_factory=Counter)  # The calls of a sequential run, by duration.
+    digest: str = ""  # The digest of effects, if the plan requests it.
 
 
 class Run(ABC):

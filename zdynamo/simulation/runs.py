@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from zdynamo.simulation.checks.digest import EffectsDigest
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.convergent.run import ConvergentRun
 from zdynamo.simulation.drops.run import DropRun
@@ -23,7 +24,11 @@ RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run | SequentialRun]] = {
 
 def run(plan: RunPlan) -> RunResult:
     """Perform the run that a plan describes, and return its result."""
-    return RUNS[plan.kind](plan, None).result()
+    planned = RUNS[plan.kind](plan, None)
+    digest = EffectsDigest(planned.simulation) if plan.with_digest else None
+    result = planned.result()
+    result.digest = digest.hex() if digest else ""
+    return result
 
 
 def story(plan: RunPlan, key: Key | None) -> list[str]:

@@ -36,6 +36,14 @@ FrameFilter = Callable[[str, list[PeerMessage]], int]  # Returns the extra delay
 class Simulation:
     """A cluster in virtual time."""
 
+    # Optional observers.
+    on_traffic: Callable[[str, str, bytes], None] | None = None  # Receives the sender, channel and frame.
+    on_answer: Callable[[ClientAnswer], None] | None = None  # Receives each response as it leaves its node.
+    on_message: Callable[[str, PeerMessage], None] | None = None  # Receives the sender and a peer message.
+    on_send: Callable[[str, str, object], None] | None = None  # Receives the sender, target and any message.
+    on_output: Callable[[str, object], None] | None = None  # Receives a node, and its effects or writes.
+    on_start: Callable[[SimulatedNode], None] | None = None  # Receives each new process.
+
     def __init__(
         self, seed: int, *, n: int = 3, partitions: int = 16, min_members: int = 1, limits: NodeLimits | None = None
     ) -> None:
@@ -47,11 +55,6 @@ class Simulation:
         self.limits = limits or NodeLimits(r=min(2, n), w=min(2, n))
         self.timing = MembershipTiming()
         self.bootstrap_level = NEWEST
-        self.on_traffic: Callable[[str, str, bytes], None] | None = None  # Receives the sender, channel and frame.
-        self.on_answer: Callable[[ClientAnswer], None] | None = None  # Receives each response as it leaves its node.
-        self.on_message: Callable[[str, PeerMessage], None] | None = None  # Receives the sender and a peer message.
-        self.on_send: Callable[[str, str, object], None] | None = None  # Receives the sender, target and any message.
-        self.on_start: Callable[[SimulatedNode], None] | None = None  # Receives each new process.
         self.withheld: frozenset[type] = frozenset()  # Types of peer and gossip messages that nodes never send.
         self.frame_filters: list[FrameFilter] = []
         self.tick_ms = 10  # Polling interval of `run_until`.

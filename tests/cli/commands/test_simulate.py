@@ -46,6 +46,18 @@ def test_json_output_is_a_document(capsys: pytest.CaptureFixture[str]) -> None:
     assert set(document["faults"]) <= {"kill"}
 
 
+@pytest.mark.slow
+def test_the_digest_of_a_seed_is_the_same_in_the_table_and_in_json(capsys: pytest.CaptureFixture[str]) -> None:
+    command = "simulate --seed 7 --seeds 1 --nodes 3 --seconds 1 --faults none --digest"
+
+    main([*command.split(), "--json"])
+    digests = json.loads(capsys.readouterr().out)["digests"]
+    main(command.split())
+    rows = re.findall(r"^(\d+) +([0-9a-f]{16})\b", capsys.readouterr().out, re.MULTILINE)
+
+    assert rows == [("7", digests["7"])]
+
+
 def test_every_fifth_seed_is_linearizable_and_exports_its_history(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

@@ -84,6 +84,9 @@ def simulate(
         Path | None,
         Option("--histories", metavar="DIR", help="Write the history of each linearizable run to DIR/SEED.jsonl."),
     ] = None,
+    digest: Annotated[
+        bool, Option("--digest", help="Print a hash of each run's effects, to compare two versions of the code.")
+    ] = False,
 ) -> None:
     """Inject faults into simulated clusters and check invariants.
 
@@ -110,7 +113,9 @@ def simulate(
     except ValueError:
         raise typer.BadParameter("expected an integer or from-date", param_hint="--seed") from None
     plans = [
-        RunPlan(seed=each, nodes=nodes, faults=kinds, seconds=seconds, kind=_kind_of(each, consistency))
+        RunPlan(
+            seed=each, nodes=nodes, faults=kinds, seconds=seconds, kind=_kind_of(each, consistency), with_digest=digest
+        )
         for each in range(first, first + seeds)
     ]
     if not as_json:
@@ -236,6 +241,8 @@ def _show(done: "list[RunResult]", cpu_s: float) -> None:
             show_table((kind.upper(), "COUNT"), rows, right=("COUNT",))
     if rows := [(name, f"{ms:,}") for name, ms in _latency_percentiles(done).items()]:
         show_table(("LATENCY", "VIRTUAL MS"), rows, right=("VIRTUAL MS",))
+    if digests := _digests(done):
+        show_table(("SEED", "DIGEST"), list(digests.items()))
     sys.stdout.flush()
 
 
@@ -297,6 +304,10 @@ def _latency_percentiles(done: "list[RunResult]") -> dict[str, int]:
     return {name: durations_ms[math.ceil(share * len(durations_ms)) - 1] for name, share in PERCENTILES.items()}
 
 
+def _digests(done: "list[RunResult]") -> dict[str, str]:
+    return {str(result.plan.seed): result.digest for result in done if result.digest}
+
+
 def _document(
     done: "list[RunResult]", failed: "list[RunResult]", cpu_s: float, fault_names: list[str] | None
 ) -> dict[str, Any]:
@@ -310,6 +321,7 @@ def _document(
         "faults": dict(sorted(faults.items())),
         **{kind: _coverage(done, kind) for kind in RUN_KINDS},
         "latency_ms": _latency_percentiles(done),
+        "digests": _digests(done),
         "failed": [
             {
                 "seed": result.plan.seed,
