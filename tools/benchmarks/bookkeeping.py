@@ -27,6 +27,7 @@ from msgspec import Struct
 from msgspec.msgpack import encode
 
 from zdynamo.core.admin.request_metrics import RequestStatistics
+from zdynamo.core.background.throttle import Throttle
 from zdynamo.core.events import Effect, Event, FromClients, FromPeer, Now, Send, ViewChanged
 from zdynamo.core.node import Node
 from zdynamo.core.records.context import encode_context
@@ -48,7 +49,6 @@ from zdynamo.core.records.record import (
 from zdynamo.core.replica.merkle import MerkleTree, leaves_of
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.throttle import Throttle
 from zdynamo.keyspace import HASH_VERSION, storage_key
 from zdynamo.protocol.client import ClientRequest, Done, Get, Put
 from zdynamo.protocol.cluster import Addresses, Constants, LayoutMember, MemberRecord, MemberView

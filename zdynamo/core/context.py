@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
+from zdynamo.core.background.throttle import Throttle
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.component import Component
 from zdynamo.core.peers.response_times import ResponseTimes
@@ -10,7 +11,6 @@ from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.pending import Pending
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import Timers
 from zdynamo.protocol.cluster import NodeId
 

@@ -20,6 +20,7 @@ from zdynamo.core.admin.status import Status
 from zdynamo.core.admin.upgrades import Upgrades
 from zdynamo.core.admin.voters import Voters
 from zdynamo.core.anti_entropy.scheduler import AntiEntropy
+from zdynamo.core.background.throttle import Throttle
 from zdynamo.core.buckets.catalog import Buckets, Section
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.congestion import Congestion
@@ -66,7 +67,6 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
 from zdynamo.core.subscriptions import Subscriptions
-from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import Reaper
 from zdynamo.core.tombstone_gc.migration import IndexMigration

@@ -8,11 +8,11 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol, TypeVar
 
+from zdynamo.core.background.throttle import Throttle
 from zdynamo.core.congestion import LARGE_BYTES, Congestion
 from zdynamo.core.events import Effect, Now, Reply, Send
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Explained, KeysListed

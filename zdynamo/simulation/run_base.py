@@ -13,8 +13,8 @@ from typing import Literal
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.cluster import FIRST
 from zdynamo.protocol.levels import BUCKETS_LEVEL

@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zdynamo.core.background.throttle import RECORD_BYTES, Throttle
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.throttle import RECORD_BYTES, Throttle
 from zdynamo.core.transfer.ranges import COMPARED_PAGES, RANGE_BYTES, digest_ranges, read_page
 
 stores = st.dictionaries(st.integers(0, 15), st.sampled_from((b"old", b"new")))

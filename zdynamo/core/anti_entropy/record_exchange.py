@@ -10,12 +10,12 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT, Throttle
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.merkle import digest
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT, Throttle
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import is_storage_key, partition_of_storage_key, partition_range
 from zdynamo.protocol.background import CompareKeys, LeafKeys, RecordsSwapped, SwapRecords

@@ -10,11 +10,11 @@ from itertools import islice
 from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
+from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.pending import Operation
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplayHint, ReplicaStored

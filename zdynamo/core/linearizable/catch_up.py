@@ -11,6 +11,7 @@ incomplete.
 from collections import deque
 from collections.abc import Iterator
 
+from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
@@ -20,7 +21,6 @@ from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
-from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.core.transfer.ranges import Entry, digest_ranges, read_page

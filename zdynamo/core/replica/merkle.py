@@ -19,10 +19,10 @@ from struct import unpack
 from msgspec import DecodeError, Struct, msgpack
 from xxhash import xxh3_64_intdigest
 
+from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, current, decode_record
 from zdynamo.core.store import Store
-from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.keyspace import partition_range
 from zdynamo.protocol.cluster import Succession
 

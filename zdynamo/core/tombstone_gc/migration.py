@@ -4,11 +4,11 @@ Each entry is removed and added in the same commit, and sweeps read both orders.
 state: after a crash, or the restore of an older backup, it continues with the entries that remain.
 """
 
+from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.replica.merkle import SLICE_BYTES, SLICE_RECORDS
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.core.tombstone_gc.reindexing import PAUSE_MS
 from zdynamo.protocol.levels import TIME_INDEX_LEVEL
 

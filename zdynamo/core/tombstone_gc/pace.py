@@ -6,8 +6,8 @@ The throttle alone would let a busy node fall behind forever. Each new entry of 
 
 from msgspec import Struct
 
+from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT
 
 ENTRIES_MAX = 1_024  # Index entries scanned per step.
 BYTES_MAX = 2**20  # Record bytes read per step. The last record may exceed it.

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 
 from msgspec import Struct, msgpack
 
+from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.batch import Batch
 from zdynamo.core.events import Effect, Now
@@ -23,7 +24,6 @@ from zdynamo.core.records.register import decode_register
 from zdynamo.core.replica.merkle import SLICE_BYTES, SLICE_RECORDS
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.keyspace import bucket_range, partition_of_storage_key, split_storage_key
 from zdynamo.protocol.cluster import BucketDrop
 from zdynamo.protocol.levels import DROP_LEVEL

@@ -3,13 +3,13 @@
 The scan is not persisted. If a restart interrupts it, the Merkle trees are rebuilt, and their scan does the same work.
 """
 
+from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.replica.merkle import SLICE_BYTES, SLICE_RECORDS
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.keyspace import PREFIX_BYTES
 
 PAUSE_MS = 2  # The minimum interval between batches.

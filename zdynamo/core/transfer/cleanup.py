@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 from msgspec import Struct
 
+from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
@@ -20,7 +21,6 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.keyspace import is_in_partition, partition_range

@@ -21,13 +21,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from zdynamo.core.background.throttle import PAUSE_MS_MAX, RECORD_BYTES
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.replica.startup_check import OLD_DIRECTORY, POWER_CUT, StartupCheck
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import PAUSE_MS_MAX, RECORD_BYTES
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.core.transfer.pages import PageMerger, empty_page, page_for

@@ -2,13 +2,13 @@
 
 from msgspec.structs import replace
 
+from zdynamo.core.background.throttle import RECORD_BYTES, TransferThrottle
 from zdynamo.core.context import Service
 from zdynamo.core.events import Effect, LogEvent, fields_of_key
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES, TransferThrottle
 from zdynamo.core.transfer.ranges import read_page
 from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, is_storage_key, partition_range
 from zdynamo.protocol.background import FetchPartition, PartitionPage

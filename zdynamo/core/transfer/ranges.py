@@ -15,9 +15,9 @@ from typing import NamedTuple
 from msgspec import msgpack
 from xxhash import xxh3_64_intdigest
 
+from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT, TransferThrottle
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT, TransferThrottle
 from zdynamo.protocol.background import RangeDigests
 
 RANGE_BYTES = 16 * 2**10  # A record that would exceed this begins the next range, so large ones are compared singly.

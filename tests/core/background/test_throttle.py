@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from zdynamo.core.throttle import (
+from zdynamo.core.background.throttle import (
     DEBT_MS_MAX,
     INTERVAL_MS,
     INTERVAL_MS_MAX,

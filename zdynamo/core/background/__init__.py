@@ -1,0 +1,1 @@
+"""The mechanics that background protocols share: tasks, bounded scans and the throttle."""

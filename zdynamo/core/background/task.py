@@ -1,0 +1,153 @@
+"""Tasks: background protocols that are written as one procedure, and resumed by `Node.step`.
+
+A task is a coroutine without an event loop. It runs only inside a step, until it waits for peers or for a time, so it
+is as deterministic as a handler.
+
+Other events may run at every `await`. Afterwards, read `placement` and the partition's state again. Never keep a scan
+of the store open across an `await`. A task ends with its process, so progress that must survive belongs in the store.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from types import coroutine
+from typing import Protocol, TypeVar, cast
+
+from zdynamo.core.background.throttle import Throttle
+from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.peers.response_times import ResponseTimes
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import PeerMessage
+
+NO_RESPONSE = "did not respond"
+
+
+class Numbered(Protocol):
+    """A request to a peer, or the response that repeats its number."""
+
+    @property
+    def request(self) -> int: ...
+
+
+Response = TypeVar("Response", bound=Numbered)
+WakeUp = tuple[NodeId, Numbered] | None  # A peer and its response, or None when the task is due.
+
+
+class TaskFailed(Exception):
+    """Ends a task. The message is the reason that operators see."""
+
+
+class Task(ABC):
+    """One run of a protocol. Its scheduler calls `resume` to start it, with each response, and at `due_ms`."""
+
+    timeout_ms_min: int  # The minimum timeout of a request. A subclass that sends requests defines it.
+    placement: Placement  # These three belong to the step that is running the task.
+    now: Now
+    effects: list[Effect]
+
+    def __init__(self, throttle: Throttle, response_times: ResponseTimes) -> None:
+        self.due_ms = 0
+        self.has_ended = False
+        self.failure = ""  # The reason, if the task failed or was cancelled.
+        self.request_number = 0  # The number of the latest request.
+        self._throttle = throttle
+        self._response_times = response_times
+        self._extended_ms = 0  # The network delay that `extend` has granted since that request.
+        self._procedure: Coroutine[None, WakeUp, None] | None = None
+
+    @abstractmethod
+    async def run(self) -> None:
+        """Carry out the protocol. Raises: TaskFailed."""
+
+    def resume(self, placement: Placement, now: Now, wake_up: WakeUp = None) -> list[Effect]:
+        """Run the task until it waits or ends, and return its effects, including those that precede a failure."""
+        if self.has_ended:
+            return []
+        self.placement = placement
+        self.now = now
+        self.effects = []
+        if self._procedure is None:
+            self._procedure = self.run()
+        try:
+            self._procedure.send(wake_up)
+        except StopIteration:
+            self._procedure = None
+            self.has_ended = True
+        except TaskFailed as failure:
+            self.cancel(str(failure))
+        return self.effects
+
+    def cancel(self, reason: str) -> None:
+        """Fail the task, unless it has ended. It becomes due, so that its scheduler notices."""
+        if self.has_ended:
+            return
+        if self._procedure is not None:
+            self._procedure.close()
+        self._procedure = None
+        self.has_ended = True
+        self.failure = reason
+        self.due_ms = 0
+
+    def extend(self, delay_ms: int, now: Now) -> None:
+        """Wait longer if the network delay has grown since the last request, because data may be in transit."""
+        if not self.has_ended and delay_ms > self._extended_ms:
+            self.due_ms = now.monotonic_ms + delay_ms
+            self._extended_ms = delay_ms
+
+    async def sleep(self, for_ms: int) -> None:
+        """Let other events run for this long. Responses that arrive meanwhile are late, and are ignored."""
+        self.due_ms = self.now.monotonic_ms + for_ms
+        while await _suspend():
+            pass
+
+    async def wait_for_throttle(self, check: Callable[[], None] = lambda: None) -> None:
+        """Return once background work may continue. `check` runs first and after each pause, and may fail the task."""
+        check()
+        while pause_ms := self._throttle.pause_ms(self.now.monotonic_ms):
+            await self.sleep(pause_ms)
+            check()
+
+    async def ask(self, peer: NodeId, request: Numbered, expected: type[Response]) -> Response:
+        """Send a request to one peer, and return its response. Raises: TaskFailed after the timeout."""
+        responses = await self.ask_all([peer], request, expected)
+        return responses[peer]
+
+    async def ask_all(
+        self,
+        peers: Sequence[NodeId],
+        request: Numbered,
+        expected: type[Response],
+        accept: Callable[[NodeId, Response], bool] | None = None,
+    ) -> dict[NodeId, Response]:
+        """Send a request to the peers, and return each peer's first response for which `accept` returns True.
+
+        Duplicates and the responses to other requests are ignored. Raises: TaskFailed after the timeout.
+        """
+        now_ms = self.now.monotonic_ms
+        message = cast("PeerMessage", request)
+        self.effects += [Send(peer, message) for peer in peers]
+        self.request_number = request.request
+        self._response_times.on_request(sorted(peers), expected, request.request, now_ms)
+        self.due_ms = now_ms + self._response_times.timeout_ms(peers, expected, self.timeout_ms_min)
+        self._extended_ms = 0
+        responses: dict[NodeId, Response] = {}
+        waiting = set(peers)
+        while waiting:
+            wake_up = await _suspend()
+            if wake_up is None:
+                raise TaskFailed(f"{self.placement.names(sorted(waiting))} {NO_RESPONSE}")
+            peer, response = wake_up
+            is_awaited = peer in waiting and response.request == request.request
+            if is_awaited and isinstance(response, expected) and (accept is None or accept(peer, response)):
+                responses[peer] = response
+                waiting.remove(peer)
+        return responses
+
+    def fault_of(self, node: NodeId, reason: str) -> TaskFailed:
+        """Return the failure to raise. `reason` is phrased to follow the node's name."""
+        return TaskFailed(f"{self.placement.name_of(node)} {reason}")
+
+
+@coroutine
+def _suspend() -> Generator[None, WakeUp, WakeUp]:
+    return (yield)
