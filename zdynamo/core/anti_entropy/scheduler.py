@@ -13,11 +13,12 @@ from itertools import count
 from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
-from zdynamo.core.anti_entropy.exchange import DOWN, INVALID_RESPONSE, NO_RESPONSE, NOT_BUILT, RECOVERING, TIMEOUT_MS
+from zdynamo.core.anti_entropy.exchange import DOWN, INVALID_RESPONSE, NOT_BUILT, RECOVERING, TIMEOUT_MS
 from zdynamo.core.anti_entropy.hashes import ALL, decode_roots, hashes_for, is_shared, root_of, roots_of, shared
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Comparison, RepairSessions, partition_error
 from zdynamo.core.anti_entropy.runner import Exchanges
+from zdynamo.core.background.task import NO_RESPONSE
 from zdynamo.core.background.throttle import SCAN_DISCOUNT
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
