@@ -1,4 +1,4 @@
-"""The participant's side of a tombstone GC pass (see `leader.py`): confirms tombstones and then removes them.
+"""The participant's side of a tombstone GC pass (see `reaping_pass.py`): confirms tombstones and then removes them.
 
 A fallback does not own the partition, but may have a hint that a tombstone supersedes. It reports whether it stores
 the key, and advances its round like an owner so that it rejects older records afterwards.

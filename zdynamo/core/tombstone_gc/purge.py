@@ -2,8 +2,8 @@
 
 1. Every member *purges* each partition: it removes the bucket's records and hints. It stores no further record of the
    bucket while its layout lists the drop.
-2. The partition's first owner then *seals* it, by adding the bucket's key prefix to a reaping pass (`leader.py`) as if
-   it were one tombstone. A member confirms the prefix only if it has purged the partition.
+2. The partition's first owner then *seals* it, by adding the bucket's key prefix to a reaping pass (`reaping_pass.py`)
+   as if it were one tombstone. A member confirms the prefix only if it has purged the partition.
 
 The pass advances every member by two rounds. A delayed message or a stale data directory that still has records of the
 bucket is therefore rejected or quarantined, like one that has a deleted value.

@@ -1,0 +1,171 @@
+"""Purges dead (deleted or expired) records after proving that no version they supersede remains (paper 4.4).
+
+An owner leads a *pass* over the dead records of one partition:
+
+1. Every owner confirms that it stores exactly these records, and every other member of the layout confirms that it
+   stores nothing under their keys. Each reports its *round*, a per-partition counter sent with every record.
+2. All members advance to two rounds above the highest reported one. Every member persists each round before any member
+   starts the next.
+3. The owners remove the records that are unchanged. The leader removes its copies last.
+
+A record that was read or created before a confirmation carries a round that is rejected after phase 2, so no superseded
+version can be stored again. A record that is not confirmed is repaired on all owners and left to a later pass.
+A pass also seals the buckets that are being dropped (`purge.py`).
+"""
+
+from collections.abc import Callable
+from functools import partial
+
+from zdynamo.core.background.task import Task, TaskFailed
+from zdynamo.core.context import NodeContext
+from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.replica.replica import Replica
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING, Item, Participant
+from zdynamo.core.tombstone_gc.purge import Purge
+from zdynamo.core.tombstone_gc.stripping import Stripper
+from zdynamo.keyspace import is_bucket_prefix
+from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
+from zdynamo.protocol.cluster import NodeId
+
+Heal = Callable[[bytes, int, Placement, Now], list[Effect]]  # Synchronizes all owners of a key, within a timeout.
+Items = tuple[Item, ...]
+PassResponse = ReapHeld | RoundBegun | Reaped
+
+TIMEOUT_MS = 5_000  # Minimum timeout of each request.
+RESPONSES = (ReapHeld, RoundBegun, Reaped)
+
+
+class ReapingPass(Task):
+    """One attempt, led by this node, to purge a batch of a partition's deleted or expired records."""
+
+    timeout_ms_min = TIMEOUT_MS
+
+    def __init__(
+        self,
+        context: NodeContext,
+        partition: int,
+        items: Items,
+        placement: Placement,
+        *,
+        number: int,
+        participant: Participant,
+        purge: Purge,
+        stripper: Stripper,
+        heal: Heal,
+    ) -> None:
+        """Create a pass whose requests all have this `number`."""
+        super().__init__(context.throttle, context.response_times)
+        self.partition = partition
+        self.began_ms = context.pending.now_ms
+        self.remark = ""  # Why records remain although the pass did not fail.
+        self._items = items
+        self._number = number
+        self._layout = placement.layout  # The pass fails if the layout changes.
+        self._owners = placement.writers[partition]
+        self._replica = context.replica
+        self._participant = participant
+        self._purge = purge
+        self._stripper = stripper
+        self._heal = heal
+
+    async def run(self) -> None:
+        """Confirm the records with every member, advance all members by two rounds, and remove the records."""
+        confirmed, rounds = await self._confirm(self._items)
+        if not confirmed:
+            self.remark = f"{len(self._items)} records are being repaired"
+            return
+        self._check_none_is_behind(rounds)
+        target = max(rounds.values()) + 2
+        await self._advance_rounds(rounds, target)
+        await self._remove(confirmed, target)
+
+    async def _confirm(self, items: Items) -> tuple[Items, dict[NodeId, int]]:
+        """Phase 1. Return the items that every member confirms, and each member's round. Repair the other items."""
+        me = self.placement.me
+        rounds = {me: self._replica.partitions[self.partition].round}
+        unconfirmed = self._participant.uncommitted(self.partition, items, self.placement)
+        others = [node for node in self.placement.layout_members if node != me]
+        request = ReapAsk(self._number, self.partition, self._layout, rounds[me], items)
+        responses = await self.ask_all(others, request, ReapHeld, self._accept)
+        for node, held in responses.items():
+            rounds[node] = held.round
+            unconfirmed.update(held.differs)
+        timeout_ms = max(self._response_times.timeout_ms(self._owners, each, min_ms=0) for each in RESPONSES)
+        for index, (key, _) in enumerate(items):
+            if index in unconfirmed and not is_bucket_prefix(key):
+                self.effects += self._heal(key, timeout_ms, self.placement, self.now)
+        return _without(items, unconfirmed), rounds
+
+    def _check_none_is_behind(self, rounds: dict[NodeId, int]) -> None:
+        """Raise TaskFailed if a member has missed a whole round, because its replica is then stale."""
+        highest = max(rounds.values())
+        behind = sorted(node for node, round in rounds.items() if round + 1 < highest)
+        if behind:  # The leader's own round may have been too low to show these nodes that they are stale.
+            probe = ReapAsk(self._number, self.partition, self._layout, highest, items=())
+            self.effects += [Send(node, probe) for node in behind if node != self.placement.me]
+            raise TaskFailed(f"{self.placement.names(behind)} is behind the others")
+
+    async def _advance_rounds(self, rounds: dict[NodeId, int], target: int) -> None:
+        """Phase 2. Advance all members to `target`. Each persists a round before any starts the next."""
+        me = self.placement.me
+        while True:
+            local = self._replica.partitions[self.partition]
+            rounds[me] = local.round
+            round = min(rounds.values()) + 1
+            if round > target:
+                return
+            local.begin_round(round)
+            behind = sorted(node for node in rounds if rounds[node] < round and node != me)
+            request = BeginRound(self._number, self.partition, self._layout, round)
+            responses = await self.ask_all(behind, request, RoundBegun, partial(self._has_begun, round))
+            rounds |= {node: begun.round for node, begun in responses.items()}
+
+    async def _remove(self, items: Items, round: int) -> None:
+        """Phase 3. Seal dropped buckets, and remove the records: here last, and only those that no owner kept."""
+        for key, _ in items:
+            if is_bucket_prefix(key):
+                self._purge.on_sealed(key)
+        records = tuple(item for item in items if not is_bucket_prefix(item[0]))
+        if not records:
+            return
+        owners = [node for node in self._owners if node != self.placement.me]
+        request = Reap(self._number, self.partition, self._layout, round, records)
+        responses = await self.ask_all(owners, request, Reaped, self._accept)
+        removed = _without(records, {index for reaped in responses.values() for index in reaped.kept})
+        self._participant.remove(self.partition, removed)
+        self._stripper.on_reaped(self.now.monotonic_ms)
+        if len(removed) < len(records):
+            self.remark = f"{len(records) - len(removed)} records changed during the pass"
+
+    def _accept(self, peer: NodeId, response: PassResponse) -> bool:
+        """Return True, or raise TaskFailed if this node or the peer can no longer take part."""
+        obstacle = find_obstacle(self._replica, self.partition, self.placement)
+        if obstacle or self.placement.layout != self._layout:
+            raise TaskFailed(obstacle or "the layout changed")
+        if not isinstance(response, Reaped) and response.blocked:
+            raise self.fault_of(peer, response.blocked)
+        return True
+
+    def _has_begun(self, round: int, peer: NodeId, response: RoundBegun) -> bool:
+        """Return False for a duplicate response to the previous round, whose request had the same number."""
+        return self._accept(peer, response) and response.round >= round
+
+
+def _without(items: Items, indexes: set[int]) -> Items:
+    return tuple(item for index, item in enumerate(items) if index not in indexes)
+
+
+def find_obstacle(replica: Replica, partition: int, placement: Placement) -> str:
+    """Return the reason why this node cannot run tombstone GC on the partition now, or an empty string."""
+    owners = placement.writers[partition] if partition < len(placement.writers) else ()
+    if placement.me not in owners:
+        return "this node does not own the partition"
+    if partition in placement.changing:
+        return "the partition is being rebalanced"
+    if replica.is_cleanup_paused:
+        return f"{placement.name_of(placement.me)} {BACKED_UP}"
+    down = placement.names(node for node in placement.layout_members if placement.is_down(node))
+    if down:
+        return f"{down} is down" if "," not in down else f"{down} are down"
+    return "" if replica.partitions[partition].is_settled else f"{placement.name_of(placement.me)} {RECOVERING}"
