@@ -5,8 +5,8 @@ from msgspec.structs import replace
 from support.nodes import PARTITIONS, LoneNode, layout_owned_by, request_id, responses, view
 from support.records import record
 
+from zdynamo.core.background.slices import SLICE_RECORDS
 from zdynamo.core.events import Tick, ViewChanged
-from zdynamo.core.replica.merkle import SLICE_RECORDS
 from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import RebuildProgress, RebuildTrees

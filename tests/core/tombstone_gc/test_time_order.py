@@ -6,9 +6,9 @@ from sortedcontainers import SortedSet
 from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, put, view
 from support.tombstones import index_of, run, sole_owner, store_records
 
+from zdynamo.core.background.slices import SLICE_RECORDS
 from zdynamo.core.events import ViewChanged
 from zdynamo.core.records.register import Register, encode_register
-from zdynamo.core.replica.merkle import SLICE_RECORDS
 from zdynamo.core.replica.tombstones import BY_KEY, LOOKAHEAD_MS
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.protocol.levels import FeatureLevel

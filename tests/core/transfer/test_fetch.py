@@ -18,12 +18,12 @@ from support.nodes import (
 )
 from support.records import record
 
+from zdynamo.core.background.slices import SLICE_RECORDS
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.events import Effect, FromPeer, LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.partitions import Transfer
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
-from zdynamo.core.replica.quarantine import SLICE_RECORDS
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, RETRY_MS, TIMEOUT_MS
 from zdynamo.core.transfer.progress import STALL_MS

@@ -19,6 +19,7 @@ from struct import unpack
 from msgspec import DecodeError, Struct, msgpack
 from xxhash import xxh3_64_intdigest
 
+from zdynamo.core.background.slices import SLICE_BYTES, SLICE_RECORDS
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, current, decode_record
@@ -32,8 +33,6 @@ LEAVES_MAX = 4_096
 MASK = 2**64 - 1
 UNKNOWN = 0  # Reserved root value: there is no tree, or it may be incomplete after data loss.
 BUILDING = 1  # Reserved root value: the tree is still being built.
-SLICE_RECORDS = 200  # Records scanned per step, which takes about a millisecond.
-SLICE_BYTES = 2**20
 SLICE_PARTITIONS = 64
 
 

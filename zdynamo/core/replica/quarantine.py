@@ -8,6 +8,7 @@ A stale copy may itself contain an older quarantine, into which its records are 
 tombstone GC round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
 """
 
+from zdynamo.core.background.slices import SLICE_BYTES, SLICE_RECORDS
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
 from zdynamo.core.records.record import EMPTY, decode_record, encode_record, merge
 from zdynamo.core.replica.partitions import Partition
@@ -17,8 +18,6 @@ from zdynamo.keyspace import partition_range
 
 KEY = OWN_KEYS + b"quarantine"  # Followed by the storage key. The value is `[round: 8 bytes][copy, if any]`.
 ROUND_BYTES = 8
-SLICE_RECORDS = 200  # Records moved per step.
-SLICE_BYTES = 2**20
 
 
 class Quarantine:

@@ -4,54 +4,57 @@ Each entry is removed and added in the same commit, and sweeps read both orders.
 state: after a crash, or the restore of an older backup, it continues with the entries that remain.
 """
 
+from zdynamo.core.background.slices import Slice
 from zdynamo.core.background.throttle import RECORD_BYTES
-from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now
-from zdynamo.core.replica.merkle import SLICE_BYTES, SLICE_RECORDS
+from zdynamo.core.context import NodeContext
+from zdynamo.core.events import Now
+from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tombstone_gc.reindexing import PAUSE_MS
+from zdynamo.core.tombstone_gc.scan import PAUSE_MS, Scan
 from zdynamo.protocol.levels import TIME_INDEX_LEVEL
 
 FULL_DISK_MS = 1_000  # The interval between checks while the disk has no room for the new entries.
 
 
-class IndexMigration(Service):
-    """Moves the entries of one partition after another, in throttled batches."""
+class IndexMigration(Scan):
+    """Moves the entries of one partition after another, in throttled slices."""
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
         self._index = context.replica.tombstones
-        self._timer = context.timers.add(self._move_batch)
         self._after = b""  # The position of the last entry moved. Partitions are visited in ascending order.
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         if not placement.forming:  # A node may still abandon a forming cluster for one at a lower level.
             self._index.is_by_time |= placement.level >= TIME_INDEX_LEVEL
         if self._index.is_by_time and self._index.by_key:
-            self._timer.by(now.monotonic_ms)
+            self.wake(now)
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
         return {"tombstones.migrating": len(self._index.by_key) if self._index.is_by_time else 0}
 
-    def _move_batch(self, placement: Placement, now: Now) -> list[Effect]:
-        if self._store.disk_space != "enough":
-            self._timer.set(now.monotonic_ms + FULL_DISK_MS)
-            return []
-        partition, size = min(self._index.by_key), 0
-        for count, entry in enumerate(self._index.entries_by_key(partition, self._after)):
-            if count >= SLICE_RECORDS or size >= SLICE_BYTES:
-                break
+    async def run(self) -> None:
+        """Move slices until no partition has entries in key order."""
+        while True:
+            if self._store.disk_space != "enough":
+                await self.sleep(FULL_DISK_MS)
+                continue
+            self._move_slice(min(self._index.by_key))
+            if not self._index.by_key:
+                return
+            await self.sleep(max(PAUSE_MS, self._throttle.pause_ms(self.now.monotonic_ms)))
+
+    def _move_slice(self, partition: int) -> None:
+        batch: Slice[Entry] = Slice()
+        for entry in batch.limit(self._index.entries_by_key(partition, self._after)):
             self._after = entry.position
-            size += RECORD_BYTES
+            batch.bytes += RECORD_BYTES
             if entry.due_ms:
                 self._index.migrate(entry)
             else:  # The queue of deleted records needs the time of the last write.
                 copy = self._replica.load(entry.key)
                 self._index.renew(entry, copy.record)
-                size += len(copy.encoded)
-        else:
+                batch.bytes += len(copy.encoded)
+        if batch.resume_at is None:
             self._index.by_key.remove(partition)
-        self._throttle.spend(size)
-        if self._index.by_key:
-            self._timer.set(now.monotonic_ms + max(PAUSE_MS, self._throttle.pause_ms(now.monotonic_ms)))
-        return []
+        self._throttle.spend(batch.bytes)

@@ -15,22 +15,22 @@ from collections.abc import Callable, Iterable
 
 from msgspec import Struct, msgpack
 
+from zdynamo.core.background.slices import SLICE_RECORDS, Slice
 from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
-from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.batch import Batch
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.events import Now
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import decode_register
-from zdynamo.core.replica.merkle import SLICE_BYTES, SLICE_RECORDS
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS
+from zdynamo.core.tombstone_gc.scan import PAUSE_MS, Scan
 from zdynamo.keyspace import bucket_range, partition_of_storage_key, split_storage_key
 from zdynamo.protocol.cluster import BucketDrop
 from zdynamo.protocol.levels import DROP_LEVEL
 
 NEWEST_LAYOUT_KEY = OWN_KEYS + b"newest layout"  # The cluster, and the highest layout number that the store has used.
 SEEK_RECORDS = 4  # A seek counts as this many records of a slice.
-PAUSE_MS = 2  # The shortest interval between slices.
 RETRY_MS = 250  # The interval between attempts to seal a partition, or to start purging.
 
 
@@ -43,13 +43,12 @@ class Progress(Struct):
     sealed: set[int] = set()
 
 
-class Purge(Service):
+class Purge(Scan):
     """Purges one bucket at a time in throttled slices, and tracks the partitions to seal."""
 
     def __init__(self, context: NodeContext, begin_passes: Callable[[Iterable[int], Now], None]) -> None:
         super().__init__(context)
         self._begin_passes = begin_passes
-        self._timer = context.timers.add(self._advance)
         self._drops: dict[BucketDrop, Progress] = {}  # A later drop of the same name starts over.
         self._seal_at_ms = 0
 
@@ -58,7 +57,7 @@ class Purge(Service):
             drops = placement.view.layout.drops if self._record_layout(placement) else ()
             self._drops = {drop: self._drops.get(drop) or Progress() for drop in drops}
         if self._drops:
-            self._timer.by(now.monotonic_ms)
+            self.wake(now)
 
     def progress(self, bucket: str) -> Progress:
         return next((progress for drop, progress in self._drops.items() if drop.name == bucket), Progress())
@@ -91,30 +90,35 @@ class Purge(Service):
         A node restarts with an earlier layout if it could not save the later one. A drop in that layout may have
         completed, and the store may contain the records of a new bucket with the same name.
         """
-        saved, current = self._store.get(NEWEST_LAYOUT_KEY), (placement.view.cluster, placement.layout)
+        saved = self._store.get(NEWEST_LAYOUT_KEY)
         cluster, number = msgpack.decode(saved, type=tuple[str, int]) if saved else ("", 0)
         if cluster == placement.view.cluster and number >= placement.layout:
             return number == placement.layout
-        self._store.put(NEWEST_LAYOUT_KEY, msgpack.encode(current))
+        self._store.put(NEWEST_LAYOUT_KEY, msgpack.encode((placement.view.cluster, placement.layout)))
         return True
 
-    def _advance(self, placement: Placement, now: Now) -> list[Effect]:
-        now_ms = now.monotonic_ms
-        if not self._drops:
-            return []
-        self._timer.set(now_ms + RETRY_MS)
-        unpurged = (each for each in self._drops.items() if each[1].purged < placement.partitions)
-        drop, progress = next((each for each in unpurged if self._can_purge(each[0].name)), (None, None))
-        if drop and progress:
-            if not self._throttle.pause_ms(now_ms):
-                self._purge_slice(drop.name.encode(), progress, placement.partitions)
-            self._timer.by(now_ms + max(PAUSE_MS, self._throttle.pause_ms(now_ms)))
-        if now_ms >= self._seal_at_ms or not drop:
-            self._seal_at_ms = now_ms + RETRY_MS
-            if not placement.names_of_down(placement.layout_members):
-                partitions = range(placement.partitions)
-                self._begin_passes((each for each in partitions if self.prefixes_to_seal(each, placement)), now)
-        return []
+    async def run(self) -> None:
+        """Purge slices, and seal the purged partitions, until the layout lists no drop."""
+        while self._drops:
+            now_ms = self.now.monotonic_ms
+            drop = self._next_to_purge()
+            if drop and not self._throttle.pause_ms(now_ms):
+                self._purge_slice(drop.name.encode(), self._drops[drop])
+            if now_ms >= self._seal_at_ms or not drop:
+                self._seal_at_ms = now_ms + RETRY_MS
+                self._seal_purged(self.placement)
+            pause_ms = max(PAUSE_MS, self._throttle.pause_ms(now_ms)) if drop else RETRY_MS
+            await self.sleep(min(pause_ms, RETRY_MS))  # Sealing does not wait for the throttle.
+
+    def _next_to_purge(self) -> BucketDrop | None:
+        unpurged = (drop for drop, progress in self._drops.items() if progress.purged < self.placement.partitions)
+        return next((drop for drop in unpurged if self._can_purge(drop.name)), None)
+
+    def _seal_purged(self, placement: Placement) -> None:
+        """Request a reaping pass over each partition that this node can seal, unless a member is down."""
+        if not placement.names_of_down(placement.layout_members):
+            partitions = range(placement.partitions)
+            self._begin_passes((each for each in partitions if self.prefixes_to_seal(each, placement)), self.now)
 
     def _can_purge(self, bucket: str) -> bool:
         """Return False while the disk is full, or while a request that was admitted earlier could stage a record."""
@@ -122,18 +126,20 @@ class Purge(Service):
         name = bucket.encode()
         return self._store.disk_space != "none" and all(split_storage_key(each.key)[1] != name for each in entries)
 
-    def _purge_slice(self, bucket: bytes, progress: Progress, partitions: int) -> None:
-        records = size = 0
-        while progress.purged < partitions and records < SLICE_RECORDS:
+    def _purge_slice(self, bucket: bytes, progress: Progress) -> None:
+        batch: Slice[tuple[bytes, bytes]] = Slice()
+        while progress.purged < self.placement.partitions and batch.records < SLICE_RECORDS:
             start, end = bucket_range(progress.purged, bucket)
-            for key, stored in self._store.scan(progress.after or start, end):
-                if records >= SLICE_RECORDS or size >= SLICE_BYTES:
-                    return
+            for key, stored in batch.limit(self._store.scan(progress.after or start, end)):
                 self._remove(key, stored)
-                progress.after, progress.records = key, progress.records + 1
-                records, size = records + 1, size + len(stored)
-            progress.purged, progress.after = progress.purged + 1, b""
-            records += SEEK_RECORDS
+                progress.after = key
+                progress.records += 1
+                batch.bytes += len(stored)
+            if batch.resume_at is not None:
+                return
+            progress.purged += 1
+            progress.after = b""
+            batch.records += SEEK_RECORDS
 
     def _remove(self, key: bytes, stored: bytes) -> None:
         if self._buckets.is_linearizable_key(key):  # A retry must not apply its write again once the receipt is gone.

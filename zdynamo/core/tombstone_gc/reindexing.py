@@ -3,24 +3,22 @@
 The scan is not persisted. If a restart interrupts it, the Merkle trees are rebuilt, and their scan does the same work.
 """
 
+from zdynamo.core.background.slices import Slice
 from zdynamo.core.background.throttle import RECORD_BYTES
-from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.context import NodeContext
+from zdynamo.core.events import Now
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_stored
-from zdynamo.core.replica.merkle import SLICE_BYTES, SLICE_RECORDS
 from zdynamo.core.ring.placement import Placement
-from zdynamo.keyspace import PREFIX_BYTES
+from zdynamo.core.tombstone_gc.scan import PAUSE_MS, Scan
+from zdynamo.keyspace import bucket_range
 
-PAUSE_MS = 2  # The minimum interval between batches.
 
-
-class Reindexing(Service):
-    """Scans the records of changed buckets in throttled batches."""
+class Reindexing(Scan):
+    """Scans the records of changed buckets in throttled slices."""
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
-        self._timer = context.timers.add(self._scan_batch)
         self._lww: frozenset[str] = frozenset()
         self._cursors: dict[str, tuple[int, bytes]] = {}  # By bucket, the next partition and key to scan.
 
@@ -33,25 +31,29 @@ class Reindexing(Service):
         lww = self._buckets.lww_names
         if before is not None and (changed := sorted(lww - self._lww)):
             self._cursors |= dict.fromkeys(changed, (0, b""))
-            self._timer.by(now.monotonic_ms)
+            self.wake(now)
         self._lww = lww
 
-    def _scan_batch(self, placement: Placement, now: Now) -> list[Effect]:
-        bucket, (partition, start) = next(iter(self._cursors.items()))
-        name = bucket.encode()
-        prefix = partition.to_bytes(PREFIX_BYTES, "big") + bytes((len(name),)) + name
-        end = prefix[:-1] + bytes((prefix[-1] + 1,))  # UTF-8 never contains 0xFF.
-        cursor, size = (partition + 1, b""), 0
-        for count, (key, stored) in enumerate(self._store.scan(start or prefix, end)):
-            if count >= SLICE_RECORDS or size >= SLICE_BYTES:
-                cursor = partition, key
-                break
+    async def run(self) -> None:
+        """Scan slices of one bucket after another, until none awaits a scan."""
+        while True:
+            self._scan_slice(bucket=next(iter(self._cursors)))
+            if not self._cursors:
+                return
+            await self.sleep(max(PAUSE_MS, self._throttle.pause_ms(self.now.monotonic_ms)))
+
+    def _scan_slice(self, bucket: str) -> None:
+        """Index the records at the bucket's cursor. Advance the cursor, or remove it after the last partition."""
+        partition, next_key = self._cursors[bucket]
+        start, end = bucket_range(partition, bucket.encode())
+        batch: Slice[tuple[bytes, bytes]] = Slice()
+        for key, stored in batch.limit(self._store.scan(next_key or start, end)):
             self._replica.tombstones.on_scanned(key, decode_stored(stored[BIRTH_BYTES:]))
-            size += len(stored) + RECORD_BYTES
-        self._throttle.spend(size)
-        self._cursors[bucket] = cursor
-        if cursor[0] == placement.partitions:
+            batch.bytes += len(stored) + RECORD_BYTES
+        self._throttle.spend(batch.bytes)
+        if batch.resume_at is not None:
+            self._cursors[bucket] = partition, batch.resume_at[0]
+        elif partition + 1 < self.placement.partitions:
+            self._cursors[bucket] = partition + 1, b""
+        else:
             del self._cursors[bucket]
-        if self._cursors:
-            self._timer.set(now.monotonic_ms + max(PAUSE_MS, self._throttle.pause_ms(now.monotonic_ms)))
-        return []
