@@ -36,13 +36,14 @@ class IndexMigration(Scan):
     async def run(self) -> None:
         """Move slices until no partition has entries in key order."""
         while True:
+            await self.wait_for_throttle()
             if self._store.disk_space != "enough":
                 await self.sleep(FULL_DISK_MS)
                 continue
             self._move_slice(min(self._index.by_key))
             if not self._index.by_key:
                 return
-            await self.sleep(max(PAUSE_MS, self._throttle.pause_ms(self.now.monotonic_ms)))
+            await self.sleep(PAUSE_MS)
 
     def _move_slice(self, partition: int) -> None:
         batch: Slice[Entry] = Slice()

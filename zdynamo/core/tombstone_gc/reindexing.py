@@ -37,10 +37,11 @@ class Reindexing(Scan):
     async def run(self) -> None:
         """Scan slices of one bucket after another, until none awaits a scan."""
         while True:
+            await self.wait_for_throttle()
             self._scan_slice(bucket=next(iter(self._cursors)))
             if not self._cursors:
                 return
-            await self.sleep(max(PAUSE_MS, self._throttle.pause_ms(self.now.monotonic_ms)))
+            await self.sleep(PAUSE_MS)
 
     def _scan_slice(self, bucket: str) -> None:
         """Index the records at the bucket's cursor. Advance the cursor, or remove it after the last partition."""
