@@ -15,7 +15,9 @@ from support.scenarios import (
     values,
 )
 
+from zdynamo.core.records.record import decode_record
 from zdynamo.core.settings import NodeLimits
+from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import Absent, ListKeys, Refused
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.simulation.simulator import Simulation
@@ -53,6 +55,7 @@ def put_missed_by_c(simulation):
     simulation.network.heal()
 
 
+@pytest.mark.slow
 def test_disks_can_be_replaced_after_all_clocks_were_set_back():
     simulation = all_ahead(limits=NO_ANTI_ENTROPY)
     put(simulation, "a", b"k", b"v", w=3)
@@ -113,6 +116,20 @@ def test_a_new_lww_write_wins_over_a_future_timestamp(coordinator, kind):
     assert values(get(simulation, "b", b"k", r=3)) == {b"new"}
 
 
+def test_a_new_sibling_has_a_later_timestamp_than_one_from_the_future():
+    """The timestamps decide between the siblings if the bucket is changed to last-write-wins."""
+    simulation = all_ahead(limits=NO_ANTI_ENTROPY)
+    stale = put(simulation, "a", b"k", b"first", w=3).context
+    put(simulation, "a", b"k", b"future", w=3)
+    correct_clocks(simulation)
+
+    put(simulation, "a", b"k", b"new", context=stale)
+
+    stored = simulation.nodes["a"].node.replica.fetch(storage_key(BUCKET.encode(), b"k", simulation.partitions))
+    times = {sibling.value: sibling.time for sibling in decode_record(stored).siblings}
+    assert times[b"new"] > times[b"future"]
+
+
 @either_direction
 def test_a_node_with_a_wrong_clock_is_only_a_replica_until_the_clock_is_corrected(offset_ms):
     simulation = started({"c": offset_ms}, partitions=1)
@@ -129,6 +146,7 @@ def test_a_node_with_a_wrong_clock_is_only_a_replica_until_the_clock_is_correcte
     assert values(get(simulation, "c", b"k")) == {b"v"}
 
 
+@pytest.mark.slow
 @either_direction
 def test_the_only_owner_of_a_key_writes_and_reaps_by_the_agreed_time(offset_ms):
     simulation = started({"c": offset_ms}, n=1)
