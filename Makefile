@@ -19,9 +19,9 @@ unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which mus
 run: $(RUNTIME_INSTALLED)
 	$(BIN)/zdynamo local --nodes 3 $(if $(wildcard data/*/membership.json),--data data)
 
-# Each worker collects all tests, so more than four cost more than they save. Fewer leave a core idle while tests wait.
+# Each worker collects all tests, so more than three cost more than they save. Fewer leave a core idle while tests wait.
 test: $(TEST_INSTALLED)
-	$(PYTEST) -n 4 $(ARGS)
+	$(PYTEST) -n 3 $(ARGS)
 
 # Run the tests that `make test` leaves out: real processes, browsers, fuzzing and long simulations.
 test-slow: $(INSTALLED) $(NODE_INSTALLED)

@@ -4,23 +4,26 @@ from pathlib import Path
 
 import mutate
 import pytest
-from mutate import Mutation
 
 ROOT = Path(__file__).parents[1]
 MUTATIONS = mutate.load()
 PROMISES = (ROOT / "docs" / "design" / "verification.md").read_text()
 
 
-@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
-def test_mutation_applies_and_names_existing_tests_and_a_guarantee(mutation: Mutation) -> None:
-    mutated = mutation.applied(ROOT)
+def test_every_mutation_changes_a_text_that_occurs_exactly_once() -> None:
+    assert [each.name for each in MUTATIONS if each.old == each.new or each.applied(ROOT) is None] == []
 
-    assert mutated is not None, f"not exactly once in {mutation.file}: the list has to follow the code"
-    if mutation.file.endswith(".py"):
-        compile(mutated, mutation.file, "exec")
-    assert mutated != (ROOT / mutation.file).read_text()
-    assert [test for test in mutation.tests if not (ROOT / test).is_file()] == []
-    assert mutation.promise in PROMISES
+
+def test_every_mutation_names_existing_tests_and_a_guarantee() -> None:
+    assert [(each.name, test) for each in MUTATIONS for test in each.tests if not (ROOT / test).is_file()] == []
+    assert [each.name for each in MUTATIONS if each.promise not in PROMISES] == []
+
+
+@pytest.mark.slow
+def test_every_mutated_module_compiles() -> None:
+    for mutation in MUTATIONS:
+        if mutation.file.endswith(".py"):
+            compile(mutation.applied(ROOT), mutation.name, "exec")
 
 
 def test_mutation_names_are_unique() -> None:

@@ -84,6 +84,7 @@ def test_a_percentile_is_interpolated_within_its_bucket(
     assert percentile(share, dict(zip(BOUNDS, counts, strict=True))) == expected
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 3_999), min_size=1), st.sampled_from([0.5, 0.9, 0.99]))
 def test_a_percentile_lies_in_the_bucket_of_its_exact_value(each_us: list[int], share: float) -> None:
     counts = dict.fromkeys(BOUNDS, 0)

@@ -83,6 +83,7 @@ def test_gathered_calls_are_in_flight_together(cluster):
         asyncio.run(main(node))
 
 
+@pytest.mark.slow
 def test_many_keys_updates_and_listings_work_as_in_the_blocking_client(cluster):
     async def main(address):
         names = [f"key-{number}" for number in range(2 * WINDOW)]

@@ -225,6 +225,7 @@ def test_a_timed_out_write_is_not_applied_when_its_node_returns(cluster):
             assert [type(request) for request in back.data_requests()] == [Get]
 
 
+@pytest.mark.slow
 def test_many_threads_share_a_client_and_each_gets_its_own_answers(cluster):
     def work(worker):
         for number in range(50):

@@ -24,6 +24,7 @@ class Color(enum.Enum):
     RED = 1
 
 
+@pytest.mark.slow
 @given(plain_data)
 def test_plain_data_comes_back_equal_and_of_the_same_type(value):
     back = decode_value(*encode_value(value))

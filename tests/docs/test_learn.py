@@ -20,6 +20,7 @@ SCRIPT_LINES_MAX = 35
 REMEDY = "run `make learn`, and check that the chapter's text still describes the result"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chapter", CHAPTERS)
 def test_a_chapter_shows_the_output_and_diagram_of_its_scripts(chapter: str) -> None:
     for path, text in generate(chapter).items():

@@ -33,6 +33,7 @@ def source_text() -> str:
     return "\n".join(texts())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("heading", [each for each in HEADINGS if not SYMPTOM.match(each)])
 def test_every_quoted_message_exists_in_the_code(heading: str, source_text: str) -> None:
     pieces = [piece.strip() for piece in re.split(r"\.\.\.|[():]", heading)]  # Messages are joined here.

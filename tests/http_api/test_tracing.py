@@ -62,6 +62,7 @@ def test_an_unsampled_trace_stays_unsampled(recorder: Recorder) -> None:
         assert recorder.spans == []
 
 
+@pytest.mark.slow
 def test_an_invalid_header_starts_a_new_trace(recorder: Recorder) -> None:
     none = ["", "garbage", "00-0-0-01", "00-" + "0" * 32 + "-b7ad6b7169203331-01", "ÿ" * 55]
     with traced(recorder) as http:
@@ -73,6 +74,7 @@ def test_an_invalid_header_starts_a_new_trace(recorder: Recorder) -> None:
         assert len({top.context.trace_id for top in tops}) == len(none)
 
 
+@pytest.mark.slow
 def test_a_request_not_sampled_here_is_not_sampled_by_nodes(recorder: Recorder) -> None:
     with traced(recorder, sample_ratio=0.4) as http:
         assert http.put(PATH, b"value").status == 204
@@ -82,6 +84,7 @@ def test_a_request_not_sampled_here_is_not_sampled_by_nodes(recorder: Recorder) 
         assert recorder.spans == []
 
 
+@pytest.mark.slow
 def test_requests_for_many_keys_are_one_trace(recorder: Recorder) -> None:
     with traced(recorder) as http:
         operations = [{"op": "put", "key": "a", "value": 1}, {"op": "put", "key": "b", "value": 2}]
@@ -92,6 +95,7 @@ def test_requests_for_many_keys_are_one_trace(recorder: Recorder) -> None:
         eventually(lambda: recorder.trees() == [whole])
 
 
+@pytest.mark.slow
 def test_an_error_response_is_recorded(recorder: Recorder) -> None:
     with traced(recorder) as http:
         assert http.get("/kvstore/nothing").status == 404
@@ -101,6 +105,7 @@ def test_an_error_response_is_recorded(recorder: Recorder) -> None:
     assert span_attribute(recorder.named("zdynamo.client.get")[0], "outcome") == "absent"
 
 
+@pytest.mark.slow
 def test_only_data_routes_are_traced(recorder: Recorder) -> None:
     with traced(recorder) as http:
         for path in (

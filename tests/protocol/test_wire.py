@@ -697,6 +697,7 @@ def test_random_bytes_raise_only_malformed(garbage: bytes, known: tuple) -> None
     only_malformed(known[0], garbage)
 
 
+@pytest.mark.slow
 @given(st.data(), st.sampled_from(FRAMES))
 def test_a_mutated_frame_raises_only_malformed(data: st.DataObject, known: tuple) -> None:  # type: ignore[type-arg]
     decode, frame = known
@@ -723,6 +724,7 @@ def test_a_truncated_frame_is_malformed(decode: Callable[[bytes], object], frame
             decode(frame[:length])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("decode", "frame"), FRAMES, ids=lambda part: getattr(part, "__name__", ""))
 def test_every_flipped_bit_is_malformed_or_another_message(decode: Callable[[bytes], object], frame: bytes) -> None:
     for bit in range(8 * len(frame)):

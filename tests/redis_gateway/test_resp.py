@@ -138,6 +138,7 @@ def test_replies_are_encoded_for_each_protocol_version(reply: Reply, resp2: byte
     assert (encode(reply, 2), encode(reply, 3)) == (resp2, resp3 or resp2)
 
 
+@pytest.mark.slow
 def test_encoding_stops_at_the_reply_limit() -> None:
     with pytest.raises(ReplyTooLarge):
         encode([bytes(REPLY_BYTES_MAX // 4)] * ARGUMENTS_MAX, 2)

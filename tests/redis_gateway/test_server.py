@@ -35,6 +35,7 @@ def served(cluster: InProcessCluster, request: pytest.FixtureRequest) -> Iterato
         yield gateway, client
 
 
+@pytest.mark.slow
 def test_a_client_can_send_a_long_pipeline_before_it_reads(served: tuple[RunningGateway, RedisClient]) -> None:
     _, client = served
 
@@ -43,6 +44,7 @@ def test_a_client_can_send_a_long_pipeline_before_it_reads(served: tuple[Running
     assert client.read_until_closed() == [*[bytes(MIB)] * 24, OK]
 
 
+@pytest.mark.slow
 def test_the_error_for_an_oversized_request_reaches_the_sender(served: tuple[RunningGateway, RedisClient]) -> None:
     _, client = served
 

@@ -16,6 +16,7 @@ from zdynamo.redis.setup import begin_setup, create_when_possible
 from zdynamo.system.processes import wait_for_close
 
 
+@pytest.mark.slow
 def test_creation_is_retried_until_a_member_that_was_down_returns():
     async def create(cluster):
         def start_missing_node():

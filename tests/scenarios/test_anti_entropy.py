@@ -93,6 +93,7 @@ def _state_of(simulation: Simulation, name: str, other: str) -> str:
     return next(member.state for member in view.members if member.record.name == other)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_isolated_owner_receives_missed_writes_without_a_read(seed: int) -> None:
     simulation = cluster(seed, limits=limits())
@@ -109,6 +110,7 @@ def test_an_isolated_owner_receives_missed_writes_without_a_read(seed: int) -> N
     assert have_equal_trees(simulation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_restarted_owner_catches_up_soon_after_its_trees_are_built(seed: int) -> None:
     simulation = cluster(seed, limits=limits())
@@ -125,6 +127,7 @@ def test_a_restarted_owner_catches_up_soon_after_its_trees_are_built(seed: int) 
     assert have_equal_trees(simulation)
 
 
+@pytest.mark.slow
 def test_both_sides_of_a_network_partition_converge() -> None:
     simulation = cluster(limits=limits(w=1, r=1))
     isolate(simulation, "c")
@@ -140,6 +143,7 @@ def test_both_sides_of_a_network_partition_converge() -> None:
     assert stored_values(simulation, "b", b"both") == {b"here", b"there"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_concurrent_writes_do_not_prevent_convergence(seed: int) -> None:
     simulation, random = cluster(seed, limits=limits()), Random(seed)
@@ -160,6 +164,7 @@ def test_concurrent_writes_do_not_prevent_convergence(seed: int) -> None:
     assert have_equal_trees(simulation)
 
 
+@pytest.mark.slow
 def test_reaping_a_tombstone_also_removes_the_deleted_value() -> None:
     simulation = cluster(limits=limits(reap_interval_ms=300))
     for key in KEYS:
@@ -316,6 +321,7 @@ def test_differences_are_shown_with_their_age_until_they_are_gone() -> None:
     assert values(get(simulation, "c", KEYS[0])) == {b"missed"}
 
 
+@pytest.mark.slow
 def test_nodes_report_the_time_since_they_were_last_in_sync() -> None:
     simulation = cluster(limits=limits())
     simulation.run(SOON_MS)

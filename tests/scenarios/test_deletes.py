@@ -48,6 +48,7 @@ def restart(simulation: Simulation, name: str) -> None:
     simulation.run_until(lambda: simulation.all_see(NAMES), 20_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_deleted_records_are_reaped_from_every_disk_within_a_minute(seed: int) -> None:
     simulation, random = cluster(seed), Random(seed)
@@ -81,6 +82,7 @@ def test_partitions_are_reaped_concurrently() -> None:
     assert sum(node.node.counters["reap.passes"] for node in simulation.nodes.values()) > 200
 
 
+@pytest.mark.slow
 def test_nodes_are_idle_after_all_tombstones_are_reaped() -> None:
     simulation = cluster(limits=NodeLimits(repair_interval_ms=0))
     put(simulation, "a", b"k", b"value")
@@ -91,6 +93,7 @@ def test_nodes_are_idle_after_all_tombstones_are_reaped() -> None:
     assert [simulation.nodes[name].node.timers.next_due_ms for name in NAMES] == [NEVER] * len(NAMES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("away", NAMES)
 @pytest.mark.parametrize("away_ms", [15_000, pytest.param(300_000, marks=pytest.mark.slow)])
 def test_reaping_waits_until_a_down_node_returns(away: str, away_ms: int) -> None:
@@ -116,6 +119,7 @@ def test_reaping_waits_until_a_down_node_returns(away: str, away_ms: int) -> Non
     assert all(isinstance(get(simulation, name, key, r=3), Absent) for name in NAMES for key in KEYS[:5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["disk", "power"])
 def test_deleted_values_do_not_resurrect_when_a_node_loses_data(loss: str) -> None:
     simulation = cluster(limits=SOON)
@@ -137,6 +141,7 @@ def test_deleted_values_do_not_resurrect_when_a_node_loses_data(loss: str) -> No
     assert all(isinstance(get(simulation, name, key, r=3), Absent) for name in NAMES for key in KEYS[:5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_all_tombstones_are_reaped_despite_crashes_and_lost_or_duplicated_messages(seed: int) -> None:
     simulation, random = cluster(seed, limits=SOON), Random(seed)
@@ -225,6 +230,7 @@ def test_a_value_written_after_a_delete_is_never_removed_with_it(seed: int) -> N
     assert reaped(simulation) > 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_expired_value_is_absent_immediately_and_reaped_later(seed: int) -> None:
     simulation, random = cluster(seed), Random(seed)
@@ -267,6 +273,7 @@ def test_a_delete_that_reached_one_owner_is_replicated_and_reaped() -> None:
     assert isinstance(get(simulation, "a", b"k", r=3), Absent)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [True, False])
 def test_a_delete_of_a_value_that_has_expired_only_by_a_wrong_clock_is_done_or_not_acknowledged(
     restarted: bool,

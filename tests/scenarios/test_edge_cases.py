@@ -115,6 +115,7 @@ def test_recreating_a_deleted_key_loses_no_write_to_actor_reuse(seed: int) -> No
         assert stored_values(simulation, name, KEY) == {b"again", b"concurrent", b"third"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_quick_delete_and_recreate_keeps_the_new_value(seed: int) -> None:
     simulation, random = cluster(seed), Random(seed)
@@ -132,6 +133,7 @@ def test_a_quick_delete_and_recreate_keeps_the_new_value(seed: int) -> None:
         assert values(get(simulation, random.choice(NAMES), KEY)) == {b"again %d" % number}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("away", NAMES)
 def test_a_delete_at_w_2_survives_the_return_of_the_third_owner(away: str) -> None:
     simulation = cluster()
@@ -150,6 +152,7 @@ def test_a_delete_at_w_2_survives_the_return_of_the_third_owner(away: str) -> No
         assert isinstance(get(simulation, node, KEY, r=3), Absent)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stale", NAMES)
 def test_a_stale_replica_does_not_resurrect_an_expired_key(stale: str) -> None:
     """The replica stores an older value without a TTL."""

@@ -18,6 +18,7 @@ def read_all(simulation: Simulation, client: Client, keys: list[bytes]) -> dict[
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_no_acknowledged_write_is_lost_when_nodes_are_killed(seed: int) -> None:
     simulation, random = faulty_cluster(seed)
@@ -105,6 +106,7 @@ def test_a_merged_set_contains_every_acknowledged_element(seed: int) -> None:
     assert acknowledged - there == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_a_read_sees_the_last_acknowledged_write_of_its_own_client(seed: int) -> None:
     simulation, random = faulty_cluster(seed)

@@ -79,6 +79,7 @@ def delete_all(simulation: Simulation, client: Client, keys: list[bytes]) -> set
     return {key for key, well in zip(keys, done, strict=True) if well}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_every_existing_key_is_listed_once_despite_crashes(seed: int) -> None:
     simulation, random = faulty_cluster(seed)

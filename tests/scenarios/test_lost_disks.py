@@ -86,6 +86,7 @@ def test_a_recovered_owner_counts_toward_the_quorum_for_absent_keys() -> None:
     assert isinstance(get(simulation, "c", b"nothing", r=2), Absent)
 
 
+@pytest.mark.slow
 def test_a_recovering_owner_does_not_count_toward_the_quorum_for_absent_keys() -> None:
     simulation = filled()
     for name in ("b", "c"):
@@ -106,6 +107,7 @@ def test_a_recovering_owner_does_not_count_toward_the_quorum_for_absent_keys() -
     assert isinstance(get(simulation, "c", b"nothing", r=2), Absent)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_recovery_completes_after_a_crash(seed: int) -> None:
     simulation, random = filled(seed, limits=SLOW), Random(seed)
@@ -127,6 +129,7 @@ def test_recovery_completes_after_a_crash(seed: int) -> None:
     assert records(simulation, "c") == records(simulation, "a")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_a_transfer_survives_lost_and_duplicated_messages_and_peer_restarts(seed: int) -> None:
     simulation, random = filled(seed, limits=NodeLimits(background_bytes_per_s=40_000)), Random(seed)
@@ -148,6 +151,7 @@ def test_a_transfer_survives_lost_and_duplicated_messages_and_peer_restarts(seed
     assert records(simulation, "c") == records(simulation, "a") == records(simulation, "b")
 
 
+@pytest.mark.slow
 def test_two_wiped_owners_of_three_recover_the_remaining_data_and_report_the_loss() -> None:
     simulation = filled()
     for name in ("b", "c"):
@@ -164,6 +168,7 @@ def test_two_wiped_owners_of_three_recover_the_remaining_data_and_report_the_los
     assert "partitions.settled_unproven" in logged(simulation, "b") + logged(simulation, "c")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("whole_folder", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_stale_disk_resurrects_nothing_and_receives_all_later_writes(seed: int, whole_folder: bool) -> None:
@@ -219,6 +224,7 @@ def test_a_disk_copied_from_a_running_node_receives_later_writes_after_a_restore
     assert values(get(simulation, "b", b"late", pr=2)) == {b"late"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("off_ms", [0, -30_000, -3_600_000])
 def test_a_stale_disk_is_detected_even_if_the_clock_is_behind(off_ms: int) -> None:
     """This happens when a virtual machine is rolled back to a snapshot."""
@@ -242,6 +248,7 @@ def test_a_stale_disk_is_detected_even_if_the_clock_is_behind(off_ms: int) -> No
     assert "member.old_copy" in [note.name for _, node, note in simulation.notes if node == "b"]
 
 
+@pytest.mark.slow
 def test_a_wiped_owner_is_not_trusted_while_its_disk_is_full() -> None:
     simulation = filled()
     simulation.network.isolate("c", NAMES)
@@ -268,6 +275,7 @@ def test_a_wiped_owner_is_not_trusted_while_its_disk_is_full() -> None:
     assert values(get(simulation, "c", b"late", pr=2)) == {b"late"}
 
 
+@pytest.mark.slow
 def test_a_stale_disk_restored_twice_is_detected_twice() -> None:
     simulation = filled()
     backup = simulation.disks["c"].copy(snapshot=True)
@@ -319,6 +327,7 @@ def test_writes_lost_in_a_power_failure_are_recovered_from_peers(seed: int) -> N
     assert records(simulation, "c") == records(simulation, "a") == records(simulation, "b")
 
 
+@pytest.mark.slow
 def test_writes_lost_in_a_power_failure_during_recovery_are_fetched_again() -> None:
     simulation = filled(limits=SLOW)
     simulation.kill("c")

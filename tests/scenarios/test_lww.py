@@ -65,6 +65,7 @@ def test_hidden_siblings_are_reaped_with_a_dead_last_write(ttl_ms: int) -> None:
     assert {type(get(simulation, name, key, r=3)) for name in NAMES for key in KEYS} == {Absent}
 
 
+@pytest.mark.slow
 def test_hidden_siblings_are_not_reaped_until_all_nodes_have_the_same_bucket_settings() -> None:
     simulation = started(b=(Bucket(BUCKET),))
 

@@ -35,6 +35,7 @@ def non_owner(simulation):
     return next(name for name in simulation.nodes if name not in owners(simulation, b"large"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_forwarded", [False, True])
 def test_a_large_write_is_sent_once_to_each_owner_while_small_writes_and_pings_continue(is_forwarded):
     simulation = cluster(names=tuple("abcd"))
@@ -65,6 +66,7 @@ def test_a_cluster_at_level_1_sends_no_pieces():
     assert (stored_values(simulation, "b", b"large"), simulation.bulk_bytes) == ({VALUE}, 0)
 
 
+@pytest.mark.slow
 def test_a_forwarded_write_whose_deadline_passes_in_transit_is_not_stored():
     simulation = cluster(names=tuple("abcd"))
     limit_bandwidth(simulation)
@@ -76,6 +78,7 @@ def test_a_forwarded_write_whose_deadline_passes_in_transit_is_not_stored():
     assert not any(stored_values(simulation, name, b"large") for name in simulation.nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limits", "loses_disk", "copies_max"),
     [

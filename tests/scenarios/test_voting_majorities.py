@@ -75,6 +75,7 @@ def test_owners_that_are_down_are_named(simulation):
     )
 
 
+@pytest.mark.slow
 def test_after_two_lost_disks_every_node_asks_for_recovery_and_stays_ready(simulation):
     restart_empty(simulation, "b", "c")
     simulation.run(15_000)
@@ -152,6 +153,7 @@ def test_a_node_that_rejoins_from_a_backup_catches_up_like_a_lost_disk(simulatio
     assert increment(simulation, "c").result == 3
 
 
+@pytest.mark.slow
 def test_competing_proposers_make_progress_on_slow_links(simulation):
     simulation.network.delay_ms = (100, 200)
     simulation.run(3_000)

@@ -97,6 +97,7 @@ def test_values_expire_by_the_ttl_of_the_put_or_the_bucket(db: Client) -> None:
     assert db.get("kept", bucket="brief").value == 1
 
 
+@pytest.mark.slow
 def test_threads_that_update_one_set_lose_nothing_and_leave_one_value(cluster: InProcessCluster) -> None:
     def add(number: int) -> None:
         with cluster.client("abc"[number % 3]) as client:
@@ -136,6 +137,7 @@ def test_every_successful_concurrent_put_if_absent_is_stored(cluster: InProcessC
             assert 1 <= len(won) == len(db.get(f"lock-{number}", r=3).siblings)
 
 
+@pytest.mark.slow
 def test_concurrent_increments_without_a_resolver_are_all_counted(cluster: InProcessCluster, db: Client) -> None:
     errors_met: list[Exception] = []
 
@@ -169,6 +171,7 @@ def test_an_update_sets_the_expiry_from_its_ttl_or_that_of_the_bucket(db: Client
     eventually(lambda: not db.get("fading") and not db.get("kept-on", bucket="brief"))
 
 
+@pytest.mark.slow
 def test_a_batch_returns_one_result_per_key(db: Client) -> None:
     names = [f"many-{number}" for number in range(1_000)]
 
@@ -217,6 +220,7 @@ def test_explain_reports_the_record_of_each_owner(db: Client) -> None:
     assert len({replica.digest for replica in explained.replicas}) == 1
 
 
+@pytest.mark.slow
 def test_the_asyncio_client_has_the_same_features(cluster: InProcessCluster) -> None:
     async def main() -> None:
         async with cluster.async_client("a") as client:

@@ -42,6 +42,7 @@ def cluster() -> Iterator[InProcessCluster]:
         yield cluster
 
 
+@pytest.mark.slow
 def test_all_nodes_serve_all_keys_and_agree_on_the_member_table() -> None:
     with running(5) as cluster:
         clients = {name: raw_client(cluster, name) for name in cluster.names}
@@ -61,6 +62,7 @@ def test_all_nodes_serve_all_keys_and_agree_on_the_member_table() -> None:
             client.close()
 
 
+@pytest.mark.slow
 def test_a_node_reports_request_and_turn_latencies() -> None:
     with running() as cluster, raw_client(cluster, "a") as a, raw_client(cluster, "b") as b:
         for number in range(20):
@@ -125,6 +127,7 @@ def test_puts_with_a_context_read_before_a_concurrent_one_leave_both(cluster: In
         assert values_of(client.ask(get(b"read before"))) == [b"merged"]
 
 
+@pytest.mark.slow
 def test_pipelining_clients_get_exactly_one_response_per_request(cluster: InProcessCluster) -> None:
     clients = [raw_client(cluster, "abc"[number % 3]) for number in range(12)]
     requests = [[put(b"%d-%d" % (who, number), b"x" * 100) for number in range(100)] for who in range(12)]
@@ -156,6 +159,7 @@ def test_many_requests_in_one_frame_are_all_answered(cluster: InProcessCluster) 
         assert (len(done), len(found)) == (500, 500)
 
 
+@pytest.mark.slow
 def test_puts_and_gets_succeed_with_one_of_three_nodes_stopped() -> None:
     with running() as cluster, raw_client(cluster, "a") as client:
         client.ask(put(b"before"))
@@ -170,6 +174,7 @@ def test_puts_and_gets_succeed_with_one_of_three_nodes_stopped() -> None:
         assert {type(answer) for answer in found} == {Found}
 
 
+@pytest.mark.slow
 def test_quorum_not_met_names_the_nodes_that_are_down() -> None:
     with running() as cluster, raw_client(cluster, "a") as client:
         client.ask(put(b"k"))
@@ -316,6 +321,7 @@ def test_a_single_node_accepts_its_first_put() -> None:
     assert [type(answer) for answer in answers] == [Absent, Done, Found]
 
 
+@pytest.mark.slow
 def test_a_node_restarted_at_its_address_is_the_same_member_and_serves() -> None:
     with running() as cluster, raw_client(cluster, "b") as b:
         b.ask(put(b"k", b"v"))

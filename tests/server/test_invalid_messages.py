@@ -37,6 +37,7 @@ def peer_frames(cluster: str, member: MemberRecord, known: Topology) -> list[byt
     return [codec.encode(Frame(cluster, member.id, 1, member.id, 1, messages[:end])) for end in range(1, 4)]
 
 
+@pytest.mark.slow
 def test_client_garbage_is_counted_and_other_clients_are_served() -> None:
     random = Random(1)
     with running() as cluster, raw_client(cluster, "a") as client, raw_client(cluster, "a") as other_client:
@@ -55,6 +56,7 @@ def test_client_garbage_is_counted_and_other_clients_are_served() -> None:
         assert isinstance(client.ask(put(b"afterwards")), Done)
 
 
+@pytest.mark.slow
 def test_peer_garbage_is_counted_and_the_cluster_stays_available() -> None:
     random = Random(2)
     with running() as cluster, raw_client(cluster, "a") as client:
@@ -152,6 +154,7 @@ def test_garbage_on_every_tcp_socket_does_no_harm() -> None:
         assert isinstance(client.ask(put(b"k", b"v", w=9)), Refused)
 
 
+@pytest.mark.slow
 def test_garbage_that_arrives_while_a_node_stops_does_not_abort_its_process() -> None:
     """Most garbage looks like a ZMTP 1.0 greeting, which ZeroMQ cannot handle on a closing socket."""
     random = Random(4)

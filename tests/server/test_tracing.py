@@ -242,6 +242,7 @@ def test_span_lifetime_is_bounded_regardless_of_the_deadline(traced: TracerHarne
     assert traced.outcomes == [("zdynamo.get", "unanswered")]
 
 
+@pytest.mark.slow
 def test_open_spans_are_bounded(traced: TracerHarness) -> None:
     requests: list[Get] = [get(b"key", trace=context()) for _ in range(OPEN_MAX + 10)]
 

@@ -56,6 +56,7 @@ def not_owned_by(cluster: InProcessCluster, name: str) -> bytes:
     )
 
 
+@pytest.mark.slow
 def test_a_put_is_one_trace_of_client_coordinator_and_replicas(recorder: Recorder) -> None:
     with cluster_of(recorder) as cluster, client_of(cluster, recorder) as client:
         client.put("key", b"value")
@@ -73,6 +74,7 @@ def test_a_put_is_one_trace_of_client_coordinator_and_replicas(recorder: Recorde
         assert not any("key" in str(dict(span.attributes or {}).values()) for span in recorder.spans)
 
 
+@pytest.mark.slow
 def test_a_client_span_is_a_child_of_the_current_span(recorder: Recorder) -> None:
     with cluster_of(recorder) as cluster, client_of(cluster, recorder) as client:
         with trace.get_tracer("test", tracer_provider=recorder.provider).start_as_current_span("order"):
@@ -85,6 +87,7 @@ def test_a_client_span_is_a_child_of_the_current_span(recorder: Recorder) -> Non
         assert recorder.trees() == [("order", [get_tree, put_tree])]
 
 
+@pytest.mark.slow
 def test_async_calls_are_traced(recorder: Recorder) -> None:
     async def work(cluster: InProcessCluster) -> None:
         async with AsyncClient(*cluster.addresses, context=cluster.context, tracing=recorder.provider) as client:
@@ -113,6 +116,7 @@ def test_a_delete_reads_and_writes_in_one_trace(recorder: Recorder) -> None:
         eventually(lambda: recorder.trees() == [("zdynamo.delete", [FETCH, FETCH, STORE, STORE])])
 
 
+@pytest.mark.slow
 def test_the_trace_of_a_forwarded_request_shows_both_nodes(recorder: Recorder) -> None:
     with cluster_of(recorder, 4) as cluster:
         non_owner = "d"
@@ -126,6 +130,7 @@ def test_the_trace_of_a_forwarded_request_shows_both_nodes(recorder: Recorder) -
         assert span_attribute(handed_on, "node") == "d" != span_attribute(coordinated, "node")
 
 
+@pytest.mark.slow
 def test_requests_without_a_trace_are_sampled_at_their_coordinator(recorder: Recorder) -> None:
     with running(spans=recorder.provider, sample_ratio=1.0) as cluster, raw_client(cluster, "b") as client:
         client.ask(put(b"key"))
@@ -136,6 +141,7 @@ def test_requests_without_a_trace_are_sampled_at_their_coordinator(recorder: Rec
         assert len(recorder.spans) == before
 
 
+@pytest.mark.slow
 def test_a_malformed_trace_context_is_ignored(recorder: Recorder) -> None:
     with cluster_of(recorder) as cluster, raw_client(cluster, "a") as client:
         for malformed in (b"\0", bytes(25), b"\1" * 24, b"\1" * 26, b"\1" * 4_000):
@@ -145,6 +151,7 @@ def test_a_malformed_trace_context_is_ignored(recorder: Recorder) -> None:
             assert recorder.spans == [], malformed
 
 
+@pytest.mark.slow
 def test_the_span_of_an_unanswered_request_ends_at_its_deadline(recorder: Recorder) -> None:
     fetch = FetchReplica(5, 100, 1, b"\0\1\7defaultkey")
     foreign_frame = Frame("another cluster", "non_member", 1, "a", 1, (fetch,), ((5, context()),))
@@ -155,6 +162,7 @@ def test_the_span_of_an_unanswered_request_ends_at_its_deadline(recorder: Record
         eventually(lambda: [span_attribute(span, "outcome") for span in recorder.spans] == ["unanswered"])
 
 
+@pytest.mark.slow
 def test_a_cluster_without_tracing_serves_tracing_clients(recorder: Recorder) -> None:
     with running() as cluster, client_of(cluster, recorder) as client:
         client.put("key", 1)

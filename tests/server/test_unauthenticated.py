@@ -189,6 +189,7 @@ def test_abandoned_handshakes_do_not_block_other_connections(node: str) -> None:
         good.close()
 
 
+@pytest.mark.slow
 def test_a_client_tries_each_token_again_after_a_key_rotation(tmp_path: Path) -> None:
     (old_file, old), (new_file, new) = key_file(tmp_path, "old"), key_file(tmp_path, "new")
     port = free_ports(1)

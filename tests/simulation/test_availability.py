@@ -77,6 +77,7 @@ def violations_if_withheld(message, fault):
     return broken.result().violations
 
 
+@pytest.mark.slow
 def test_a_call_that_fails_despite_its_quorum_is_a_violation():
     violations = violations_if_withheld(ListReplica, "long-kill")
 

@@ -48,6 +48,7 @@ def puts(simulation: Simulation, client: SimulatedClient) -> list[Operation]:
     return operations
 
 
+@pytest.mark.slow
 def test_requests_go_to_all_owners_of_a_key_and_to_non_owners() -> None:
     simulation = cluster(names=NAMES)
     client = client_of(simulation)
@@ -60,6 +61,7 @@ def test_requests_go_to_all_owners_of_a_key_and_to_non_owners() -> None:
     assert sum(counted["requests.forwarded"] > 2 for counted in counters) == len(NAMES) - simulation.n
 
 
+@pytest.mark.slow
 def test_a_retry_after_a_broken_connection_is_one_write() -> None:
     simulation = cluster(names=NAMES)
     client = client_of(simulation)

@@ -76,6 +76,7 @@ def test_a_single_clock_that_is_far_off_is_not_excused(offsets_ms, excused):
     assert [error.node for error in undetectable_errors(faults)] == excused
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faults", [("all-clocks", "lost-disk"), ("jump", "slow-link")], ids=lambda faults: faults[0])
 @pytest.mark.parametrize("seed", range(3))
 def test_every_guarantee_holds_under_clock_faults(faults, seed):

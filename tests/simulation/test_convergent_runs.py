@@ -3,6 +3,8 @@
 from collections import Counter
 from random import Random
 
+import pytest
+
 from zdynamo.simulation.convergent.run import ConvergentRun
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule
 from zdynamo.simulation.run_base import SHORT_KINDS
@@ -22,6 +24,7 @@ def plan(seed: int, *faults: str) -> RunPlan:
     return RunPlan(seed=seed, nodes=3, faults=faults, seconds=12, kind="convergent")
 
 
+@pytest.mark.slow
 def test_runs_pass_and_every_check_has_something_to_verify() -> None:
     reached: Counter[str] = Counter()
 
@@ -49,6 +52,7 @@ def _roll_back_undetected(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault("all nodes", 1_000, end)
 
 
+@pytest.mark.slow
 def test_the_loss_of_every_replica_is_a_violation() -> None:
     def violated(seed: int) -> set[str]:
         broken = ConvergentRun(plan(seed))
@@ -59,6 +63,7 @@ def test_the_loss_of_every_replica_is_a_violation() -> None:
     assert any("no-lost-update" in violated(seed) for seed in range(1, 10))
 
 
+@pytest.mark.slow
 def test_a_watch_that_misses_a_change_is_a_violation() -> None:
     broken = ConvergentRun(plan(1))
     assert broken.form() and broken.work()
@@ -70,6 +75,7 @@ def test_a_watch_that_misses_a_change_is_a_violation() -> None:
     assert {violation.promise for violation in broken.violations} == {"watch-converges"}
 
 
+@pytest.mark.slow
 def test_the_trace_of_a_key_shows_updates_records_and_faults() -> None:
     lines = story(plan(1, "kill"), ("counters", b"a/hot"))
 

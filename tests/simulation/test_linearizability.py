@@ -190,6 +190,7 @@ def corrupt(rng: random.Random, history: list[Operation]) -> list[Operation]:
 ACTIONS = ["get", "get", "put", "put", "delete", "touch", "increment", "append"]
 
 
+@pytest.mark.slow
 def test_the_checker_agrees_with_an_exhaustive_search(seeds: int = 1500) -> None:
     rejected = 0
     for seed in range(seeds):

@@ -26,6 +26,7 @@ def plan(seed: int, *faults: str, seconds: float = 8, nodes: int = 3) -> RunPlan
     return RunPlan(seed=seed, nodes=nodes, faults=faults, seconds=seconds, kind="linearizable")
 
 
+@pytest.mark.slow
 def test_runs_pass_and_reach_the_rare_events() -> None:
     wanted = {"keys recreated after reaping", "leases", "catch-ups", "majorities checked", "unknown", "not_applied"}
     reached: Counter[str] = Counter()
@@ -59,6 +60,7 @@ def test_a_minority_with_wrong_clocks_refuses_expiring_keys() -> None:
     assert any(UNTRUSTED_CLOCK in str(call.outcome) for each in runs for call in each.workload.recorder.calls)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faults", [(), ("halves",)], ids=["no faults", "partitions"])
 def test_an_ordinary_bucket_is_rejected_under_partitions(faults: tuple[str, ...]) -> None:
     """One session has no concurrent calls, so only the partitions can make its history non-linearizable."""
@@ -93,6 +95,7 @@ def _roll_back_undetected(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault("all nodes", 1_000, end)
 
 
+@pytest.mark.slow
 def test_an_undetected_rollback_violates_the_history_and_the_invariants() -> None:
     wanted, violated = {"linearizable", "majorities-remember"}, set[str]()
 
@@ -136,6 +139,7 @@ def test_most_ballots_of_the_bundled_workload_travel_in_bundles() -> None:
     assert done.observer.ballots["in bundles"] > done.observer.ballots["alone"] > 0
 
 
+@pytest.mark.slow
 def test_the_trace_of_a_key_shows_operations_registers_and_faults() -> None:
     lines = story(plan(1, "kill", seconds=20), (BUCKET, b"stock"))
 

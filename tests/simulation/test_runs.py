@@ -90,6 +90,7 @@ def _lose_two_disks(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault(" and ".join(writers), 3_000, end)
 
 
+@pytest.mark.slow
 def test_losing_too_many_replicas_is_detected() -> None:
     broken = RandomRun(RunPlan(seed=4, nodes=3))
     broken.faults = FaultSchedule(broken.simulation, Random(1), {"two disks": _lose_two_disks}, losses=1)
@@ -99,6 +100,7 @@ def test_losing_too_many_replicas_is_detected() -> None:
     assert "no-lost-write" in {each.promise for each in result.violations}
 
 
+@pytest.mark.slow
 def test_a_rolled_back_node_that_is_never_notified_is_detected() -> None:
     run = RandomRun(RunPlan(seed=3, nodes=3, faults=(), seconds=1))
     run.faults.reversions.append(("a", 500))
@@ -106,6 +108,7 @@ def test_a_rolled_back_node_that_is_never_notified_is_detected() -> None:
     assert "regular-reads" in {each.promise for each in run.result().violations}
 
 
+@pytest.mark.slow
 def test_a_node_rolled_back_to_before_its_join_replaces_itself_without_notification() -> None:
     run = RandomRun(RunPlan(seed=3, nodes=3, faults=(), seconds=4))
     simulation = run.simulation
@@ -123,6 +126,7 @@ def test_a_node_rolled_back_to_before_its_join_replaces_itself_without_notificat
     assert (run.simulation.limits.w, run.result().violations) == (2, [])
 
 
+@pytest.mark.slow
 def test_a_write_that_no_replica_has_any_more_is_lost() -> None:
     done = RandomRun(RunPlan(seed=3, nodes=3, faults=(), seconds=3))
     done.result()

@@ -27,6 +27,7 @@ def test_runs_upgrade_from_every_level_and_restore_a_backup(kind):
     assert wanted <= reached.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "seconds", "invariant"),
     [("eventual", 6, "no-lost-write"), ("linearizable", 6, "linearizable"), ("convergent", 12, "no-lost-update")],

@@ -32,6 +32,7 @@ def test_reads_next_to_a_large_value_load_its_block_once(tmp_path, value_bytes, 
         assert re.findall(r"block\.cache\.data\.miss COUNT : (\d+)", options.get_statistics()) == ["1"]
 
 
+@pytest.mark.slow
 def test_large_values_do_not_accumulate_in_the_cache(tmp_path):
     keys = [bytes([number]) for number in range(6)]
     with closing(open_database(tmp_path / "store", MEMORY_BYTES_MIN)) as database:

@@ -142,6 +142,7 @@ def test_an_empty_commit_and_sync_succeed(store: Store) -> None:
     assert store.disk_space == "enough"
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(st.sampled_from([b"", b"\0", b"a", b"aa", b"\xff"]), st.none() | st.binary(max_size=3) | st.just(...))

@@ -40,6 +40,7 @@ def test_large_values_and_unread_keys_are_not_cached() -> None:
     assert (cache.get(b"large"), cache.get(b"unread"), cache.size_bytes) == (None, None, 0)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(KEYS), st.dictionaries(st.sampled_from(KEYS), VALUES))))
 def test_the_cache_stays_current_and_within_its_capacity(steps: list[tuple[bytes, dict[bytes, bytes | None]]]) -> None:
     capacity_bytes = 3 * ENTRY_BYTES + 20

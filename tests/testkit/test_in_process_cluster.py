@@ -13,6 +13,7 @@ from zdynamo.testkit.cluster import InProcessCluster, NotReady
 Factory = Callable[..., InProcessCluster]
 
 
+@pytest.mark.slow
 @pytest.mark.zdynamo(n=3, w=2)
 def test_acknowledged_writes_survive_stopping_or_killing_every_node(
     zdynamo_cluster: InProcessCluster,
@@ -47,6 +48,7 @@ def test_requests_succeed_immediately_after_two_of_five_nodes_are_killed(zdynamo
     assert [db.get(f"k{number}").value for number in range(300)] == list(range(300))
 
 
+@pytest.mark.slow
 def test_a_wiped_node_has_recovered_when_the_cluster_is_ready(zdynamo_cluster: InProcessCluster) -> None:
     db = zdynamo_cluster.client()
     for number in range(50):
@@ -154,6 +156,7 @@ def test_a_wait_that_times_out_reports_the_unmet_condition(zdynamo_cluster: InPr
     assert re.fullmatch(r"|timed out after 0 s: ([ab] has not yet detected that c is down(; )?)+", message)
 
 
+@pytest.mark.slow
 def test_a_node_reports_that_it_waits_for_members() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()
@@ -183,6 +186,7 @@ def test_an_invalid_node_name_is_an_error_that_lists_the_valid_names(zdynamo_clu
             call()
 
 
+@pytest.mark.slow
 def test_an_asyncio_client_of_a_loop_that_has_ended_is_closed_with_the_cluster(
     zdynamo_cluster_factory: Factory,
 ) -> None:

@@ -29,6 +29,7 @@ def outcome(pytester: pytest.Pytester, tests: str, *arguments: str) -> pytest.Ru
     return pytester.runpytest_inprocess(*arguments)
 
 
+@pytest.mark.slow
 def test_class_and_test_markers_are_merged_and_the_closer_wins(pytester: pytest.Pytester) -> None:
     tests = """
 @pytest.mark.zdynamo(nodes=2, w=2)
@@ -67,6 +68,7 @@ def test_an_invalid_shape_is_a_one_line_error(pytester: pytest.Pytester, marker:
     result.stdout.fnmatch_lines(["*ERROR at setup of test_it*", problem, "*short test summary*"], consecutive=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", ["'10'", "0", "-3", "True"])
 def test_an_invalid_seed_count_is_a_one_line_error(pytester: pytest.Pytester, count: str) -> None:
     result = outcome(pytester, f"@pytest.mark.zdynamo_seeds({count})\ndef test_it(zdynamo_simulation): pass")
@@ -82,6 +84,7 @@ def test_the_option_requires_a_positive_number(pytester: pytest.Pytester, count:
     assert result.ret == pytest.ExitCode.USAGE_ERROR
 
 
+@pytest.mark.slow
 def test_a_test_runs_once_for_each_seed_and_the_same_seed_is_the_same_run(pytester: pytest.Pytester) -> None:
     tests = """
 seen = {}
@@ -106,6 +109,7 @@ def test_they_differ():
     outcome(pytester, tests).assert_outcomes(passed=7)
 
 
+@pytest.mark.slow
 def test_a_failure_reports_its_seed_a_rerun_command_and_the_event_trace(pytester: pytest.Pytester) -> None:
     tests = """
 @pytest.mark.zdynamo_seeds(3)
@@ -131,6 +135,7 @@ def test_it(zdynamo_simulation):
         )
 
 
+@pytest.mark.slow
 def test_command_line_seeds_apply_to_every_simulation(pytester: pytest.Pytester) -> None:
     tests = """
 def test_it(zdynamo_simulation): pass
@@ -160,6 +165,7 @@ def test_the_rerun_command_selects_the_test_regardless_of_the_source_of_its_seed
         again.assert_outcomes(failed=1)
 
 
+@pytest.mark.slow
 def test_without_marker_and_option_a_test_runs_once_with_one_seed(pytester: pytest.Pytester) -> None:
     tests = "def test_it(zdynamo_simulation, zdynamo_seed): assert zdynamo_simulation.seed == zdynamo_seed == {}"
 
@@ -189,6 +195,7 @@ def test_the_next_is_not_touched(zdynamo_cluster):
     result.stdout.fnmatch_lines(["*sockets are still open*close every client that was created*"])
 
 
+@pytest.mark.slow
 def test_a_failure_shows_the_node_logs(pytester: pytest.Pytester) -> None:
     result = outcome(pytester, "def test_it(zdynamo_cluster): assert 0", "--log-level=INFO")
 
@@ -209,6 +216,7 @@ def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
     assert PAGE.read_text().count("```python") == len(files)
 
 
+@pytest.mark.slow
 def test_the_cart_in_the_guide_to_sets_passes_with_several_seeds(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(**dict(FILE.findall(PAGE.with_name("types.md").read_text())))
 

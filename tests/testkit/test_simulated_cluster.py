@@ -39,6 +39,7 @@ def test_the_client_supports_the_full_api(zdynamo_simulation: SimulatedCluster) 
         db.get("k")
 
 
+@pytest.mark.slow
 def test_time_is_virtual(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()
     db.put("k", "v", ttl_ms=30_000)

@@ -19,6 +19,7 @@ def unsaid(reason: str) -> None:
     raise AssertionError(reason)
 
 
+@pytest.mark.slow
 @given(st.integers(1, 2**128 - 1), st.integers(1, 2**64 - 1), st.integers(0, 255))
 def test_a_context_round_trips(trace_id: int, span_id: int, flags: int) -> None:
     context = packed(trace_id, span_id, flags)

@@ -62,10 +62,12 @@ def test_each_broken_law_has_a_minimal_counterexample() -> None:
     }
 
 
+@pytest.mark.slow
 def test_keeping_the_first_value_is_not_commutative() -> None:
     assert set(broken(checked(lambda a, _: a))) == {"commutative"}
 
 
+@pytest.mark.slow
 def test_concatenation_is_neither_commutative_nor_idempotent() -> None:
     def join(a: list[int], b: list[int]) -> list[int]:
         return a + b
@@ -150,6 +152,7 @@ def test_numbers_that_are_equal_but_of_another_type_are_not_the_same() -> None:
     assert "commutative" in broken(report)
 
 
+@pytest.mark.slow
 def test_a_tuple_is_compared_in_its_stored_form() -> None:
     def pair(a: list[int], b: list[int]) -> Any:
         return max(tuple(a), tuple(b))
@@ -157,6 +160,7 @@ def test_a_tuple_is_compared_in_its_stored_form() -> None:
     assert laws(checked(pair)) == HOLD
 
 
+@pytest.mark.slow
 def test_a_value_changed_by_merging_with_itself_is_reported_but_breaks_no_law() -> None:
     report = checked(lambda a, b: sorted(set(a) | set(b)), [0, 0])
 
@@ -193,6 +197,7 @@ def test_an_unstorable_type_is_rejected_with_a_remedy() -> None:
         checked(merge_sets)
 
 
+@pytest.mark.slow
 def test_samples_determine_the_inputs() -> None:
     seen: list[Any] = []
 
@@ -290,6 +295,7 @@ def test_a_module_in_the_working_directory_does_not_shadow_the_standard_library(
     assert check_merge(folder, "shop:larger", "--examples", "10").returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("here")
 def test_a_broken_law_exits_with_1_and_prints_the_counterexample() -> None:
     done = check_merge_here("shop:added", "--values", "samples.json", "--examples", "50")
@@ -298,6 +304,7 @@ def test_a_broken_law_exits_with_1_and_prints_the_counterexample() -> None:
     assert "\nnot idempotent: added(added(1, 1), 1) returns 3, but added(1, 1) returns 2\n" in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("here")
 def test_with_json_every_law_has_its_verdict() -> None:
     done = check_merge_here("shop:unmarked", "--like", "1", "--examples", "50", "--json")
@@ -326,6 +333,7 @@ def test_output_of_the_function_is_not_mistaken_for_the_verdict() -> None:
     assert "merging" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("here")
 def test_an_unmarked_function_gets_a_warning() -> None:
     done = check_merge_here("shop:unmarked", "--examples", "50")

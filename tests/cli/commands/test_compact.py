@@ -11,6 +11,7 @@ from zdynamo.protocol.client import Compact
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 
+@pytest.mark.slow
 def test_compact_reports_each_node_and_fails_if_one_is_down():
     with ipc_cluster(3) as cluster:
         cluster.kill("b")

@@ -57,6 +57,7 @@ def put(cluster: InProcessCluster, lines: bytes, bucket: str = "") -> int:
     return sum(bool(line.error) for line in outcomes)
 
 
+@pytest.mark.slow
 @given(st.binary(min_size=1), PLAIN | st.sampled_from([{"base64": "AA=="}, "\ud7ff", b"text"]), st.integers(0, 2**40))
 def test_any_key_and_value_round_trip(key: bytes, value: object, expires_ms: int) -> None:
     content_type, stored = encode_value(value)
@@ -78,6 +79,7 @@ def test_json_compatible_values_are_dumped_readably() -> None:
     assert [each["value"] for each in line["siblings"]] == [{"milk": 1}, "text", {"base64": "/w=="}]
 
 
+@pytest.mark.slow
 def test_dump_and_load_preserve_siblings_and_expiry(
     cluster: InProcessCluster, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:

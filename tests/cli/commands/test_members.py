@@ -106,6 +106,7 @@ def test_join_makes_a_waiting_node_an_owner() -> None:
         assert {share["name"]: share["after"] for share in plan["members"]} == owned(cluster)
 
 
+@pytest.mark.slow
 def test_safe_reports_whether_a_node_may_be_stopped() -> None:
     with ipc_cluster(3) as cluster:
         eventually(lambda: cluster.run("safe", "stop", "b").returncode == 0)

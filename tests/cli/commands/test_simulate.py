@@ -72,6 +72,7 @@ def test_every_fifth_seed_is_linearizable_and_exports_its_history(
     assert sum(counts) == len(history) > 0
 
 
+@pytest.mark.slow
 def test_the_default_mix_includes_convergent_runs(capsys: pytest.CaptureFixture[str]) -> None:
     code = main(["simulate", "--seed", "3", "--seeds", "1", "--nodes", "3", "--seconds", "3", "--json"])
 

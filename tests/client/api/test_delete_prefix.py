@@ -11,6 +11,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.simulated import SimulatedCluster
 
 
+@pytest.mark.slow
 def test_only_keys_with_the_prefix_are_deleted(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()
     db.put_many({f"old/{number}": number for number in range(1_500)} | {"new/1": 1, "old": 1})

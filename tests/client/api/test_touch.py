@@ -27,6 +27,7 @@ def test_touch_extends_a_value_and_reports_its_expiry(zdynamo_simulation: Simula
     assert not db.touch("session", ttl_ms=10_000)
 
 
+@pytest.mark.slow
 def test_expiry_is_unset_without_a_ttl_and_is_the_latest_among_siblings(
     zdynamo_simulation: SimulatedCluster,
 ) -> None:
@@ -45,6 +46,7 @@ def test_expiry_is_unset_without_a_ttl_and_is_the_latest_among_siblings(
     assert db.get("k").expires_at == both.expires_at
 
 
+@pytest.mark.slow
 def test_a_touch_creates_no_sibling_for_a_write_across_a_partition(zdynamo_simulation: SimulatedCluster) -> None:
     here, there = zdynamo_simulation.client(beside="a"), zdynamo_simulation.client(beside="c")
     here.put("session", "ann", ttl_ms=60_000, w=3)

@@ -131,6 +131,7 @@ def test_siblings_are_merged_before_the_function_sees_them():
     assert register.values() == [["bread", "milk", "tea"]]
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(st.lists(st.integers(0, 4), max_size=200))
 def test_concurrent_updates_in_any_order_merge_into_one_complete_value(turns):
@@ -146,6 +147,7 @@ def test_concurrent_updates_in_any_order_merge_into_one_complete_value(turns):
     assert all(f"e{number}" in value for number, value in enumerate(values))
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(st.lists(st.integers(0, 4), max_size=100))
 def test_without_a_resolver_a_conflicting_update_restarts_and_no_increment_is_lost(turns):

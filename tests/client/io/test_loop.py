@@ -100,6 +100,7 @@ def test_a_cancelled_call_is_forgotten(cluster: InProcessCluster) -> None:
     with_client(cluster, body, ANONYMOUS)
 
 
+@pytest.mark.slow
 def test_the_client_fails_over_when_a_node_dies() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()

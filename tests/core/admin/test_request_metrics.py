@@ -2,6 +2,7 @@
 
 from bisect import bisect_left
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.nodes import LoneNode, get, put, request_id, responses
@@ -93,6 +94,7 @@ def test_tracking_of_unanswered_requests_is_bounded() -> None:
     assert request_counts(served, "put").outcomes == {"done": WAITING_MAX}
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(-1, 20_000_000)))
 def test_each_latency_falls_in_one_histogram_bucket(each_us: list[int]) -> None:
     histogram = DurationRecorder()

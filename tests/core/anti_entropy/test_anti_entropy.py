@@ -639,6 +639,7 @@ GARBAGE = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=50)
 def test_no_response_crashes_the_node(data: st.DataObject) -> None:

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from itertools import product
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -50,6 +51,7 @@ SCENES = st.sampled_from(("abc", "abcd", "abcde", "abcdefg")).flatmap(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(SCENES)
 def test_each_owner_is_contacted_hinted_or_backlogged(
@@ -69,6 +71,7 @@ def test_each_owner_is_contacted_hinted_or_backlogged(
     assert len(taken.owners) == len(set(taken.owners))
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(SCENES)
 def test_only_reachable_non_owners_in_the_layout_are_fallbacks(
@@ -83,6 +86,7 @@ def test_only_reachable_non_owners_in_the_layout_are_fallbacks(
     assert set(taken.own_hints) <= set(placement.readers_of(key)) - {"a"}
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(SCENES)
 def test_a_coordinator_that_is_not_an_owner_stores_a_hint(drawn: tuple[str, States, int]) -> None:
@@ -94,6 +98,7 @@ def test_a_coordinator_that_is_not_an_owner_stores_a_hint(drawn: tuple[str, Stat
     assert taken.own_hints or "a" in placement.readers_of(key)
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(SCENES)
 def test_fallbacks_follow_the_preference_list(drawn: tuple[str, States, int]) -> None:
@@ -149,6 +154,7 @@ def test_an_owner_and_a_coordinator_are_never_their_own_fallback() -> None:
         assert not {"a", *placement.readers_of(key)} & set(placement.fallbacks_of(key))
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(SCENES)
 def test_a_read_uses_one_available_fallback_per_missing_owner(

@@ -433,6 +433,7 @@ def test_a_listing_applies_both_the_start_key_and_the_prefix(fields: dict[str, b
 keys_of_few_bytes = st.binary(max_size=4).map(lambda key: bytes(b"\x00\x01a\xfe\xff"[byte % 5] for byte in key))
 
 
+@pytest.mark.slow
 @given(key=keys_of_few_bytes.filter(bool), prefix=keys_of_few_bytes, after=keys_of_few_bytes)
 def test_a_range_contains_exactly_the_prefixed_keys_after_the_start_key(
     key: bytes, prefix: bytes, after: bytes

@@ -1,5 +1,6 @@
 """The member table converges regardless of the order of records."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.nodes import member
@@ -24,6 +25,7 @@ records = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(records), st.randoms())
 def test_the_order_of_records_does_not_matter(gossiped: list[MemberRecord], random: object) -> None:
     shuffled = list(gossiped)
@@ -38,6 +40,7 @@ def test_the_order_of_records_does_not_matter(gossiped: list[MemberRecord], rand
     assert one.digest == other.digest
 
 
+@pytest.mark.slow
 @given(st.lists(records))
 def test_merging_known_records_reports_no_change(gossiped: list[MemberRecord]) -> None:
     table = MemberTable()

@@ -1,5 +1,6 @@
 """When the rebalancer starts, advances and rolls back a layout change."""
 
+import pytest
 from support.memberships import LoneMembership
 from support.nodes import PARTITIONS, layout_changing, layout_of, member
 
@@ -86,6 +87,7 @@ def test_reads_move_when_the_new_owners_have_all_records() -> None:
     assert (early, a.decided) == (["taking"], ["taking", "leaving"])
 
 
+@pytest.mark.slow
 def test_a_change_is_rolled_back_when_a_receiver_stays_down() -> None:
     a = BootstrapNode()
     a.rumor(member("b"))
@@ -97,6 +99,7 @@ def test_a_change_is_rolled_back_when_a_receiver_stays_down() -> None:
     assert a.view.layout.owners == ((a.id,),) * 16
 
 
+@pytest.mark.slow
 def test_other_receivers_continue_when_one_stays_down() -> None:
     a = BootstrapNode(n=1)
     a.rumor(member("b"), member("c"))
@@ -118,6 +121,7 @@ def test_a_down_member_receives_no_partitions() -> None:
     assert a.decided == []
 
 
+@pytest.mark.slow
 def test_a_change_survives_a_short_outage_of_a_receiver() -> None:
     a = BootstrapNode()
     a.rumor(member("b"), member("c"))

@@ -15,6 +15,7 @@ KEY = b"\x00\x01\x07defaultkey"
 dots = st.tuples(*[st.integers(0, 2**64 - 1)] * 3)
 
 
+@pytest.mark.slow
 @given(st.lists(dots, unique_by=lambda dot: dot[:2]), st.lists(dots, unique=True))
 def test_a_context_round_trips_its_clock(
     entries: list[tuple[int, int, int]], cloud: list[tuple[int, int, int]]

@@ -64,16 +64,19 @@ def seen_by(clock: VersionVector) -> set[Dot]:
     return {dot for dot in ALL_DOTS if covers(clock, dot)}
 
 
+@pytest.mark.slow
 @given(records, records)
 def test_merge_is_commutative(one: Record, other: Record) -> None:
     assert merge(one, other) == merge(other, one)
 
 
+@pytest.mark.slow
 @given(records, records, records)
 def test_merge_is_associative(one: Record, other: Record, third: Record) -> None:
     assert merge(merge(one, other), third) == merge(one, merge(other, third))
 
 
+@pytest.mark.slow
 @given(records, records)
 def test_merge_is_idempotent(one: Record, other: Record) -> None:
     merged = merge(one, other)
@@ -82,6 +85,7 @@ def test_merge_is_idempotent(one: Record, other: Record) -> None:
     assert merge(merged, one) == merge(other, merged) == merged
 
 
+@pytest.mark.slow
 @given(records, records)
 def test_merge_returns_its_argument_if_the_other_adds_nothing(one: Record, other: Record) -> None:
     merged = merge(one, other)
@@ -90,11 +94,13 @@ def test_merge_returns_its_argument_if_the_other_adds_nothing(one: Record, other
     assert (merged is other) == (merged == other != one)
 
 
+@pytest.mark.slow
 @given(records)
 def test_the_empty_record_is_the_identity(record: Record) -> None:
     assert merge(EMPTY, record) == merge(record, EMPTY) == record
 
 
+@pytest.mark.slow
 @given(records, records)
 def test_merge_keeps_shared_and_unseen_siblings(one: Record, other: Record) -> None:
     mine, theirs = dots_of(one), dots_of(other)
@@ -105,12 +111,14 @@ def test_merge_keeps_shared_and_unseen_siblings(one: Record, other: Record) -> N
     assert seen_by(merged.clock) == seen_by(one.clock) | seen_by(other.clock)
 
 
+@pytest.mark.slow
 @given(clocks, clocks)
 def test_a_joined_clock_is_the_union(one: VersionVector, other: VersionVector) -> None:
     assert seen_by(join(one, other)) == seen_by(one) | seen_by(other)
     assert join(one, other) == join(other, one)
 
 
+@pytest.mark.slow
 @given(records, clocks)
 def test_a_write_supersedes_exactly_its_context(record: Record, context: VersionVector) -> None:
     new = sibling((1, 1, 9))
@@ -121,6 +129,7 @@ def test_a_write_supersedes_exactly_its_context(record: Record, context: Version
     assert seen_by(written.clock) >= seen_by(record.clock) | seen_by(context)
 
 
+@pytest.mark.slow
 @given(records, records)
 def test_merge_keeps_the_later_expiry_of_a_sibling(one: Record, other: Record) -> None:
     mine = {each.dot: each.expires_ms for each in one.siblings}
@@ -143,6 +152,7 @@ def test_extending_an_expiry_creates_no_conflict(record: Record, other: Record, 
     assert {each.dot for each in SIBLINGS.visible(longer, 6)} == lasting  # Expired values stay expired.
 
 
+@pytest.mark.slow
 @given(records)
 def test_a_write_without_a_context_covers_nothing(record: Record) -> None:
     written = write(record, NOTHING_SEEN, sibling((1, 1, 9)))
@@ -150,6 +160,7 @@ def test_a_write_without_a_context_covers_nothing(record: Record) -> None:
     assert dots_of(written) == dots_of(record) | {(1, 1, 9)}
 
 
+@pytest.mark.slow
 @given(records, records)
 def test_a_write_supersedes_the_values_read_on_every_replica(here: Record, elsewhere: Record) -> None:
     read = merge(here, elsewhere)
@@ -213,6 +224,7 @@ def test_equal_records_have_equal_bytes(one: Record, other: Record) -> None:
     assert encode_record(merge(one, other)) == encode_record(merge(other, one))
 
 
+@pytest.mark.slow
 @given(records)
 def test_a_record_round_trips(record: Record) -> None:
     assert decode_record(encode_record(record)) == record
@@ -272,6 +284,7 @@ def test_garbage_is_refused_and_never_crashes(garbage: bytes) -> None:
     assert all(covers(record.clock, one.dot) for one in record.siblings)
 
 
+@pytest.mark.slow
 @given(records, st.integers(0, 1000), st.integers(0, 255))
 def test_a_corrupted_record_is_rejected_or_still_valid(record: Record, at: int, byte: int) -> None:
     encoded = bytearray(encode_record(record))
@@ -314,11 +327,13 @@ def remembering(draw: st.DrawFn) -> Record:
     return Record(VersionVector(tuple(sibling.dot for sibling in siblings)), tuple(siblings))
 
 
+@pytest.mark.slow
 @given(remembering())
 def test_at_least_one_sibling_survives_deduplication(record: Record) -> None:
     assert current(record)
 
 
+@pytest.mark.slow
 @given(remembering())
 def test_a_sibling_that_no_other_replaced_survives(record: Record) -> None:
     remembered = {request for sibling in record.siblings for request in sibling.gone}

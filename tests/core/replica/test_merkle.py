@@ -116,6 +116,7 @@ DEEDS: list[Deed] = [do_put, do_merge, do_delete, do_drop, do_commit, do_build, 
 STEPS = st.lists(st.tuples(st.sampled_from(DEEDS), st.sampled_from(KEYS), st.integers(1, 50)), max_size=60)
 
 
+@pytest.mark.slow
 @given(before=STEPS, after=STEPS)
 @settings(max_examples=100)
 def test_trees_match_the_store_despite_changes_during_the_build(

@@ -54,6 +54,7 @@ def fewest_moves(before: Owners, after: Members) -> int:
 memberships = st.lists(st.tuples(st.sampled_from(["", "x", "y", "z", "u"]), st.integers(1, 5)), min_size=1, max_size=9)
 
 
+@pytest.mark.slow
 @given(memberships, memberships, st.integers(0, 9), st.integers(1, 7), st.integers(1, 7))
 @settings(max_examples=200)
 def test_every_change_keeps_owners_distinct_zones_spread_and_shares_exact(
@@ -95,6 +96,7 @@ def test_a_join_moves_the_fewest_copies_possible_and_a_leave_hardly_more(kind: s
     assert moved(large, small_again) <= 1.02 * fewest_moves(large, fewer)
 
 
+@pytest.mark.slow
 def test_shares_stay_even_over_many_changes() -> None:
     of = plain(5)
     owned = owners(of)
@@ -136,6 +138,7 @@ def test_a_partition_with_unchanged_owners_keeps_its_coordinator() -> None:
     assert all(new == old for new, old in zip(after, before, strict=True) if set(new) == set(old))
 
 
+@pytest.mark.slow
 def test_each_member_shares_partitions_with_all_others() -> None:
     """This spreads the load of its failure and of its recovery."""
     for member in plain(10):

@@ -177,6 +177,7 @@ class Owners:
                 self.step(name, Tick())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_reaped_version_is_never_stored_again(seed: int) -> None:
     owners = Owners(seed)
@@ -209,6 +210,7 @@ def test_a_reaped_version_is_never_stored_again(seed: int) -> None:
     assert not any(owners.records(name) for name in OWNERS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_reaped_version_is_never_stored_again_with_fallbacks(seed: int) -> None:
     """Each node's view of failures changes independently, so any node may store hints for any other."""

@@ -116,6 +116,7 @@ def test_concurrent_requests_keep_their_own_tokens(http: Http) -> None:
     assert http.run(both()) == [200, 403] * 20
 
 
+@pytest.mark.slow
 def test_a_stream_ends_when_its_token_expires(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zdynamo.gateway.tokens.CACHE_MS", 0)  # Disable the token cache.
     lifetime_s = 6  # Long enough for a busy machine to send the first event.

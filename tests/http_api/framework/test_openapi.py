@@ -84,6 +84,7 @@ def test_each_operation_has_a_unique_id() -> None:
     assert len(OPERATIONS) == len(set(names)) == len(names)
 
 
+@pytest.mark.slow
 def test_the_document_is_served(http: Http) -> None:
     served = http.get("/openapi.json")
 

@@ -125,6 +125,7 @@ def test_an_invalid_listing_request_is_400(http: Http, query: str) -> None:
     assert http.get(f"{MANY}?{query}").status == 400
 
 
+@pytest.mark.slow
 def test_reads_keep_their_order_across_batches_and_an_outage_uses_the_timeout_once():
     gets = [{"op": "get", "key": str(number)} for number in range(50)]
     with InProcessCluster() as cluster:

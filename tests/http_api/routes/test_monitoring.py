@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import pytest
 import zmq
 from prometheus_client.parser import text_string_to_metric_families
 from support.asgi import Http, http_app
@@ -58,6 +59,7 @@ def test_a_node_of_a_healthy_cluster_is_alive_and_ready(http: Http) -> None:
     assert (http.get("/readyz").status, http.get("/readyz").json) == (200, {"healthy": True, "well": True})
 
 
+@pytest.mark.slow
 def test_a_node_without_a_quorum_is_alive_and_not_ready() -> None:
     with InProcessCluster(Shape()) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()
@@ -72,6 +74,7 @@ def test_a_node_without_a_quorum_is_alive_and_not_ready() -> None:
         assert http.get("/readyz").error["problems"] == ["a quorum needs 2 members: this node reaches 1"]
 
 
+@pytest.mark.slow
 def test_a_node_that_has_stopped_is_neither_alive_nor_ready() -> None:
     with InProcessCluster(Shape()) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()

@@ -12,6 +12,7 @@ from zdynamo.redis.database.buckets import BUCKETS, DATABASES, BucketConflict, c
 from zdynamo.redis.replies import OK
 
 
+@pytest.mark.slow
 @in_event_loop
 async def test_two_gateways_create_the_buckets_together_once_all_members_are_up() -> None:
     with running(3) as cluster:

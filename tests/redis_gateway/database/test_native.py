@@ -39,6 +39,7 @@ NOT_NATIVE = [
 INSPECT = ("TYPE k", "GET k", "PEXPIRETIME k")
 
 
+@pytest.mark.slow
 @in_event_loop
 async def test_every_batch_has_the_effect_of_its_commands_on_every_value(cluster: InProcessCluster) -> None:
     async with caller_of(cluster) as caller:

@@ -72,6 +72,7 @@ def test_a_leave_waits_after_a_failed_join_until_the_operator_allows_fewer_repli
     assert owners(simulation) == "ab"
 
 
+@pytest.mark.slow
 def test_of_two_concurrent_leaves_one_waits_until_a_node_joins():
     simulation, answers = filled("abcd"), []
     simulation.network.isolate("c", "abd")
@@ -88,6 +89,7 @@ def test_of_two_concurrent_leaves_one_waits_until_a_node_joins():
     simulation.run_until(lambda: owners(simulation) == "abe")
 
 
+@pytest.mark.slow
 def test_a_joiner_whose_disk_fills_is_skipped_until_it_has_space():
     simulation = filled("abc")
     begin_join(simulation, "d")
@@ -102,6 +104,7 @@ def test_a_joiner_whose_disk_fills_is_skipped_until_it_has_space():
     assert has_all_keys(simulation)
 
 
+@pytest.mark.slow
 def test_a_leave_that_needs_a_full_owner_does_not_block_a_join():
     simulation = filled("abcd")
     simulation.disks["b"].store.disk_space = "little"

@@ -59,6 +59,7 @@ class Cluster(Simulation):
             self.cut_power(name)
 
 
+@pytest.mark.slow
 def test_idle_traffic_per_node_is_that_of_the_neighbours_and_one_more_member() -> None:
     cluster = Cluster()
 
@@ -78,6 +79,7 @@ def test_all_members_receive_every_heartbeat_at_level_1_and_in_small_clusters(le
     assert set(cluster.deliveries.values()) == {10 * (size - 1)}
 
 
+@pytest.mark.slow
 def test_message_loss_and_short_pauses_mark_no_member_down() -> None:
     cluster = Cluster()
     cluster.network.loss, cluster.network.delay_ms = 0.02, (1, 40)
@@ -91,6 +93,7 @@ def test_message_loss_and_short_pauses_mark_no_member_down() -> None:
     assert cluster.logged("member.down") | cluster.logged("member.unreachable") == set()
 
 
+@pytest.mark.slow
 def test_all_nodes_detect_a_killed_node_and_its_restart_within_a_second() -> None:
     cluster = Cluster()
 
@@ -103,6 +106,7 @@ def test_all_nodes_detect_a_killed_node_and_its_restart_within_a_second() -> Non
     assert cluster.all_see(NAMES)
 
 
+@pytest.mark.slow
 def test_all_nodes_detect_a_frozen_node_within_two_seconds_and_it_suspects_no_peer_afterwards() -> None:
     cluster = Cluster()
 
@@ -116,6 +120,7 @@ def test_all_nodes_detect_a_frozen_node_within_two_seconds_and_it_suspects_no_pe
     assert {member for _, member in cluster.logged("member.suspected")} == {"c"}
 
 
+@pytest.mark.slow
 def test_a_node_that_fails_together_with_all_its_monitors_is_detected() -> None:
     cluster = Cluster()
     failed = {"c", *cluster.monitors("c")}
@@ -166,6 +171,7 @@ def test_a_one_way_cut_is_detected_at_both_ends_and_no_other_node_suspects_them(
     assert cluster.all_see(NAMES)
 
 
+@pytest.mark.slow
 def test_joins_that_cross_the_size_threshold_and_change_the_neighbours_raise_no_warning() -> None:
     cluster = Cluster(names=NAMES[:FULL_MESH_MAX])
 
@@ -177,6 +183,7 @@ def test_joins_that_cross_the_size_threshold_and_change_the_neighbours_raise_no_
     assert cluster.logged("member.suspected") | cluster.logged("views.differ") == set()
 
 
+@pytest.mark.slow
 def test_all_nodes_notice_different_bucket_settings() -> None:
     cluster = Cluster()
     cluster.other_buckets["c"] = (Bucket("carts"),)

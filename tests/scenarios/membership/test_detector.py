@@ -69,6 +69,7 @@ class MessageCountingSimulation(Simulation):
         return [number for (_, each), number in self.count.items() if each is kind]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_one_way_link_failure_is_detected_at_both_ends_and_not_mistaken_for_a_crash(seed: int) -> None:
     simulation = cluster(seed, FIVE)
@@ -93,6 +94,7 @@ def test_a_two_way_link_failure_is_detected_only_at_its_ends(seed: int) -> None:
     assert states(simulation) == {"a": "b unreachable", "b": "a unreachable"}
 
 
+@pytest.mark.slow
 def test_a_node_cut_off_from_half_of_its_peers_marks_none_down() -> None:
     simulation = cluster(1, FIVE)
 
@@ -106,6 +108,7 @@ def test_a_node_cut_off_from_half_of_its_peers_marks_none_down() -> None:
     assert states(simulation) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_partitioned_halves_mark_each_other_down_and_rejoin_after_healing(seed: int) -> None:
     simulation = cluster(seed, FIVE)
@@ -121,6 +124,7 @@ def test_partitioned_halves_mark_each_other_down_and_rejoin_after_healing(seed: 
     assert states(simulation) == {}
 
 
+@pytest.mark.slow
 def test_a_node_that_crashes_behind_a_cut_link_is_eventually_marked_down() -> None:
     simulation = cluster(1, FIVE)
     cut(simulation, "a", "b")
@@ -132,6 +136,7 @@ def test_a_node_that_crashes_behind_a_cut_link_is_eventually_marked_down() -> No
     assert states(simulation) == dict.fromkeys("acde", "b down")
 
 
+@pytest.mark.slow
 def test_a_node_that_restarts_behind_a_cut_link_is_unreachable_not_down() -> None:
     simulation = cluster(1, FIVE)
     simulation.kill("b")
@@ -144,6 +149,7 @@ def test_a_node_that_restarts_behind_a_cut_link_is_unreachable_not_down() -> Non
     assert states(simulation) == {"a": "b unreachable", "b": "a unreachable"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_half_second_pauses_cause_no_false_accusations(seed: int) -> None:
     simulation = cluster(seed, FIVE)
@@ -157,6 +163,7 @@ def test_half_second_pauses_cause_no_false_accusations(seed: int) -> None:
     assert [note.fields for _, _, note in simulation.notes if note.name == "member.suspected"] == []
 
 
+@pytest.mark.slow
 def test_half_second_pauses_under_load_cause_no_suspicion() -> None:
     simulation = cluster(1, FIVE)
     simulation.notes.clear()
@@ -170,6 +177,7 @@ def test_half_second_pauses_under_load_cause_no_suspicion() -> None:
     assert [note.fields for _, _, note in simulation.notes if note.name == "member.suspected"] == []
 
 
+@pytest.mark.slow
 def test_a_long_paused_node_is_marked_down_and_rejoins_without_suspecting_peers() -> None:
     simulation = cluster(1, FIVE)
     simulation.notes.clear()
@@ -183,6 +191,7 @@ def test_a_long_paused_node_is_marked_down_and_rejoins_without_suspecting_peers(
     assert states(simulation) == {}
 
 
+@pytest.mark.slow
 def test_an_isolated_node_accuses_its_peers_later_than_they_accuse_it() -> None:
     simulation = cluster(1, FIVE)
     simulation.notes.clear()
@@ -198,6 +207,7 @@ def test_an_isolated_node_accuses_its_peers_later_than_they_accuse_it() -> None:
     assert min(at_ms["a"]) > 1_000 + max(at_ms["b"] + at_ms["c"] + at_ms["d"] + at_ms["e"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_live_member_refutes_a_suspicion(seed: int) -> None:
     simulation = cluster(seed, FIVE)
@@ -230,6 +240,7 @@ def test_a_flapping_member_is_readmitted_with_a_backoff_that_expires() -> None:
     assert states(simulation) == {}
 
 
+@pytest.mark.slow
 def test_occasional_restarts_do_not_delay_readmission() -> None:
     simulation = cluster(1, FIVE)
 
@@ -288,6 +299,7 @@ class StuckNodeSimulation(Simulation):
             super().send(sender, target, frame, messages)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_unanswered_requests_mark_a_heartbeating_node_down_sooner_than_pings(seed: int) -> None:
     simulation = StuckNodeSimulation(seed, min_members=5)

@@ -27,6 +27,7 @@ def wait_until_balanced(simulation: Simulation) -> None:
     simulation.run_until(lambda: not any(True for audit in RESTS for _ in audit(simulation)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_reads_return_the_latest_write_while_new_members_take_over_partitions(seed: int) -> None:
     simulation = cluster(seed)
@@ -74,6 +75,7 @@ def test_a_join_completes_without_losing_writes_when_another_joiner_crashes(seed
     assert [values(get(simulation, "e", key, r=3)) for key in KEYS] == [{b"after"}] * len(KEYS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_owner_that_was_down_during_a_rebalance_reads_later_writes(seed: int) -> None:
     simulation = cluster(seed)
@@ -123,6 +125,7 @@ def restore(simulation: Simulation, early: Disk) -> None:
     simulation.start("a")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("min_members", [1, 3])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_bootstrap_node_restored_from_the_first_layout_does_not_revert_ownership(seed: int, min_members: int) -> None:
@@ -137,6 +140,7 @@ def test_a_bootstrap_node_restored_from_the_first_layout_does_not_revert_ownersh
     assert [key for key in KEYS if values(get(simulation, "a", key)) != {b"value"}] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("min_members", [1, 3])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_bootstrap_node_restored_from_before_any_join_never_reports_a_key_absent(seed: int, min_members: int) -> None:

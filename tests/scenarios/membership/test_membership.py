@@ -43,6 +43,7 @@ def test_a_chain_of_seeds_converges_to_one_member_table(seed: int) -> None:
     assert len(table_digests(simulation)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_member_tables_converge_when_half_of_the_gossip_is_lost(seed: int) -> None:
     simulation = Simulation(seed)
@@ -163,6 +164,7 @@ def test_one_of_two_empty_bootstrapped_clusters_yields_to_the_other() -> None:
     simulation.run_until(lambda: simulation.all_see("ab"), 15_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["a", "ab", "b"])
 @pytest.mark.parametrize("seed", range(4))
 def test_nodes_wiped_during_a_full_outage_rejoin_the_cluster_that_has_the_data(seed: int, lost: str) -> None:

@@ -34,6 +34,7 @@ SIZES = [0, 1_000, 300_000, FRAME_BYTES_MAX // 2, FRAME_BYTES_MAX, 3 * FRAME_BYT
 answers = st.builds(lambda make, size: make(size), st.sampled_from(ANSWERS), st.sampled_from(SIZES))
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(st.lists(answers, min_size=1, max_size=8))
 def test_messages_are_packed_into_frames_and_an_oversized_one_is_sent_alone(messages: list[ClientAnswer]) -> None:
@@ -116,6 +117,7 @@ def test_a_request_is_read_after_a_turn_that_empties_the_queues_and_sends_nothin
     assert node.requests_by_turn.total() == REQUESTS_MAX + 1
 
 
+@pytest.mark.slow
 def test_downstream_threads_are_notified_of_shutdown_even_if_their_channels_are_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import pytest
 import zmq
 from support.clusters import leak_checked_context
 
@@ -77,6 +78,7 @@ def test_a_pump_keeps_the_order_of_each_sender() -> None:
     assert received == [[b"me", b"%d" % number] for number in range(1000)]
 
 
+@pytest.mark.slow
 def test_an_idle_pump_stops_on_request() -> None:
     with leak_checked_context() as context:
         for _ in range(200):

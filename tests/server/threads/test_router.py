@@ -336,6 +336,7 @@ def test_an_unresolvable_member_is_logged_once() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_address_aliases_from_another_cluster_use_bounded_memory() -> None:
     with leak_checked_context() as context, routing(context) as node:
         for number in range(500):
@@ -375,6 +376,7 @@ def mutated(random: Random, frame: bytes) -> bytes:
     return bytes(changed)
 
 
+@pytest.mark.slow
 def test_messages_dropped_on_a_full_channel_are_counted_and_reported_later() -> None:
     with leak_checked_context() as context, routing(context) as node:
         node.receive(Hello(1, NEWEST_LEVEL, record("b"), CONSTANTS, 0, ""))

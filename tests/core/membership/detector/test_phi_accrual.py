@@ -36,6 +36,7 @@ def test_the_suspicion_timeout_corresponds_to_the_phi_threshold(suspicion: float
     assert phi(silence_ms, 200, 100) == pytest.approx(suspicion, rel=1e-6)
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 5_000), min_size=1, max_size=3 * WINDOW))
 def test_mean_and_deviation_are_those_of_the_last_intervals(intervals_ms: list[int]) -> None:
     window = beating(*intervals_ms)
