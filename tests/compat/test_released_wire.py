@@ -80,6 +80,7 @@ CLOSED = {
     "Addresses", "Bucket", "BucketDrop", "Clock", "ClusterBucket", "Constants", "FeatureLevel", "Layout",
     "LayoutMember", "MemberRecord", "Record", "Register", "Sibling", "VersionVector",
 }  # fmt: skip
+UPGRADED_KINDS = [kind for kind in RUNS if kind != "sequential"]  # Sequential runs start at the newest level.
 each_release = pytest.mark.parametrize("version", RELEASES)
 
 
@@ -205,7 +206,7 @@ def records_in(message: Struct):
     if getattr(message, "record", b""):
         yield message.record
     records = getattr(message, "records", ())
-    for _, record in () if isinstance(records, str) else records:
+    for _, record in () if isinstance(records, str | int) else records:
         if record and isinstance(record, bytes):
             yield record
     for member in getattr(message, "group", ()):
@@ -224,7 +225,7 @@ class LateUpgrade(SimulatedUpgrade):
 
 
 @pytest.mark.parametrize("seed", range(1, 4))
-@pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *product(("0.3", "0.4"), RUNS)])
+@pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *product(("0.3", "0.4"), UPGRADED_KINDS)])
 def test_a_release_decodes_all_traffic_at_its_level_in_a_run_with_faults(version, kind, seed):
     level, schema, *_ = RELEASES[version]
     size = {"nodes": 3, "seconds": 6} if seed == 1 else {"nodes": 4}  # Only the first seed is a quick test.

@@ -6,9 +6,11 @@ import pytest
 
 from zdynamo.simulation.runs import RUNS, RunPlan, run
 
+UPGRADED_KINDS = [kind for kind in RUNS if kind != "sequential"]  # Sequential runs start at the newest level.
+
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", RUNS)
+@pytest.mark.parametrize("kind", UPGRADED_KINDS)
 def test_runs_upgrade_from_every_level_and_restore_a_backup(kind):
     wanted = {"upgrades from level 2", "upgrades during a fault", "backups during a fault", "restored writes verified"}
     wanted |= {"upgrades from level 1"} if kind == "eventual" else set()

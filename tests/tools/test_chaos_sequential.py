@@ -1,7 +1,7 @@
 """The sequential workload of the chaos tool, and its verdicts."""
 
 import pytest
-from fault_tests.chaos import Options, load_plan
+from fault_tests.chaos import Options, load_plan, run
 from fault_tests.experiment.history import SequentialCall, SequentialHeader
 from fault_tests.experiment.plan import PlanError
 from fault_tests.experiment.verdict import judge
@@ -85,3 +85,21 @@ def test_only_the_full_plan_requires_its_number_of_writes(flags, writes):
 def test_a_cluster_with_fallbacks_is_rejected():
     with pytest.raises(PlanError, match="intersecting quorums"):
         load_plan(Options(plan="sequential", nodes=4))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_real_nodes_return_the_last_write_and_the_saved_history_agrees(tmp_path):
+    plan = tmp_path / "plan.toml"
+    plan.write_text(
+        "steps = 1\ncalm_s = [0.2, 0.2]\nfault_s = [2, 2]\n"
+        "[sequential]\nwrites = 4_000\n[load]\nrate = 10\n[faults.stutter]\n[faults.starve]\n"
+    )
+    history = tmp_path / "history.jsonl"
+
+    verdict = run(Options(plan=str(plan), seed=1, history=history))
+
+    assert verdict.violations == []
+    assert verdict.sequential.writes >= 4_000
+    assert verdict.sequential.succeeded.keys() >= {"put with context", "delete", "update", "touch", "expire", "modify"}
+    assert run(Options(check=history)).sequential == verdict.sequential
