@@ -29,6 +29,9 @@ CONFLICTS = {
     ],
     "0.2": [KEYS_ARGUMENT],
 }
+# These counts appear only for some seeds, and a seed's run is private (docs/reference/compatibility.md).
+# tests/simulation/test_upgrades_and_backups.py checks their names.
+SEED_DEPENDENT = r"^json simulate \.eventual\.upgrades "
 # Log events for conditions that can no longer occur. A renamed event does not belong here.
 RETIRED_EVENTS = {"member.owns_nothing", "pull.waits", "transfer.waits"}
 
@@ -91,7 +94,7 @@ def test_the_interface_contains_the_interface_of_every_release(tmp_path, monkeyp
 def test_the_interface_of_a_cluster_of_processes_contains_the_interface_of_every_release():
     generated = subprocess.run([sys.executable, interface.__file__], stdout=subprocess.PIPE, text=True, check=True)
 
-    assert_nothing_is_lost(generated.stdout.splitlines())
+    assert_nothing_is_lost(generated.stdout.splitlines(), skipping=SEED_DEPENDENT)
 
 
 @pytest.mark.parametrize(
