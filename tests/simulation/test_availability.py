@@ -8,6 +8,7 @@ from support.scenarios import cluster
 from zdynamo.protocol.layouts import LayoutAccept
 from zdynamo.protocol.peer import ListReplica
 from zdynamo.simulation.availability.quorums import has_quorum
+from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
 from zdynamo.simulation.network import between
 from zdynamo.simulation.runs import RUNS, RunPlan, run
@@ -118,3 +119,21 @@ def test_every_kind_of_run_checks_availability(kind):
 
     assert result.violations == []
     assert result.coverage["available puts"] > 0
+
+
+@pytest.mark.slow
+def test_a_leave_is_requested_again_if_its_member_was_taken_for_down():
+    planned = RUNS["eventual"](plan(1, kind="eventual", nodes=6), None)
+    simulation = planned.simulation
+    assert planned.form()
+    simulation.network.cut |= between(planned.names, planned.names)
+    simulation.run(10_000)
+
+    planned.faults.inject("leave", KINDS["leave"])
+    simulation.run(500)
+    statuses = {node.view.me.status for node in simulation.nodes.values()}
+    simulation.network.cut.clear()
+    simulation.run(60_000)
+
+    assert statuses == {"member"}
+    assert {len(node.view.layout.members) for node in simulation.nodes.values()} == {5}

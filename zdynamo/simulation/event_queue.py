@@ -10,10 +10,10 @@ class EventQueue:
 
     def __init__(self) -> None:
         self.time_ms = 0
-        self._entries: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._entries: list[tuple[int, int, Callable[..., object], tuple[Any, ...]]] = []
         self._sequence = 0
 
-    def at(self, time_ms: int, action: Callable[..., None], *arguments: Any) -> None:
+    def at(self, time_ms: int, action: Callable[..., object], *arguments: Any) -> None:
         self._sequence += 1
         heapq.heappush(self._entries, (time_ms, self._sequence, action, arguments))
 

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any, Literal, get_args
 
 from zdynamo.core.store import LOST_WRITES_KEY
-from zdynamo.protocol.client import ChangeMember
+from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.pieces import PIECE_BYTES
 from zdynamo.simulation.backups import as_rejoining
@@ -19,7 +19,7 @@ REJOIN_RATIO = 0.5  # The share of stale copies restored with `zdynamo restore -
 MEMBERS_MAX = 10  # After the first join of a run, no node joins a cluster of this size.
 START_DELAYS_MS = (5_000,) * 9 + (60_000,)  # Upper limits. The long ones are costly to simulate.
 JOINING = "joining"
-REMOVE_RETRY_MS = 1_000
+CHANGE_RETRY_MS = 1_000
 ALL_PAUSED = "all paused"
 DISTURBANCES = ("links", "loss", "delay_ms", "slow links", ALL_PAUSED)  # These can delay detecting a reverted node.
 DETECTED_WITHIN_MS = 1_000  # The detection limit without those disturbances. It normally takes milliseconds.
@@ -225,7 +225,13 @@ def _request_change(faults: FaultSchedule, name: str, action: Literal["leave", "
         return False
     request = faults.random.getrandbits(128).to_bytes(16, "big")
     change = ChangeMember(request, "", node or _id_of(faults, name), action, force=True)
-    simulation.request(faults.random.choice(running), change, lambda answer: None)
+
+    def repeat_refused_leave(answer: ClientAnswer) -> None:
+        """Act as an operator would, because a node refuses a leave while it takes a slow member for down."""
+        if action == "leave" and isinstance(answer, Refused) and " is down" in answer.reason:
+            simulation.at(simulation.time_ms + CHANGE_RETRY_MS, _request_change, faults, name, action, change.member)
+
+    simulation.request(faults.random.choice(running), change, repeat_refused_leave)
     return True
 
 
@@ -234,7 +240,7 @@ def _until_removed(faults: FaultSchedule, name: str, node: NodeId) -> None:
     views = [each.view for each in faults.simulation.nodes.values()]
     if any(view is None or any(member.record.id == node for member in view.members) for view in views) or not views:
         _request_change(faults, name, "remove", node)
-        faults.simulation.at(faults.simulation.time_ms + REMOVE_RETRY_MS, _until_removed, faults, name, node)
+        faults.simulation.at(faults.simulation.time_ms + CHANGE_RETRY_MS, _until_removed, faults, name, node)
 
 
 def _disturb(faults: FaultSchedule, setting: str, values: tuple[Any, ...], description: str) -> ActiveFault:
