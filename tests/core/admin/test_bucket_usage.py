@@ -68,3 +68,17 @@ def test_a_request_does_not_join_a_scan_that_may_have_missed_a_write():
     fill(node, "new", 20)
 
     assert keys_by_bucket(node, ask(node).scan, only=("new", "absent")) == {"new": 20}
+
+
+def test_the_size_of_a_sampled_bucket_covers_all_partitions():
+    node = LoneNode()
+    keys = 2 * SAMPLE_RECORDS
+    value = bytes(1_000)
+    fill(node, "large", keys, value=value)
+    placement = node.node.placement
+    scan = UsageScan(node.node.replica, list(range(placement.partitions)))
+
+    assert any(scan.advance(placement) for _ in range(100))
+
+    _, size_bytes = scan.estimates()["large"]
+    assert 0.9 < size_bytes / (keys * len(value)) < 1.2
