@@ -6,7 +6,7 @@ from support.records import record
 from support.tombstones import run
 
 from zdynamo.core.background.slices import SLICE_RECORDS
-from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
+from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.events import ViewChanged
 from zdynamo.core.replica.tombstones import BY_KEY
 from zdynamo.core.settings import NodeLimits
@@ -54,11 +54,11 @@ def test_reindexing_keeps_to_the_rate() -> None:
     assert (meanwhile, node.node._reindexing.indexed) == (set(), {"b"})
 
 
-def test_tree_building_keeps_to_the_rate() -> None:
-    node = LoneNode(store=filled().store, limits=NodeLimits(background_bytes_per_s=BYTES_PER_S // SCAN_DISCOUNT))
+def test_tree_building_continues_without_any_allowance() -> None:
+    node = LoneNode(store=filled().store, limits=NodeLimits(background_bytes_per_s=1))
 
-    run(node, TOO_SOON_MS)
+    run(node, 1_000)
     was_building = node.node.replica.trees.waiting > 0
-    run(node, ENOUGH_MS)
+    run(node, TOO_SOON_MS)
 
     assert (was_building, node.node.replica.trees.waiting) == (True, 0)

@@ -95,8 +95,8 @@ class AntiEntropy(Service):
         """Build a slice of the trees, expire requests, and advance the comparisons that are due."""
         now_ms = now.monotonic_ms
         if self._trees.waiting and now_ms >= self._build_due_ms:
-            if not self._throttle.pause_ms(now_ms):
-                self._throttle.spend(self._trees.build() // SCAN_DISCOUNT)
+            # One slice follows each pause even if other work has used the rate, because no repair runs without trees.
+            self._throttle.spend(self._trees.build() // SCAN_DISCOUNT)
             self._build_due_ms = now_ms + max(BUILD_PAUSE_MS, self._throttle.pause_ms(now_ms))
         for peer, pair in self._pairs.items():
             if pair.request is not None and now_ms >= pair.sent_at_ms + pair.timeout_ms:
