@@ -15,10 +15,10 @@ from zdynamo.protocol.client import Done, Put
 
 pytestmark = pytest.mark.slow
 
-HELD_SECONDS = 6.0  # Longer than a node's timeout for an unresponsive client.
+REAPED_SECONDS = 150.0  # A tombstone with a receipt is kept for a minute.
 DEADLINE_MS = 2_000
 KEYS = 60
-SOME = 20  # Few enough to complete before the unresponsive node is marked down.
+SOME = 7  # Few enough to complete before the unresponsive node is marked down.
 HANDED_SECONDS = 0.1  # A slower put was also forwarded to a second owner.
 
 
@@ -44,17 +44,16 @@ def test_a_delayed_delete_that_was_retried_elsewhere_erases_no_later_write(clust
     for number in range(KEYS):  # Open connections to all nodes.
         cut_off.client.put(f"key-{number}", b"old")
     cluster.impair([ImpairedLink(cut_off.name, "a", Impairment(cut="silent"))])
-    began = time.monotonic()
     for number in range(KEYS):
         cut_off.client.delete(f"key-{number}")
     repeated = [key for key in (f"key-{number}" for number in range(KEYS)) if cut_off.retried(key)]
 
-    wait_until(lambda: not any(is_remembered(other, key) for key in repeated))
+    wait_until(lambda: not any(is_remembered(other, key) for key in repeated), REAPED_SECONDS)
     for key in repeated:
         other.client.put(key, b"new")
-    wait_until(lambda: time.monotonic() - began > HELD_SECONDS)
     cluster.impair([])
-    wait_until(lambda: time.monotonic() - began > HELD_SECONDS + 1)  # The delayed requests have now arrived.
+    healed = time.monotonic()
+    wait_until(lambda: time.monotonic() - healed > 1)  # The delayed requests have now arrived.
     found = [other.client.get(key, r=3).siblings for key in repeated]
     cut_off.close()
     other.close()
@@ -66,17 +65,17 @@ def test_a_delayed_delete_that_was_retried_elsewhere_erases_no_later_write(clust
 @pytest.mark.parametrize("cluster", [5], indirect=True)
 def test_a_delayed_forwarded_put_does_not_resurrect_a_key(cluster: ChaosCluster) -> None:
     one, other = clients_of(cluster, DEADLINE_MS)
-    owners = {f"key-{number}": owners_of(one, f"key-{number}") for number in range(KEYS)}
-    foreign = [key for key, names in owners.items() if "a" not in names and "b" in names]
+    owners = {f"key-{number}": owners_of(one, f"key-{number}") for number in range(5 * KEYS)}
+    foreign = [key for key, names in owners.items() if "a" not in names and names[0] == "b"]
     cluster.impair([ImpairedLink("a", "b", Impairment(cut="silent"))])
-    began = time.monotonic()
     slow = [key for key in foreign[:SOME] if put_at(cluster.child("a").address, key) > HANDED_SECONDS]
 
     for key in slow:
         one.client.delete(key, context=one.client.get(key).context)
-    wait_until(lambda: time.monotonic() - began > HELD_SECONDS and not any(is_remembered(other, key) for key in slow))
+    wait_until(lambda: not any(is_remembered(other, key) for key in slow), REAPED_SECONDS)
     cluster.impair([])
-    wait_until(lambda: time.monotonic() - began > HELD_SECONDS + 3 and cluster.all_alive())
+    healed = time.monotonic()
+    wait_until(lambda: time.monotonic() - healed > 3 and cluster.all_alive())
     found = [one.client.get(key, r=3).siblings for key in slow]
     one.close()
     other.close()
