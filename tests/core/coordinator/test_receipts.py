@@ -379,3 +379,15 @@ def test_the_last_addition_decides_a_members_ttl_although_its_coordinator_is_beh
     owners.advance(4_500)
 
     assert owners.values("set") == []
+
+
+@pytest.mark.parametrize("among", ["bc", "cb"])
+def test_a_late_twin_of_a_member_does_not_hide_a_touch_from_readers(among):
+    owners = Owners()
+    read = owners.delay(change_set(EARLY, ["x"], ttl_ms=9_000))
+    owners.retry(change_set(EARLY, ["x"], ttl_ms=9_000), among)
+    owners.call(touch(LATER, bucket="set", ttl_ms=0))
+
+    owners.deliver("b", read, "abc")
+
+    assert [value.expires_ms for value in owners.read("set")] == [0]

@@ -24,11 +24,8 @@ class BucketType:
         """Return the siblings that a reader sees: one per client request, without tombstones and expired values."""
         if len(record.siblings) == 1:
             return [] if has_ended(record.siblings[0], wall_ms) else [record.siblings[0]]
-        by_request: dict[bytes, Sibling] = {}
-        for sibling in self.candidates(record):
-            if not has_ended(sibling, wall_ms):
-                by_request.setdefault(sibling.request, sibling)
-        return list(by_request.values())
+        live = [sibling for sibling in self.candidates(record) if not has_ended(sibling, wall_ms)]
+        return list(one_per_request(tuple(live)))
 
     def is_dead(self, record: Record, wall_ms: int) -> bool:
         """Return True if the record has no visible value from `wall_ms` on."""
