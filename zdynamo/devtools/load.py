@@ -18,7 +18,7 @@ from msgspec import Struct, field
 from zdynamo.admin.rpc import connect, credential_for, send_nowait
 from zdynamo.client import Client
 from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read, paired_id
-from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, Link, Routes
 from zdynamo.console import counted, note
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import partition_of
@@ -144,6 +144,8 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
     def measure(self, op: str, in_flight: int, *, seconds: float = 0.0, requests: int = 0) -> Measurement:
         """Keep `in_flight` requests outstanding for `seconds`, or until `requests` requests have completed."""
         self._idle = [self._clients[slot % len(self._clients)] for slot in range(in_flight)]
+        for session in self._clients:
+            session.routes.is_pipelining = in_flight // len(self._clients) >= PIPELINING_CALLS_MIN
         self.latencies, self._errors = [], Counter()
         issued = 0
         started = now = time.perf_counter()
