@@ -1,18 +1,15 @@
 """The `zdynamo` entry point. Dispatches commands and converts each failure to a one-line message and an exit code."""
 
 import os
-import re
-import shlex
 import sys
-import traceback
 from importlib import import_module
 from typing import Any
 
 import typer
 from typer.core import TyperGroup
 
-from zdynamo.console import DONE, FAILED, INTERRUPTED, QUORUM_NOT_MET, USAGE, WrongUsage, discard_output, note, one_line
-from zdynamo.errors import QuorumNotMet, ZdynamoError
+from zdynamo.cli.error_lines import describe_error, without_secrets
+from zdynamo.console import DONE, FAILED, INTERRUPTED, USAGE, WrongUsage, discard_output, note
 from zdynamo.system.processes import end_as_interrupted
 
 # The sections of the help text. Each maps a command to its module, which is imported when the command is used.
@@ -53,7 +50,6 @@ SUGGESTIONS = {
 # Further NODE arguments arrive as extra arguments, because typer shows list types in Python syntax. `set` reads
 # them to recognize a user who means `put`, and `import` to refuse them without quoting them.
 VARIADIC_COMMANDS = {"join", "leave", "remove", "plan", "safe", "set", "import"}
-DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
 LONG_RUNNING = {
     "start",
     "local",
@@ -62,11 +58,6 @@ LONG_RUNNING = {
     "top",
     "watch",
 }  # Commands for which Ctrl-C is a normal exit.
-
-NO_ROCKSDB = (
-    "storing data on disk needs the package rocksdict, which supports Python 3.11 to 3.14: "
-    "install zdynamo[rocksdb] with one of those versions, or start nodes with --memory"
-)
 
 PLAIN: dict[str, Any] = {"rich_markup_mode": None, "pretty_exceptions_enable": False}
 
@@ -174,59 +165,8 @@ def main(arguments: list[str]) -> int:
     except (KeyboardInterrupt, typer.Abort):
         code = INTERRUPTED
     except Exception as error:
-        line, code = _describe_error(error, arguments)
+        line, code = describe_error(error, arguments)
         if line:
-            note(_without_passwords(line, arguments))
+            settings = [value for name, value in os.environ.items() if name.startswith("ZDYNAMO_")]
+            note(without_secrets(line, inputs=arguments + settings))
     return DONE if code == INTERRUPTED and LONG_RUNNING & set(arguments[:1]) else code
-
-
-def _without_passwords(line: str, arguments: list[str]) -> str:
-    """Cut an error where it quotes a Redis URL with credentials, which it may have escaped or shortened."""
-    for argument in arguments:
-        if (url := re.search(r"rediss?:/+(?=.+@).", argument, re.IGNORECASE | re.DOTALL)) and url[0] in line:
-            line = f"{line.partition(url[0])[0]}{url[0][:-1]}***"
-    return line
-
-
-def _describe_error(error: Exception, arguments: list[str]) -> tuple[str, int]:
-    """Return the one-line message and the exit code for an error."""
-    if hasattr(error, "format_message"):  # A usage error. Its class depends on the typer version.
-        return _format_usage_error(error, arguments), int(getattr(error, "exit_code", FAILED))
-    if isinstance(error, QuorumNotMet):
-        return one_line(error), QUORUM_NOT_MET
-    if isinstance(error, ZdynamoError):
-        return one_line(error), USAGE if isinstance(error, WrongUsage) else FAILED
-    if isinstance(error, ModuleNotFoundError) and error.name == "rocksdict":
-        return NO_ROCKSDB, FAILED
-    if isinstance(error, OSError):
-        where = f"{error.filename}: " if error.filename else ""
-        return f"{where}{error.strerror or one_line(error)}", FAILED
-    place = traceback.extract_tb(error.__traceback__)[-1]
-    where = f"{place.filename}:{place.lineno}"
-    return f"unexpected {type(error).__name__} at {where}: {one_line(error)}; please report this", FAILED
-
-
-def _remedy_for_dash(arguments: list[str], start: str, *, subtracts: bool) -> str:
-    """Return the corrected command for an argument that begins with `start`, and was mistaken for an option."""
-    place = next((at for at, argument in enumerate(arguments) if argument.startswith(start)), len(arguments))
-    before, rest = arguments[:place], arguments[place:]
-    if subtracts and start[1].isdigit():
-        return f"to subtract, run {shlex.join(['zdynamo', *before, '--by', *rest])}"
-    options_at = next((at for at, each in enumerate(rest) if at and re.match("--?[a-z]", each)), len(rest))
-    command = ["zdynamo", *before, *rest[options_at:], "--", *rest[:options_at]]
-    return f"to pass it as a key or value, run {shlex.join(command)}"
-
-
-def _format_usage_error(error: Exception, arguments: list[str]) -> str:
-    """Reformat a typer usage error with unquoted options, a lower-case first letter and a remedy."""
-    message = one_line(error.format_message()).rstrip(".")  # type: ignore[attr-defined]
-    message = re.sub(r"'(-[\w-]+)'", r"\1", message)
-    message = re.sub(r"is not a valid int( range)?$", "is not an integer", message)
-    message = re.sub(r"('[+-]?\d+([, ]\d{3})+' is not an integer)$", r"\1: omit the separators", message)
-    context = getattr(error, "ctx", None)
-    see = f": see {context.command_path} --help" if message and context else ""
-    unknown = re.match("No such option: (-[^-])", message)
-    if unknown and context and DATA_ARGUMENTS & {param.name for param in context.command.params}:
-        subtracts = any(param.name == "by" for param in context.command.params)
-        return f"no such option: {unknown[1]}: {_remedy_for_dash(arguments, unknown[1], subtracts=subtracts)}"
-    return f"{message[:1].lower()}{message[1:]}{see}"
