@@ -23,7 +23,7 @@ class ScriptedRedis(socketserver.ThreadingTCPServer):
             b"DBSIZE": lambda: len(self.strings),
             b"SCAN": lambda *_: [b"0", list(self.strings)],
             b"TYPE": lambda key: Status(b"string" if key in self.strings else b"none"),
-            b"MEMORY": lambda _, key, *__: 50 if key in self.strings else None,
+            b"STRLEN": lambda key: len(self.strings.get(key, b"")),
             b"GET": self.strings.get,
             b"PTTL": lambda key: -1 if key in self.strings else -2,
         }
@@ -41,8 +41,9 @@ class Handler(socketserver.StreamRequestHandler):
             while self.rfile.peek(1):
                 request = read_reply(self.rfile)
                 if request == [b"MULTI"]:
-                    block, reply = [], OK
-                elif request == [b"EXEC"]:
+                    reply = self.server.reply_to(*request)
+                    block = [] if reply == OK else None
+                elif request == [b"EXEC"] and block is not None:
                     block, reply = None, [self.server.reply_to(*each) for each in block]
                 elif block is not None:
                     block, reply = [*block, request], QUEUED

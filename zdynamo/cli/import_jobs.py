@@ -15,7 +15,7 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.console import counted, discard_output, note, progress_bar, show_json, show_line
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.redis.database.clock import ClusterClock
-from zdynamo.redis.migration.check import check_keys, find_warnings, unsupported_commands
+from zdynamo.redis.migration.check import check_keys, find_omissions, find_warnings, unsupported_commands
 from zdynamo.redis.migration.copier import Copier
 from zdynamo.redis.migration.source import count_calls, open_source
 from zdynamo.redis.migration.target import Writes, prepare_bucket
@@ -76,17 +76,21 @@ def _show_event(event: dict[str, object]) -> None:
 
 async def check_source(job: Job) -> bool:
     """Report the unsupported commands and keys, and return True if there are none."""
-    async with open_source(job.url, job.tls) as source:
+    async with open_source(job.url, job.tls, on_wait=note) as source:
         commands = unsupported_commands(await count_calls(source.connection))
         for name, calls in commands.items():
             text = f"unsupported command {name.upper().replace('|', ' ')}: {counted(calls, 'call')}"
             job.report(text, "command", command=name, calls=calls)
         keys = skipped = 0
         with progress_bar("checking", await source.count_keys(), unit="keys", is_shown=job.shows_progress) as update:
-            async for key, reason in check_keys(source):
-                keys, skipped = keys + 1, skipped + bool(reason)
-                if reason:
-                    job.report_skipped(key, reason)
+            async for key, error, warning in check_keys(source):
+                keys += 1
+                if error:
+                    skipped += 1
+                    job.report_skipped(key, error)
+                elif warning:
+                    text = f"{_quote(key)} {warning}"
+                    job.report(f"warning: {text}", "warning", warning=text, key=json_value(key))
                 update(completed=keys)
         for warning in await find_warnings(source, job.url.database):
             job.report(f"warning: {warning}", "warning", warning=warning)
@@ -99,7 +103,7 @@ async def check_source(job: Job) -> bool:
 
 async def import_database(job: Job, addresses: tuple[str, ...], timeout_ms: int) -> bool:
     """Copy the database, and return True if no key was skipped."""
-    async with open_source(job.url, job.tls, follow=job.follow):
+    async with open_source(job.url, job.tls, follow=job.follow, on_wait=note):
         pass  # Only a test, before anything is written. The connections would not survive a long deletion.
     async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
         topology = await client.topology(deadline_ms=min(timeout_ms, CONNECT_MS))
@@ -110,10 +114,12 @@ async def import_database(job: Job, addresses: tuple[str, ...], timeout_ms: int)
         await prepare_bucket(client, topology, job.bucket)
         await _empty_bucket(job, client)
         async with (
-            open_source(job.url, job.tls, follow=job.follow) as source,
+            open_source(job.url, job.tls, follow=job.follow, on_wait=note) as source,
             aclosing(Copier(source, client, clock, Writes(job.bucket, topology), job.report_skipped)) as copier,
         ):
             await _copy(job, copier, await source.count_keys())
+            for omission in await find_omissions(source, job.url.database):
+                note(f"warning: {omission}")
     counts = {"deleted": copier.deleted, "skipped": copier.skipped}
     others = "".join(f", {count} {name}" for name, count in counts.items() if count)
     text = f"{counted(copier.written, 'key')} written to bucket {job.bucket}{others}"

@@ -30,3 +30,16 @@ def test_only_distinct_waiting_keys_count_toward_the_limit():
 
     with pytest.raises(BacklogFull):
         backlog.add([b"d"])
+
+
+def test_a_postponed_key_is_copied_again_at_its_time_and_only_if_it_has_changed():
+    backlog = Backlog()
+    backlog.postpone(b"changed", until_ms=100)
+    backlog.postpone(b"unchanged", until_ms=100)
+    backlog.add([b"changed"])
+
+    backlog.resume(now_ms=99)
+    early = backlog.take(10) + backlog.claim([b"changed"])
+    backlog.resume(now_ms=100)
+
+    assert (early, backlog.take(10)) == ([], [b"changed"])

@@ -7,11 +7,12 @@ import socket
 import subprocess
 from contextlib import contextmanager
 
+import psutil
 import pytest
 import trustme
-from redis import Redis
+from redis import Redis, ResponseError
 from support.cli import ENVIRONMENT, as_text, zdynamo
-from support.clusters import WITHIN_S
+from support.clusters import WITHIN_S, eventually
 from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 from support.redis_server import redis_server
@@ -66,22 +67,27 @@ def following(source, cluster):
             process.kill()
 
 
-def test_every_type_is_copied_with_its_expiry(source, cluster):
+@pytest.mark.parametrize(
+    "restriction", ["PING", "CONFIG SET maxmemory 1", "ACL SETUSER importer -memory -select -multi -hscan -ping"]
+)
+def test_every_type_is_copied_with_its_expiry(source, cluster, restriction):
     source.set(b"\xff", b"", px=600_000)
     source.hset("hash", mapping={"b": 1, "a": 2})
     source.rpush("list", *range(100_000))
     source.sadd("set", "a", 1)
     source.zadd("zset", {"a": 1 / 3, "b": "-inf", "c": "inf"})
     source.set("large", bytes(8 * 2**20), pxat=2**62)
+    source.hset("wide", mapping=dict.fromkeys(range(3_000), 1))
+    source.execute_command(*restriction.split())
 
     done = cluster.run("import", source.url)
 
     db = cluster.client()
-    assert (done.returncode, done.stdout) == (0, "6 keys written to bucket redis0\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, "7 keys written to bucket redis0\n"), done.stderr
     assert contents(db) == {
         b"\xff": b"", b"hash": {b"b": b"1", b"a": b"2"}, b"list": [b"%d" % n for n in range(100_000)],
         b"set": {b"a", b"1"}, b"zset": {b"a": 1 / 3, b"b": float("-inf"), b"c": float("inf")},
-        b"large": bytes(8 * 2**20),
+        b"large": bytes(8 * 2**20), b"wide": {b"%d" % n: b"1" for n in range(3_000)},
     }  # fmt: skip
     assert db.get(b"\xff", bucket="redis0").expires_ms == pytest.approx(source.pexpiretime(b"\xff"), abs=1000)
     assert not db.get("set", bucket="redis0").expires_ms
@@ -101,7 +107,71 @@ def test_every_key_that_cannot_be_copied_is_named(source, cluster, flags):
     assert sorted(named) == ["", r"\x1b[2J\n\"\xff", "hash", "huge", "k" * 5000, "long", "string"]
     assert done.returncode == 1
     assert contents(cluster.client()) == ({} if flags else {b"fine": b"1"})
-    assert source.info("stats")["total_net_output_bytes"] < 11 * 2**20  # The largest two were not read.
+    assert source.info("stats")["total_net_output_bytes"] < 2 * 2**20  # Only the hash was read.
+
+
+@pytest.mark.parametrize("rights", ["+memory", "-memory"])
+def test_a_collection_is_read_only_up_to_the_limit_and_a_slow_one_is_named(source, rights):
+    members = [b"%0500d" % n for n in range(10_000)]
+    source.hset("hash", mapping=dict.fromkeys(members, 1))
+    source.rpush("list", *members)
+    source.sadd("set", *members)
+    source.zadd("zset", dict.fromkeys(members, 1))
+    source.sadd("slow", *range(5_000))
+    source.execute_command("ACL SETUSER importer", rights)
+
+    done = as_text(zdynamo("import", source.url, "--check"))
+
+    assert sorted(re.findall(r'cannot copy "(\w+)"', done.stderr)) == ["hash", "list", "set", "zset"]
+    assert 'warning: "slow" has 5000 elements' in done.stdout
+    assert source.info("stats")["total_net_output_bytes"] < 5 * 2**20
+    assert "0 unsupported commands" in as_text(zdynamo("import", source.url, "--check")).stdout
+
+
+def test_large_keys_are_not_read_at_each_change_but_their_last_state_is_copied(source, cluster):
+    source.rpush("skipped", *[bytes(2**16)] * 20)
+    source.set("large", bytes(8 * 2**20 - 10))
+    db = cluster.client()
+
+    with following(source, cluster) as process:
+        source.config_resetstat()
+        for mark in "abc":
+            source.pipeline().rpush("skipped", mark).append("large", mark).set(mark, 1).execute()
+            eventually(lambda mark=mark: db.get(mark, bucket="redis0").value == b"1")
+        sent = source.info("stats")["total_net_output_bytes"]
+        source.ltrim("skipped", -1, -1)
+        process.send_signal(signal.SIGINT)
+
+        assert process.wait(WITHIN_S) == 0
+    copies = contents(db)
+    assert sent < 2**20
+    assert (copies[b"skipped"], copies[b"large"][-3:]) == ([b"c"], b"abc")
+
+
+def test_following_survives_a_slow_script_and_a_failed_snapshot(source, cluster):
+    source.config_set("busy-reply-threshold", 10, "rdb-key-save-delay", 60_000_000)
+    script = source.connection_pool.make_connection()
+
+    with following(source, cluster) as process:
+        script.send_command("EVAL", "while true do end", 0)
+        has_waited = any("replies BUSY: waiting" in line for line in process.stderr)
+        source.script_kill()
+        with pytest.raises(ResponseError, match="killed"):
+            script.read_response()
+        script.disconnect()
+        source.set("late", 1)
+        source.bgsave()
+        [snapshot] = psutil.Process(source.info("server")["process_id"]).children()
+        snapshot.kill()
+        eventually(lambda: source.info("persistence")["rdb_last_bgsave_status"] == "err")
+        source.config_set("save", "3600 1")
+        with pytest.raises(ResponseError, match="MISCONF"):
+            source.ping()
+        process.send_signal(signal.SIGINT)
+        code = process.wait(WITHIN_S)
+        source.config_set("save", "")
+
+    assert (has_waited, code, contents(cluster.client())) == (True, 0, {b"late": b"1"})
 
 
 def test_the_check_counts_calls_from_scripts_but_not_its_own(source):

@@ -12,6 +12,7 @@ from support.scripted_redis import scripted_redis
 
 from zdynamo.redis.migration.check import unsupported_commands
 from zdynamo.redis.migration.copier import Copier
+from zdynamo.redis.migration.reader import Reader
 from zdynamo.redis.migration.source import open_source
 from zdynamo.redis.migration.target import Writes
 from zdynamo.redis.migration.url import parse_url
@@ -92,6 +93,15 @@ def test_an_unusable_source_is_refused_in_one_line_before_the_cluster_is_contact
         ["import", "redis://127.0.0.1:1", "--node", f"redis://:{SECRET},more@127.0.0.1"],
         ["import", "--timeout-ms", f"redis://ada:{SECRET * 20}@127.0.0.1"],
         [f"redis://:{SECRET}@127.0.0.1"],
+        ["import", "redis://127.0.0.1:1", "-a", SECRET],
+        ["import", "redis://127.0.0.1:1", f"-a{SECRET}"],
+        ["import", "redis://127.0.0.1:1", f"--pass={SECRET}"],
+        ["get", "key", "-p", SECRET],
+        ["put", "key", "-1", "--token", SECRET],
+        ["put", "password", f"-1{SECRET}"],
+        ["get", "key", f"zdynamo-token-{SECRET * 9}"],
+        ["status", "--timeout-ms", f"https://ada:{SECRET}@127.0.0.1"],
+        ["status", "--timeout-ms", f"redis://127.0.0.1?password={SECRET}"],
     ],
 )
 def test_a_usage_error_does_not_quote_the_password(arguments):
@@ -112,3 +122,48 @@ def test_the_check_lists_only_commands_that_an_application_would_miss():
 )
 def test_the_check_subtracts_only_the_subscriptions_for_tracking(ids, subscriptions, reported):
     assert unsupported_commands({"client|id": ids, "client|tracking": 2, "subscribe": subscriptions}) == reported
+
+
+def test_without_multi_a_value_never_gets_the_expiry_of_its_successor(source):
+    source.strings[b"key"] = b"expiring"
+    source.replies[b"MULTI"] = lambda: Error(b"NOPERM")
+    source.replies[b"PTTL"] = lambda key: 5_000 if source.strings.get(key) == b"expiring" else -1
+
+    def get_and_replace(key):
+        value = source.strings.get(key)
+        source.strings[key] = b"permanent"
+        return value
+
+    async def read():
+        async with open_source(parse_url(source.url), None) as opened:
+            return [each async for group in Reader(opened.connection, lambda: 1).read([b"key"]) for each in group]
+
+    source.replies[b"GET"] = get_and_replace
+    [(_, entry)] = asyncio.run(read())
+
+    assert (entry.value, entry.expires_ms) == (b"permanent", 0)
+
+
+@pytest.mark.parametrize(
+    ("times", "code", "message"),
+    [
+        ([-1, 1_900_000_000_000], 1, 'cannot copy "login": the hash has fields with an expiry time'),
+        ([-1, -1], 0, "the source is newer than Redis 7.0"),
+        (Error(b"NOPERM"), 0, "expiring hash fields become permanent"),
+    ],
+)
+def test_the_check_reports_the_features_of_a_newer_source(source, times, code, message):
+    sections = {b"server": b"redis_version:7.4.1", b"keyspace": b"db0:keys=1,subexpiry=1"}
+    source.strings[b"login"] = b""
+    source.replies |= {
+        b"INFO": lambda section: sections.get(section, b""),
+        b"TYPE": lambda _: b"hash",
+        b"HLEN": lambda _: 2,
+        b"MEMORY": lambda *_: 100,
+        b"HGETALL": lambda _: [b"name", b"a", b"code", b"1"],
+        b"HPEXPIRETIME": lambda *_: times,
+    }
+
+    done = as_text(zdynamo("import", source.url, "--check"))
+
+    assert done.returncode == code and message in done.stdout + done.stderr

@@ -1,6 +1,7 @@
 """The keys that must be copied again because they have changed, and the keys that are being copied."""
 
 from collections.abc import Iterable
+from heapq import heappop, heappush
 from itertools import islice
 
 from zdynamo.errors import ZdynamoError
@@ -22,6 +23,8 @@ class Backlog:
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._waiting: dict[bytes, None] = {}  # Oldest first.
         self._copying: set[bytes] = set()
+        self._postponed: dict[bytes, bool] = {}  # True if the key has changed since it was read.
+        self._resumptions: list[tuple[float, bytes]] = []  # A heap of the postponed keys, by time.
         self._free_bytes = bytes_max
 
     def __len__(self) -> int:
@@ -30,7 +33,9 @@ class Backlog:
     def add(self, keys: Iterable[bytes]) -> None:
         """Record that keys have changed. Raises: BacklogFull."""
         for key in keys:
-            if key not in self._waiting:
+            if key in self._postponed:
+                self._postponed[key] = True
+            elif key not in self._waiting:
                 self._waiting[key] = None
                 self._free_bytes -= len(key) + KEY_OVERHEAD_BYTES
         if self._free_bytes < 0:
@@ -40,8 +45,12 @@ class Backlog:
             )
 
     def claim(self, scanned: Iterable[bytes]) -> list[bytes]:
-        """Begin to copy scanned keys, and return them. Omit the keys in the backlog, which are copied in any case."""
-        keys = [key for key in dict.fromkeys(scanned) if key not in self._waiting and key not in self._copying]
+        """Begin to copy scanned keys, and return them. Omit known keys, which are copied in any case."""
+        keys = [
+            key
+            for key in dict.fromkeys(scanned)
+            if key not in self._waiting and key not in self._copying and key not in self._postponed
+        ]
         self._copying.update(keys)
         return keys
 
@@ -57,3 +66,15 @@ class Backlog:
     def release(self, keys: Iterable[bytes]) -> None:
         """End the copies of these keys, whose writes are acknowledged."""
         self._copying.difference_update(keys)
+
+    def postpone(self, key: bytes, until_ms: float) -> None:
+        """Hold back the changes of a key that has just been read. They do not count as backlog meanwhile."""
+        self._postponed[key] = False
+        heappush(self._resumptions, (until_ms, key))
+
+    def resume(self, now_ms: float) -> None:
+        """Add the changes that were postponed until this time. Raises: BacklogFull."""
+        while self._resumptions and self._resumptions[0][0] <= now_ms:
+            _, key = heappop(self._resumptions)
+            if self._postponed.pop(key):
+                self.add([key])

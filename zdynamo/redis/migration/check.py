@@ -1,23 +1,36 @@
 """Finds the commands and keys of the source that the gateway does not support. This needs no cluster."""
 
+import re
 from collections.abc import AsyncIterator, Mapping
+from typing import NamedTuple
 
+from zdynamo.redis.commands import Entry
 from zdynamo.redis.database.buckets import bucket_of
-from zdynamo.redis.migration.reader import Reader, Skipped
-from zdynamo.redis.migration.source import Source, count_calls, read_info
+from zdynamo.redis.migration.reader import FIELD_EXPIRY, Reader, Skipped
+from zdynamo.redis.migration.source import Source, count_calls, read_info, version_of
 from zdynamo.redis.migration.target import Writes
 from zdynamo.redis.session.table import ROWS
+from zdynamo.system import monotonic
 
 # Operators, replicas, monitoring tools and the import itself send these commands, with any subcommand.
 ADMINISTRATION = {
     "acl", "bgrewriteaof", "bgsave", "client", "cluster", "command", "config", "debug", "failover", "lastsave",
     "latency", "lolwut", "memory", "module", "monitor", "psync", "replconf", "replicaof", "save", "script", "shutdown",
-    "slaveof", "slowlog", "sync",
+    "slaveof", "slowlog", "sync", FIELD_EXPIRY.lower(),
 }  # fmt: skip
 ONLY_FOR_SENTINEL = {"subscribe", "psubscribe"}  # The gateway refuses an application's channels.
 SUPPORTED = {row.name.decode() for row in ROWS} - ONLY_FOR_SENTINEL
 TRACKING = "CLIENT TRACKING was called: unless only import --follow did so, disable client-side caching"
 UNDETECTED = "the check cannot detect scripts or transactions that use several keys: test with redis.strict = true"
+GATEWAY_VERSION = (7, 0)
+NEWER = "the source is newer than Redis 7.0: the gateway refuses newer options, such as ZRANK WITHSCORE and SET IFEQ"
+SLOW_ELEMENTS = 5_000  # From this length, decoding a collection dominates the cost of a command.
+
+
+class CheckedKey(NamedTuple):
+    key: bytes
+    error: str = ""  # The reason why it cannot be copied.
+    warning: str = ""
 
 
 def unsupported_commands(calls: Mapping[str, int]) -> dict[str, int]:
@@ -31,15 +44,26 @@ def unsupported_commands(calls: Mapping[str, int]) -> dict[str, int]:
     }
 
 
-async def check_keys(source: Source) -> AsyncIterator[tuple[bytes, str]]:
-    """Read every key as an import does, and yield it with the reason to skip it, if any. Raises: SourceError."""
-    reader, writes = Reader(source.connection, lambda: 1), Writes(bucket_of(0), None)  # Expiry times are not used.
+async def check_keys(source: Source) -> AsyncIterator[CheckedKey]:
+    """Read every key as an import does. Raises: SourceError."""
+    reader = Reader(source.connection, monotonic.now_ms)  # Expiry times are not used.
+    writes = Writes(bucket_of(0), topology=None)
     async for page in source.scan():
         async for readings in reader.read(page):
             for key, state in readings:
                 if state is not None:
-                    write = writes.build(key, state)
-                    yield key, write.reason if isinstance(write, Skipped) else ""
+                    yield _check_key(key, state, writes)
+
+
+def _check_key(key: bytes, state: Entry | Skipped, writes: Writes) -> CheckedKey:
+    write = writes.build(key, state)
+    if isinstance(write, Skipped):
+        return CheckedKey(key, error=write.reason)
+    if isinstance(state, Entry) and not isinstance(state.value, bytes | int) and len(state.value) >= SLOW_ELEMENTS:
+        return CheckedKey(
+            key, warning=f"has {len(state.value)} elements, so commands on it are slow: consider splitting it"
+        )
+    return CheckedKey(key)
 
 
 async def find_warnings(source: Source, database: int) -> list[str]:
@@ -49,7 +73,20 @@ async def find_warnings(source: Source, database: int) -> list[str]:
         warnings.append(f"Redis has evicted {evicted} keys, but zdynamo evicts none: give cached keys an expiry")
     if (await count_calls(source.connection)).get("client|tracking"):
         warnings.append(TRACKING)
+    if version_of(await read_info(source.connection, "server")) > GATEWAY_VERSION:
+        warnings.append(NEWER)
+    return [*warnings, *await find_omissions(source, database), UNDETECTED]
+
+
+async def find_omissions(source: Source, database: int) -> list[str]:
+    """Describe the state, other than skipped keys, that an import leaves behind. Call it after the keys were read."""
+    omissions = []
     databases = await read_info(source.connection, "keyspace")
-    if others := [name.removeprefix("db") for name in databases if name != f"db{database}"]:
-        warnings.append(f"other databases have keys too ({', '.join(others)}): check and import each separately")
-    return [*warnings, UNDETECTED]
+    own = databases.pop(f"db{database}", "")
+    if others := [name.removeprefix("db") for name in databases]:
+        omissions.append(f"other databases have keys too ({', '.join(others)}): check and import each separately")
+    if FIELD_EXPIRY in source.connection.refused and re.search("(subexpiry|volatile_items)=[1-9]", own):
+        omissions.append(f"expiring hash fields become permanent: allow {FIELD_EXPIRY}, so that their keys are named")
+    if (await read_info(source.connection, "memory")).get("number_of_libraries", "0") != "0":
+        omissions.append("function libraries are not copied: replace FCALL with EVAL")
+    return omissions

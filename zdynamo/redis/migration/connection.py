@@ -11,12 +11,17 @@ import hiredis
 
 from zdynamo.errors import ZdynamoError
 from zdynamo.redis.migration.url import SourceUrl
+from zdynamo.system import monotonic
 
 CONNECT_S = 5  # For the TCP and TLS handshakes and the first reply.
 SILENCE_S = 60  # The connection counts as lost if an expected reply makes no progress for this long.
 READ_BYTES = 2**18
+TEMPORARY_ERRORS = {"BUSY", "LOADING"}  # During a slow script, and while the data is loaded after a start.
+REFUSAL_S = 600  # Commands are repeated for this long after a temporary error.
+RETRY_S = 0.5
 
 Command = tuple[str | bytes | int, ...]
+OnWait = Callable[[str], None]  # Receives a message when the source begins to refuse commands temporarily.
 
 _pack: Callable[..., bytes] = hiredis.pack_command  # Its type stub accepts only tuples of one element.
 
@@ -28,9 +33,15 @@ class SourceError(ZdynamoError):
 class Connection:
     """Sends commands and parses replies. Every method raises SourceError if the connection fails."""
 
-    def __init__(self, address: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(
+        self, address: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, on_wait: OnWait
+    ) -> None:
         self.address = address
-        self._reader, self._writer = reader, writer
+        self.refused: set[str] = set()  # The optional commands that the source has refused.
+        self.sent_at_ms = 0  # The monotonic time at which the latest commands were sent.
+        self._reader = reader
+        self._writer = writer
+        self._on_wait = on_wait
         self._parser = hiredis.Reader()
 
     async def call(self, *command: str | bytes | int) -> Any:
@@ -38,15 +49,61 @@ class Connection:
         return (await self.pipeline([command]))[0]
 
     async def pipeline(self, commands: Sequence[Command]) -> list[Any]:
-        """Return the replies to several commands. Raises: SourceError if one is an error."""
-        self.send(commands)
-        replies = await self.receive(len(commands))
+        """Return the replies to several commands. A command that finds another type has an exception as its reply.
+
+        Raises: SourceError after any other error.
+        """
+        return self._checked(commands, await self._exchange(commands))
+
+    async def optional(self, commands: Sequence[Command]) -> list[Any]:
+        """Like `pipeline`, for calls of one command that the source may lack or forbid. Each reply is then None."""
+        if commands and commands[0][0] not in self.refused:
+            replies = await self._exchange(commands)
+            if not any(map(_is_refusal, replies)):
+                return replies
+            self.refused.add(str(commands[0][0]))
+        return [None] * len(commands)
+
+    async def transaction(self, commands: Sequence[Command]) -> list[Any]:
+        """Like `pipeline`, but atomic if the source allows it. A full Redis 7.0 refuses even reads inside MULTI."""
+        if "MULTI" not in self.refused:
+            *_, replies = await self._exchange([("MULTI",), *commands, ("EXEC",)])
+            if isinstance(replies, list):
+                return self._checked(commands, replies)
+            self.refused.add("MULTI")
+        return await self.pipeline(commands)
+
+    async def _exchange(self, commands: Sequence[Command]) -> list[Any]:
+        """Return the replies, including errors. Repeat all commands while one is refused temporarily."""
+        attempt = 0
+        while True:
+            self.send(commands)
+            replies = await self.receive(len(commands))
+            errors = [reply for reply in replies if type(reply) is hiredis.ReplyError]
+            if not await self.wait_if_temporary(errors, attempt):
+                return replies
+            attempt += 1
+
+    async def wait_if_temporary(self, errors: Sequence[Exception], attempt: int) -> bool:
+        """If one of the errors is temporary, wait until the next attempt is due and return True."""
+        code = next((code for code in map(error_code, errors) if code in TEMPORARY_ERRORS), None)
+        if code is None:
+            return False
+        if attempt * RETRY_S >= REFUSAL_S:
+            raise SourceError(f"Redis at {self.address} has replied {code} for {REFUSAL_S} s: check its log")
+        if attempt == 0:
+            self._on_wait(f"Redis at {self.address} replies {code}: waiting for up to {REFUSAL_S} s")
+        await asyncio.sleep(RETRY_S)
+        return True
+
+    def _checked(self, commands: Sequence[Command], replies: list[Any]) -> list[Any]:
         for command, reply in zip(commands, replies, strict=True):
-            if type(reply) is hiredis.ReplyError:
+            if _is_refusal(reply):
                 raise self.refusal(str(command[0]), reply)
         return replies
 
     def send(self, commands: Sequence[Command]) -> None:
+        self.sent_at_ms = monotonic.now_ms()
         self._writer.write(b"".join(map(_pack, commands)))
 
     async def receive(self, count: int) -> list[Any]:
@@ -79,7 +136,10 @@ class Connection:
     async def log_in(self, credentials: tuple[bytes, ...]) -> None:
         """Authenticate, or without credentials, check that none are needed."""
         if not credentials:
-            await self.call("PING")
+            self.send([("DBSIZE",)])  # Not PING, which a server refuses after a failed snapshot.
+            [reply] = await self.receive(1)
+            if _is_refusal(reply) and error_code(reply) not in TEMPORARY_ERRORS:
+                raise self.refusal("DBSIZE", reply)
             return
         self.send([("AUTH", *credentials)])
         if await self.receive(1) != [b"OK"]:  # The reply is never shown, because it can quote the arguments.
@@ -94,7 +154,7 @@ class ConnectionLost(SourceError):
 
 
 @asynccontextmanager
-async def connect(url: SourceUrl, tls: ssl.SSLContext | None) -> AsyncIterator[Connection]:
+async def connect(url: SourceUrl, tls: ssl.SSLContext | None, on_wait: OnWait) -> AsyncIterator[Connection]:
     """Yield an authenticated connection. Raises: SourceError."""
     remedy = "check the URL, --cacert, --cert and --key" if tls else "check the URL, and use rediss:// for TLS"
     writer = None
@@ -102,7 +162,7 @@ async def connect(url: SourceUrl, tls: ssl.SSLContext | None) -> AsyncIterator[C
         try:
             async with asyncio.timeout(CONNECT_S):
                 reader, writer = await asyncio.open_connection(url.host, url.port, ssl=tls, limit=READ_BYTES)
-                connection = Connection(url.address, reader, writer)
+                connection = Connection(url.address, reader, writer, on_wait)
                 await connection.log_in(url.credentials)
         except (OSError, ConnectionLost) as error:
             reason = _reason_of(error) if isinstance(error, OSError) else "the server closed the connection"
@@ -111,6 +171,15 @@ async def connect(url: SourceUrl, tls: ssl.SSLContext | None) -> AsyncIterator[C
     finally:
         if writer:
             writer.transport.abort()
+
+
+def error_code(error: Exception) -> str:
+    """Return the first word of an error reply."""
+    return str(error).partition(" ")[0]
+
+
+def _is_refusal(reply: object) -> bool:
+    return type(reply) is hiredis.ReplyError and error_code(reply) != "WRONGTYPE"
 
 
 def _reason_of(error: OSError) -> str:

@@ -1,6 +1,7 @@
 """Copies the scanned and the changed keys. One task reads the source while earlier batches are being written."""
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Set
 
@@ -16,7 +17,10 @@ from zdynamo.system import monotonic
 
 BATCHES_MAX = 3  # Reading pauses while this many batches are being written.
 POLL_S = 0.1  # The interval between requests for changes while the backlog is empty.
-SKIPPED_MAX = 10_000  # Further skipped keys are not remembered, so each change reports and counts them again.
+SKIPPED_MAX = 10_000  # Further skipped keys are not remembered, so each read reports and counts them again.
+SKIPPED_PAUSE_MS = 60_000  # Between the reads of such a key.
+KEY_BYTES_PER_MS = 256  # The highest rate at which one changing key is read.
+AT_THE_END = math.inf
 
 OnSkipped = Callable[[bytes, str], None]  # Receives a key and the reason.
 
@@ -65,6 +69,7 @@ class Copier:
                 await self._source.check_still_current()  # This also keeps the idle connection open.
                 await asyncio.sleep(POLL_S)
             yield
+        self.backlog.resume(AT_THE_END)
         while await self._copy_changes():
             yield
         async for _ in self._source.changes():  # Only to detect a flush, after which keys were read as deleted.
@@ -80,6 +85,7 @@ class Copier:
     async def _collect_changes(self) -> None:
         async for keys in self._source.changes():
             self.backlog.add(keys)
+        self.backlog.resume(monotonic.now_ms())
 
     async def _copy_changes(self) -> bool:
         """Start a batch of changes, or else finish one. Return False if there is nothing to do."""
@@ -109,9 +115,17 @@ class Copier:
         elif key in self._skipped_keys:
             self._skipped_keys.remove(key)
             self.skipped -= 1
+        if pause_ms := self._pause_ms(key, write):
+            self.backlog.postpone(key, until_ms=monotonic.now_ms() + pause_ms)
         if not isinstance(write, Mutate) and key in may_exist:
             write = self._writes.build(key, None)
         return write if isinstance(write, Mutate) else None
+
+    def _pause_ms(self, key: bytes, write: Mutate | Skipped | None) -> float:
+        """Return the time until a key may be read again, so that frequent changes do not multiply the source's work."""
+        if isinstance(write, Skipped):
+            return AT_THE_END if key in self._skipped_keys else SKIPPED_PAUSE_MS
+        return len(write.value) // KEY_BYTES_PER_MS if write else 0
 
     async def _write(self, keys: list[bytes], writes: list[Mutate]) -> None:
         requests: list[ClientRequest] = [*writes]

@@ -1,11 +1,12 @@
 """The source as a whole: its requirements, its statistics, its keys and the notifications of changes."""
 
+import re
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
-from zdynamo.redis.migration.connection import Connection, SourceError, connect
+from zdynamo.redis.migration.connection import Connection, OnWait, SourceError, connect, error_code
 from zdynamo.redis.migration.reader import check_read_rights
 from zdynamo.redis.migration.url import SourceUrl
 
@@ -40,6 +41,7 @@ class Source:
         """
         if not (connection := self._notifications):
             return
+        attempt = 0
         connection.send([("PING",)])
         while True:
             match await connection.receive(1):
@@ -49,8 +51,13 @@ class Source:
                     yield keys
                 case [[b"message", _, None]]:
                     raise SourceError(f"a database of Redis at {connection.address} was flushed")
+                case [error] if error_code(error) == "MISCONF":  # A server that cannot save still serves reads.
+                    return
                 case [error]:
-                    raise connection.refusal("PING", error)
+                    if not await connection.wait_if_temporary([error], attempt):
+                        raise connection.refusal("PING", error)
+                    attempt += 1
+                    connection.send([("PING",)])
 
     async def check_still_current(self) -> None:
         """Detect REPLICAOF, after which the source can miss writes, and SWAPDB. Neither sends a notification."""
@@ -61,27 +68,40 @@ class Source:
 
 
 @asynccontextmanager
-async def open_source(url: SourceUrl, tls: ssl.SSLContext | None, *, follow: bool = False) -> AsyncIterator[Source]:
+async def open_source(
+    url: SourceUrl, tls: ssl.SSLContext | None, *, follow: bool = False, on_wait: OnWait = lambda _: None
+) -> AsyncIterator[Source]:
     """Yield the source, once it has accepted every kind of command that an import sends. Raises: SourceError."""
     async with AsyncExitStack() as stack:
-        connection = await stack.enter_async_context(connect(url, tls))
+        connection = await stack.enter_async_context(connect(url, tls, on_wait))
         _check_server(url.address, await read_info(connection, "server"))
         await _check_primary(connection)
-        await connection.pipeline([("SELECT", url.database), ("PING",), ("DBSIZE",), ("SCAN", 0, "COUNT", 1)])
+        if url.database:
+            await connection.call("SELECT", url.database)
+        await connection.optional([("CLIENT", "NO-TOUCH", "ON")])  # Since Redis 7.2. It preserves the eviction order.
+        await connection.pipeline([("DBSIZE",), ("SCAN", 0, "COUNT", 1)])
         await check_read_rights(connection)
         notifications = None
         if follow:
-            notifications = await stack.enter_async_context(connect(url, tls))
+            notifications = await stack.enter_async_context(connect(url, tls, on_wait))
             own_id = await notifications.call("CLIENT", "ID")
             await notifications.call("CLIENT", "TRACKING", "ON", "BCAST", "REDIRECT", own_id)
             await notifications.call("SUBSCRIBE", CHANNEL)
-        yield Source(connection, notifications, await _count_swaps(connection))
+        source = Source(connection, notifications, await _count_swaps(connection))
+        async for _ in source.changes():  # Only to test PING. The scan finds these keys.
+            pass
+        yield source
+
+
+def version_of(server: dict[str, str]) -> tuple[int, int]:
+    """Return the major and minor Redis version in the server section of INFO, or zeros. Valkey reports 7.2."""
+    found = re.match(r"(\d{1,9})\.(\d{1,9})", server.get("redis_version", ""))
+    return (int(found[1]), int(found[2])) if found else (0, 0)
 
 
 def _check_server(address: str, server: dict[str, str]) -> None:
-    version = server.get("redis_version", "unknown")
-    major = version.partition(".")[0]
-    if not major.isdecimal() or int(major) < VERSION_MIN:
+    if version_of(server) < (VERSION_MIN, 0):
+        version = server.get("redis_version", "unknown")
         raise SourceError(f"Redis at {address} has version {version:.20}: upgrade it to {VERSION_MIN} or later")
     mode = server.get("redis_mode") or server.get("server_mode", "standalone")  # Valkey uses the second name.
     if mode != "standalone":
