@@ -4,7 +4,7 @@ import os
 import shutil
 from pathlib import Path
 
-from rocksdict import AccessType, BlockBasedIndexType, BlockBasedOptions, Cache, DBRecoveryMode, Env, Options, Rdict
+from rocksdict import AccessType, BlockBasedIndexType, BlockBasedOptions, Cache, DBRecoveryMode, Options, Rdict
 
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.errors import ConfigError, StoreDamaged
@@ -94,10 +94,8 @@ def _options(memory_bytes: int, *, rebooted: bool) -> Options:
     options.create_if_missing(False)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     options.set_max_write_buffer_number(WRITE_BUFFERS_MAX)
-    options.set_max_background_jobs(2)  # one flush, one compaction
-    environment = Env()
-    environment.lower_thread_pool_cpu_priority()  # Compactions yield the CPU to requests. Flushes use another pool.
-    options.set_env(environment)
+    # One flush and one compaction. Both keep the normal priority, because writes and `close` can wait for them.
+    options.set_max_background_jobs(2)
     options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES)
     options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)
     options.set_max_open_files(store_files_max())
