@@ -7,11 +7,12 @@ from support.scenarios import NAMES, cluster, get, put, request_id, send_request
 
 from zdynamo.client.api.validation import make_put
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome
+from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS
 from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import ChangeBucket, ClientAnswer, Done, Put, Refused
 from zdynamo.protocol.layouts import LayoutPromise
 from zdynamo.simulation.network import QUEUE_MAX
-from zdynamo.simulation.node import SAVE_SYNCS, SYNC_MS
+from zdynamo.simulation.node import SAVE_SYNCS
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VANISHED_MS, VirtualDriver
 
@@ -208,7 +209,7 @@ def test_a_value_is_read_back_over_slow_links() -> None:
 
 def test_a_slow_fsync_delays_only_commits_that_sync() -> None:
     simulation = cluster()
-    simulation.run(SYNC_MS)
+    simulation.run(FLUSH_INTERVAL_MS)
     disk, answers = simulation.disks["a"], []
     disk.sync_ms = 400
 

@@ -565,8 +565,8 @@ def test_a_store_that_lost_commits_stays_marked_across_restarts(tmp_path, loss, 
 @pytest.mark.parametrize(("boot", "required"), [("one", 9), ("two", 5), ("", 5)])
 def test_after_a_reboot_the_watermark_requires_only_fsynced_commits(tmp_path, boot, required):
     with closing(Watermark(tmp_path, "one")) as watermark:
-        watermark.record(5, is_synced=True)
-        watermark.record(9, is_synced=False)
+        watermark.record(5, synced=5)
+        watermark.record(9)
 
     with closing(Watermark(tmp_path, boot)) as watermark:
         assert [watermark.check(required - 1), watermark.check(required)] == [False, True]

@@ -4,7 +4,8 @@ from msgspec.structs import replace
 
 from support.nodes import member, view
 from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
-from zdynamo.core.admin.request_metrics import BOUNDS_US, RequestStatistics
+from zdynamo.core.admin.request_metrics import RequestStatistics
+from zdynamo.core.durations import BOUNDS_US
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.protocol.client import Done, Found, Get, Modified, Modify, NodeDescription, Put, QuorumNotMet, Topology
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, Layout, MemberView

@@ -71,6 +71,7 @@ class Send(Struct, frozen=True):
 
     to: NodeId
     message: PeerMessage
+    is_committed: bool = False  # As in `Reply`, for the response to a forwarded request.
 
 
 class SendToAddress(Struct, frozen=True):

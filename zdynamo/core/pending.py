@@ -88,7 +88,7 @@ def answer(origin: Origin, message: DataAnswer | LocalAnswer, *, is_committed: b
     assert not isinstance(message, LocalAnswer)
     if isinstance(origin, tuple):
         peer, number = origin
-        return [Send(peer, Forwarded(number, message))]
+        return [Send(peer, Forwarded(number, message), is_committed)]
     return origin(message)
 
 

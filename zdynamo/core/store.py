@@ -6,6 +6,7 @@ from typing import Literal, Protocol
 
 from msgspec import Struct
 
+from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.protocol.cluster import CheckpointFile
 
 # With "enough" space, all writes are accepted. With "little" (below `disk_free_min`), new values are refused, which
@@ -17,6 +18,8 @@ class CompactionStatus(Struct):
     """The progress of an engine in reclaiming disk space, since the process started."""
 
     compactions: int = 0  # Key ranges compacted, automatically or on request.
+    level0_files: int = 0  # Flushed write buffers that await compaction.
+    write_stalls: int = 0  # Times that the engine delayed or stopped writes, because flushes or compactions lagged.
     error: str = ""  # Why a range of the latest plan was not compacted.
     manual: Literal["never", "requested", "running", "finished"] = "never"  # The state of the latest `Store.compact`.
     ranges_done: int = 0  # This and the following fields describe that manual compaction.
@@ -31,7 +34,9 @@ class Store(Protocol):
     durability: str  # "always", "interval" or "never"
     durable: bool  # If false, no data outlives the process, so a restart is equivalent to a lost disk.
     disk_space: DiskSpace  # Free disk space as of the last commit or sync.
-    commits: int  # Number of commits so far. Writes staged before the last one are as durable as configured.
+    is_saturated: bool  # The disk is so far behind that records must be refused, or commits would soon block.
+    syncs: SyncSchedule
+    commits: int  # Number of commits so far.
     # Obsolete bytes by two-byte key prefix. Code that replaces or deletes a record adds the size of the old value,
     # which the engine does not know without a read. The engine subtracts the bytes that it has reclaimed.
     garbage: defaultdict[bytes, int]
@@ -60,13 +65,23 @@ class Store(Protocol):
         """
         ...
 
+    def want_background_sync(self) -> None:
+        """Like `want_sync`, but a slow disk may finish after the commit, while the node continues to serve reads.
+
+        Only the messages that `durability/held_effects.py` holds are then certain to follow the fsync.
+        """
+        ...
+
     @property
     def can_overlap_commit(self) -> bool:
         """True if the next commit fsyncs, and no `synced` write or `want_sync` holds back messages until then."""
         ...
 
     def commit(self) -> None:
-        """Make the staged writes as durable as configured. Raises: StoreFailed, after which the node must stop."""
+        """Make the staged writes as durable as configured, unless `syncs.is_behind` is set afterwards.
+
+        Raises: StoreFailed, after which the node must stop.
+        """
         ...
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -84,8 +99,12 @@ class Store(Protocol):
         """Return True if the store contains any key below `OWN_KEYS`."""
         ...
 
+    def advance_sync(self) -> None:
+        """Start or collect a background fsync. Call it at `syncs.due_ms`. Raises: StoreFailed."""
+        ...
+
     def sync(self) -> None:
-        """Fsync the committed writes. Called at the flush interval. Raises: StoreFailed."""
+        """Fsync the committed writes, and wait for the result. Raises: StoreFailed."""
         ...
 
     def save_summary(self, summary: bytes) -> None:

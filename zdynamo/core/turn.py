@@ -5,11 +5,14 @@ their acknowledgements are read in a later turn, after the commit. A crash in be
 the replicas only, and its dot is never generated again (see `records/dots.py`). `linearizable/proposer.py` gives the
 same argument for ballots.
 
+If the disk is behind after the commit, acknowledgements wait for a later turn (see `durability/held_effects.py`).
+
 The server and the simulator share this code, and each supplies its own sockets, disks and clocks.
 """
 
 from msgspec import Struct, field
 
+from zdynamo.core.durability.held_effects import HeldEffects
 from zdynamo.core.events import (
     Effect,
     FromClients,
@@ -80,9 +83,23 @@ class Turn:
         self._node = node
         self._effects: list[Effect] = []
         self._disk_space: DiskSpace = "enough"  # The last state that was logged.
+        self._syncs = node.store.syncs
+        self._held = HeldEffects(self._syncs, node.counters, self._generation_of)
+        self._frames: list[Frame] = []  # The input of the current turn.
+
+    @property
+    def has_held_effects(self) -> bool:
+        return bool(self._held.queue)
 
     def begin(self, incoming: Incoming, now: Now) -> None:
-        """Step the node with all input and any due timers. `before_commit` and `end` return the effects."""
+        """Step the node with all input and any due timers. `before_commit` and `end` return the effects.
+
+        Raises: StoreFailed, if a background fsync has failed.
+        """
+        self._frames = incoming.frames
+        self._syncs.now_ms = now.monotonic_ms
+        if now.monotonic_ms >= self._syncs.due_ms:
+            self._node.store.advance_sync()
         step, effects = self._node.step, self._effects
         if incoming.waited_ms >= WRITE_WAIT_MS_MAX:
             self._node.congestion.paused_at_ms = now.monotonic_ms
@@ -108,7 +125,7 @@ class Turn:
 
         All effects wait if it changes state that must be durable before use, such as the ring layout.
         """
-        if not self._effects or not self._node.store.can_overlap_commit:
+        if not self._effects or self._syncs.is_behind or not self._node.store.can_overlap_commit:
             return None
         early: list[Effect] = []
         late: list[Effect] = []
@@ -126,11 +143,19 @@ class Turn:
         """Commit and return the remaining effects. Raises: StoreFailed, after which the node must stop."""
         self._node.store.commit()
         effects, self._effects = self._effects, []
+        if self._syncs.is_behind:
+            effects = self._held.hold(effects, self._frames)
+        if self._held.queue:
+            effects = self._held.release() + effects
         disk_space = self._node.store.disk_space
         if disk_space != self._disk_space:
             self._disk_space = disk_space
             effects.append(_disk_space_event(disk_space))
         return _by_recipient(effects) if effects else Outgoing(effects)
+
+    def _generation_of(self, peer: NodeId) -> int | None:
+        placement = self._node.placement
+        return self._node.frame(peer, ()).to_generation if placement and peer in placement.members else None
 
 
 def _by_recipient(effects: list[Effect]) -> Outgoing:

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
+from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.errors import StoreFailed
@@ -12,6 +13,7 @@ from zdynamo.storage.memory import MemoryStore
 
 DISK_FAILED = "the simulated disk has failed"
 KEYS_END = b"\xff" * 64  # Sorts after every key.
+POLL_MS = 200  # A running fsync notices within this time that its disk has recovered.
 
 Watch = Callable[[dict[bytes, bytes | None]], None]  # Receives the changes of each commit. None marks a deletion.
 
@@ -31,6 +33,15 @@ class SimulatedStore(MemoryStore):
         self.on_staged: Callable[[bytes, bytes], None] | None = None  # Receives each entry when it is staged.
         self.checkpoint: SimulatedStore | None = None
         self._unsynced: list[dict[bytes, bytes | None]] = []  # The undo log of each commit since the last fsync.
+        self._syncing: int | None = None  # How many of those commits the running background fsync covers.
+        self._sync_ms: Callable[[], int] = lambda: 0
+
+    def reopen(self, now_ms: int, *, sync_ms: Callable[[], int]) -> None:
+        """Forget the state of the previous process. `sync_ms` returns the current duration of an fsync."""
+        self._sync_ms = sync_ms
+        self._syncing = None
+        self.syncs = SyncSchedule()
+        self.syncs.now_ms = now_ms
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
         assert self.disk_space != "none" or key >= OWN_KEYS, "a record was stored on a full disk"
@@ -52,15 +63,41 @@ class SimulatedStore(MemoryStore):
                 self.watch(self._staged)
             self._unsynced.append({key: self._committed.get(key) for key in self._staged})
             self._synced |= self.durability == "always"
+            if self.durability == "interval":
+                self.syncs.on_written()
         super().commit()
         if self._synced:
             self.sync()
+        elif self.syncs.now_ms >= self.syncs.due_ms:
+            self.advance_sync()
+        self.is_saturated = self.syncs.slow_ms > 0 and self.syncs.is_hung
         if breaks is not None:
             raise StoreFailed(DISK_FAILED)
 
     def sync(self) -> None:
-        self._unsynced.clear()
         self._synced = False
+        self._start_sync()
+        self._finish_sync()
+        self.syncs.update()
+
+    def advance_sync(self) -> None:
+        syncs = self.syncs
+        if self._syncing is not None and syncs.running_ms >= self._sync_ms():
+            self._finish_sync()
+        if syncs.should_start:
+            self._start_sync()
+            if not self._sync_ms():
+                self._finish_sync()
+        syncs.update(poll_ms=min(POLL_MS, self._sync_ms() - syncs.running_ms))
+
+    def _start_sync(self) -> None:
+        self._syncing = len(self._unsynced)
+        self.syncs.on_started()
+
+    def _finish_sync(self) -> None:
+        del self._unsynced[: self._syncing]
+        self._syncing = None
+        self.syncs.on_finished(self._sync_ms() * 1_000)
 
     @property
     def staged_changes(self) -> dict[bytes, bytes | None]:

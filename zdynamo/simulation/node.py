@@ -1,7 +1,7 @@
 """A simulated node: the `Node` and `Membership` state machines, with a model of the threads that drive them.
 
 Messages that arrive while the node is busy form a batch. The node steps through the batch, commits once, and then
-executes the effects, batching the messages for each peer. A slow commit or fsync keeps the node busy, and a slow save
+executes the effects, batching the messages for each peer. A slow commit keeps the node busy, and a slow save
 keeps its membership thread busy. A paused node queues all input.
 """
 
@@ -41,7 +41,6 @@ from zdynamo.protocol.pieces import MARKER
 from zdynamo.simulation.disk import Disk
 from zdynamo.system.backlog import Backlog
 
-SYNC_MS = 1_000  # Interval between fsyncs.
 SAVE_SYNCS = 2  # Saving the membership syncs its file, and then the directory.
 BUFFERED_MS = 50  # A resumed node receives its backlog within this time.
 QUEUE_MAX = 10_000  # Capacity of each input queue. Further messages are lost.
@@ -76,6 +75,7 @@ class World(Protocol):
 
 def _open_node(world: World, name: str, disk: Disk, random: Random) -> Node:
     """Create the core of a node from its disk, and commit the changes that its start staged."""
+    disk.store.reopen(world.now(name).monotonic_ms, sync_ms=lambda: disk.sync_ms)
     node = Node(
         store=disk.store,
         limits=world.limits,
@@ -127,7 +127,6 @@ class SimulatedNode:
         self._buffered: list[Callable[[], None]] = []  # Messages that the kernel buffers during a pause.
         self._backlog = Backlog()
         self._stalled_since_ms: int | None = None  # When a pause or slow commit stopped the node from polling.
-        self._sync_due_ms = now.monotonic_ms + SYNC_MS
 
     @property
     def is_caught_up(self) -> bool:
@@ -296,24 +295,11 @@ class SimulatedNode:
             return
         if outgoing.effects or self.links.is_active:
             self._execute(outgoing)
-        now_ms, store = self._world.time_ms, self.disk.store
-        if now_ms >= self._sync_due_ms:
-            if self.disk.sync_ms and store.unsynced and store.durability != "never":
-                self._block(self.disk.sync_ms, self._sync)
-            else:
-                self._sync()
-        self._schedule_tick(now_ms)
-
-    def _sync(self) -> None:
-        self._sync_due_ms = self._world.time_ms + SYNC_MS
-        if self.disk.store.durability != "never":
-            self.disk.store.sync()
+        self._schedule_tick(self._world.time_ms)
 
     def _schedule_tick(self, now_ms: int) -> None:
         """Schedule the next tick. An earlier tick that is already scheduled is harmless and stays."""
-        due_ms = self.node.timers.next_due_ms
-        if self.disk.store.unsynced:
-            due_ms = min(due_ms, self._sync_due_ms)
+        due_ms = min(self.node.timers.next_due_ms, self.node.store.syncs.due_ms)
         if due_ms == NEVER:
             return
         due_ms = max(due_ms, now_ms + 1)

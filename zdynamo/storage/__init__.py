@@ -21,6 +21,7 @@ def open_store(settings: StorageSettings, folder: Path) -> Store:
     return RocksStore(
         folder,
         durability=settings.durability,
+        flush_interval_ms=settings.flush_interval_ms,
         disk_free_min=settings.disk_free_min,
         memory_bytes=settings.memory_bytes or default_memory_bytes(memory_available()),
     )

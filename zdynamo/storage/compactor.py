@@ -9,6 +9,7 @@ RocksDB's deletion-triggered compaction does not help, because a tombstone is an
 Periodic full compactions would rewrite stores that have no garbage.
 """
 
+import re
 from collections import deque
 from pathlib import Path
 from threading import Thread
@@ -19,6 +20,7 @@ from rocksdict import CompactOptions, Rdict
 
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.storage.compaction_plan import KeyRange, Table, space_needed, split
+from zdynamo.storage.rocksdb_directory import WRITE_BUFFERS_MAX
 
 GARBAGE_KEY = OWN_KEYS + b"garbage"  # `Store.garbage`, saved so that a restart does not forget it.
 POLL_S = 0.1
@@ -34,6 +36,8 @@ NEARLY_FULL_SHARE = 0.01
 PAUSE_FACTOR = 3  # While garbage keeps growing, the worker rests for this multiple of the time that it worked.
 RANGE_BYTES_MAX = 256 * 2**20  # RocksDB's own compactions wait while a range is compacted.
 RESERVE_BYTES = 32 * 2**20  # Stays free for flushing the write buffers.
+LEVEL0_FILES_MAX = 20  # RocksDB delays writes from this many files in level 0.
+STALL_TOTALS = re.compile(r"total-(?:delays|stops): (\d+)")
 
 
 class _Job(NamedTuple):
@@ -69,6 +73,7 @@ class Compactor:
         """Finish and start work without blocking. Call it after a commit, once `poll_at_s` has passed."""
         self.poll_at_s = now_s + POLL_S
         self._save_garbage(now_s)
+        self._measure_backlog()
         if self._job is not None:
             if self._job.worker.is_alive():
                 return
@@ -88,11 +93,28 @@ class Compactor:
         elif status.manual == "running":
             status.manual, status.manual_error = "finished", status.error
 
+    def is_stall_near(self) -> bool:
+        """Return True if RocksDB would stall writes once the active write buffer is full."""
+        full_buffers = self._property("num-immutable-mem-table") + 1
+        level0_files = self._property("num-files-at-level0") + full_buffers
+        return full_buffers >= WRITE_BUFFERS_MAX or level0_files >= LEVEL0_FILES_MAX
+
     def close(self) -> None:
-        """Abort a running compaction. Afterwards the database can only be closed."""
-        if self._job is not None and self._job.worker.is_alive():
+        """Abort background work that would delay the exit. Afterwards the database can only be closed.
+
+        Closing flushes the write buffer, which needs several fsyncs and first waits until it would cause no stall.
+        If that flush is cancelled, the next start replays the log instead.
+        """
+        is_compacting = self._job is not None and self._job.worker.is_alive()
+        if is_compacting or self._store.syncs.slow_ms or self.is_stall_near():
             self._database.cancel_all_background(False)
+        if self._job is not None:
             self._job.worker.join()
+
+    def _measure_backlog(self) -> None:
+        stalls = self._database.property_value("rocksdb.cf-write-stall-stats") or ""
+        self._status.write_stalls = sum(map(int, STALL_TOTALS.findall(stalls)))
+        self._status.level0_files = self._property("num-files-at-level0")
 
     def _save_garbage(self, now_s: float) -> None:
         change = sum(self._store.garbage.values()) - self._saved_bytes
@@ -153,7 +175,10 @@ class Compactor:
             self._status.ranges_done += 1
 
     def _errors(self) -> int:
-        return self._database.property_int_value("rocksdb.background-errors") or 0
+        return self._property("background-errors")
+
+    def _property(self, name: str) -> int:
+        return self._database.property_int_value(f"rocksdb.{name}") or 0
 
     def _tables(self) -> list[Table]:
         files = self._database.live_files()

@@ -14,6 +14,7 @@ from pathlib import Path
 from rocksdict import Checkpoint, ReadOptions, WriteBatch
 
 from zdynamo.config.options import MEMORY_BYTES_MIN
+from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS, SyncSchedule
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.errors import CheckpointFailed, StoreDamaged, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
@@ -24,6 +25,7 @@ from zdynamo.storage.row_cache import row_cache_bytes
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
 from zdynamo.storage.summary import save_summary, take_summary
+from zdynamo.storage.syncer import Syncer
 from zdynamo.storage.watermark import Watermark
 from zdynamo.system.machine import machine_boot
 
@@ -46,6 +48,7 @@ class RocksStore(StagingStore):
         *,
         durability: str,
         disk_free_min: int,
+        flush_interval_ms: int = FLUSH_INTERVAL_MS,
         memory_bytes: int = MEMORY_BYTES_MIN,
         space: FreeSpace | None = None,
         clock: Callable[[], float] = time.monotonic,
@@ -67,12 +70,15 @@ class RocksStore(StagingStore):
         self.prefetch = self._reader.announced.append  # type: ignore[assignment]  # This saves a call in each turn.
         self._space = space or FreeSpace(partial(free_bytes, folder))
         self._check_free_space()
-        self._dirty = False  # A commit has not been fsynced yet.
         try:
             self._watermark = Watermark(folder, machine_boot())
             has_lost_writes = not self._watermark.check(self._database.latest_sequence_number())
         except OSError as error:
             raise self._write_failed(error) from None
+        self.syncs = SyncSchedule(flush_interval_ms)
+        self._syncer = Syncer(
+            self.syncs, self._watermark, flush=self._fsync, sequence=self._database.latest_sequence_number
+        )
         self._clock = clock
         self._compactor = Compactor(self, self._database, self._checkpoint)
         if has_lost_writes:
@@ -95,8 +101,12 @@ class RocksStore(StagingStore):
             self._staged = {}
             synced = synced or self.durability == "always"
             self._write(batch, will_sync=synced)
-        if synced and self._dirty:
-            self._fsync()
+        syncs = self.syncs
+        if synced:
+            self._run_syncer(self._syncer.sync)
+        elif syncs.now_ms >= syncs.due_ms:
+            self.advance_sync()
+        self.is_saturated = syncs.slow_ms > 0 and (syncs.is_hung or self._compactor.is_stall_near())
         self._check_free_space()  # Check even if nothing was written, because other processes share the disk.
         if (now_s := self._clock()) >= self._compactor.poll_at_s:
             self._compactor.poll(now_s)
@@ -120,10 +130,13 @@ class RocksStore(StagingStore):
     def compact(self) -> None:
         self._compactor.request()
 
+    def advance_sync(self) -> None:
+        self._run_syncer(self._syncer.advance)
+
     def sync(self) -> None:
         """Fsync the log as configured. Raises StoreFailed."""
-        if self._dirty and self.durability != "never":
-            self._fsync()
+        if self.durability != "never":
+            self._run_syncer(self._syncer.sync)
         if self.durability == "always":  # In the other modes a node recovers after every power cut anyway.
             try:
                 self._watermark.sync()
@@ -179,7 +192,10 @@ class RocksStore(StagingStore):
     def close(self) -> None:
         """Close the store and discard staged writes. A failure here loses nothing: every commit is in the log."""
         self._reader.close()
-        self._compactor.close()
+        with contextlib.suppress(Exception):
+            self._syncer.join()
+        with contextlib.suppress(Exception):  # The store may be closed already.
+            self._compactor.close()
         with contextlib.suppress(Exception):  # RocksDB repeats the error of an earlier write here.
             self._database.close()
         with contextlib.suppress(OSError):
@@ -203,11 +219,12 @@ class RocksStore(StagingStore):
         size = batch.size_in_bytes()  # Writing consumes the batch.
         try:
             self._database.write(batch)
-            if not will_sync:  # Otherwise `_fsync` records the watermark, before any write is acknowledged.
-                self._watermark.record(self._database.latest_sequence_number(), is_synced=False)
+            if not will_sync:  # Otherwise the syncer records the watermark, before any write is acknowledged.
+                self._watermark.record(self._database.latest_sequence_number())
         except Exception as error:
             raise self._write_failed(error) from None
-        self._dirty = True
+        if self.durability == "interval":
+            self.syncs.on_written()
         self._space.spend(size)
 
     def _check_free_space(self) -> None:
@@ -215,12 +232,13 @@ class RocksStore(StagingStore):
         self.disk_space = "none" if left < WRITE_FREE_MIN else "little" if left < self._disk_free_min else "enough"
 
     def _fsync(self) -> None:
+        self._database.flush_wal(sync=True)
+
+    def _run_syncer(self, step: Callable[[], None]) -> None:
         try:
-            self._database.flush_wal(sync=True)
-            self._watermark.record(self._database.latest_sequence_number(), is_synced=True)
+            step()
         except Exception as error:
             raise StoreFailed(f"{self._folder} could not be synced ({error}): repair or replace the disk") from None
-        self._dirty = False
 
     def _write_failed(self, error: Exception) -> StoreFailed:
         return StoreFailed(f"{self._folder} could not be written ({error}): free space or repair the disk")

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from operator import itemgetter
 
+from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.core.store import OWN_KEYS, CompactionStatus, DiskSpace
 
 
@@ -18,6 +19,8 @@ class StagingStore(ABC):
 
     def __init__(self) -> None:
         self.disk_space: DiskSpace = "enough"
+        self.is_saturated = False
+        self.syncs = SyncSchedule()
         self.commits = 0
         self.garbage = defaultdict[bytes, int](int)
         self.compaction = CompactionStatus()
@@ -47,6 +50,16 @@ class StagingStore(ABC):
         self._synced = True
         if not may_overlap:
             self._barrier = self.commits
+
+    def want_background_sync(self) -> None:
+        if self.durability == "interval":
+            self._barrier = self.commits
+            self.syncs.require()
+        else:
+            self.want_sync()
+
+    def advance_sync(self) -> None:
+        self.syncs.update()
 
     @property
     def can_overlap_commit(self) -> bool:

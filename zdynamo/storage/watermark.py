@@ -45,10 +45,13 @@ class Watermark:
         expected: int = committed if self._is_boot_known and boot == self._boot else self._synced
         return sequence >= expected
 
-    def record(self, sequence: int, *, is_synced: bool) -> None:
-        """Record the sequence number of the latest commit. The write fits in one sector, so it cannot be torn."""
-        if is_synced:
-            self._synced = sequence
+    def record(self, sequence: int, *, synced: int | None = None) -> None:
+        """Record the sequence number of the latest commit and, if it has changed, of the latest fsynced one.
+
+        The write fits in one sector, so it cannot be torn.
+        """
+        if synced is not None:
+            self._synced = synced
         fields = FIELDS.pack(sequence, self._synced, self._boot)
         os.pwrite(self._file.fileno(), fields + xxh3_64_digest(fields), 0)
         self._is_dirty = True

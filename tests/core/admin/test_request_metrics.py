@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.nodes import LoneNode, get, put, request_id, responses
 
-from zdynamo.core.admin.request_metrics import BOUNDS_US, WAITING_MAX, DurationRecorder, RequestStatistics
+from zdynamo.core.admin.request_metrics import WAITING_MAX, RequestStatistics
+from zdynamo.core.durations import BOUNDS_US, DurationRecorder
 from zdynamo.core.events import Effect
 from zdynamo.protocol.client import (
     DescribeNode,

@@ -6,39 +6,17 @@ from the earliest time it could have arrived until its response is sent, includi
 A client-coordinated read is counted on the node that returns the value. Its fallback get is counted only if it fails.
 """
 
-from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from zdynamo.core.durations import DurationRecorder
 from zdynamo.protocol import client
 from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
-from zdynamo.protocol.statistics import Histogram, RequestCounts
+from zdynamo.protocol.statistics import RequestCounts
 
 UNTIMED = ("overloaded", "refused")  # Immediate rejections would make a failing node look fast.
 WAITING_MAX = 10_000  # Pending requests to track. Beyond this, the oldest is assumed dropped and is not counted.
-
-BOUNDS_US = (
-    250, 500, 1_000, 1_500, 2_000, 3_000, 4_000, 6_000, 8_000, 12_000, 16_000, 24_000, 32_000, 50_000, 100_000, 250_000,
-    500_000, 1_000_000, 2_500_000, 5_000_000, 10_000_000,
-)  # fmt: skip  # Inclusive upper bounds of the histogram buckets. An extra bucket counts longer durations.
-
-
-class DurationRecorder:
-    """Accumulates a histogram of durations."""
-
-    __slots__ = ("counts", "sum_us")
-
-    def __init__(self) -> None:
-        self.counts = [0] * (len(BOUNDS_US) + 1)
-        self.sum_us = 0
-
-    def add(self, duration_us: int) -> None:
-        self.counts[bisect_left(BOUNDS_US, duration_us)] += 1
-        self.sum_us += duration_us
-
-    def histogram(self) -> Histogram:
-        return Histogram(self.sum_us, tuple(self.counts))
 
 
 class Tally(NamedTuple):

@@ -5,9 +5,10 @@ from collections.abc import Callable, Iterator, Sequence
 from msgspec.structs import replace
 
 from zdynamo import __version__
-from zdynamo.core.admin.request_metrics import BOUNDS_US, DurationRecorder, RequestStatistics
+from zdynamo.core.admin.request_metrics import RequestStatistics
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.durations import BOUNDS_US, DurationRecorder
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import (

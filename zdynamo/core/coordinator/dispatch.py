@@ -2,7 +2,7 @@
 
 A write is coordinated by an owner of the key, or by this node as a fallback if no owner is reachable. A get is
 coordinated by the node that receives it. A conditional put is coordinated by the first live owner, so that competing
-puts are checked against one copy.
+puts are checked against one copy. An owner whose disk is behind passes other writes to another owner.
 """
 
 from collections.abc import Callable
@@ -93,7 +93,7 @@ class Dispatcher(Service):
             return self._begin_linearizable(origin, message, key, partition, due_ms, hops, placement, now)
         if isinstance(message, Get):
             return self._get(origin, message, key, partition, due_ms, placement, now)
-        if coordinators := self._other_coordinators(message, key, partition, hops, placement):
+        if coordinators := self._other_coordinators(origin, message, key, partition, hops, placement):
             return self._forward(Forwarding(origin, message, hops, due_ms), coordinators, placement, now)
         return self._begin_write[kind](origin, message, key, partition, due_ms, placement, now)
 
@@ -192,7 +192,7 @@ class Dispatcher(Service):
         return begin(origin, message, key, partition, due_ms, placement, now, may_be_stored=may_be_stored)
 
     def _other_coordinators(
-        self, message: DataRequest, key: bytes, partition: int, hops: int, placement: Placement
+        self, origin: Origin, message: DataRequest, key: bytes, partition: int, hops: int, placement: Placement
     ) -> Nodes:
         """Return the nodes to forward a write to, or an empty tuple if this node coordinates it."""
         owners, me = placement.readers[partition], placement.me
@@ -200,9 +200,13 @@ class Dispatcher(Service):
             if not self._are_unreachable(owners, placement):
                 return owners
             return () if me in placement.layout_members else (*owners, *placement.fallbacks_of(key))
-        if not hops and type(message) is Put and message.condition:  # A forwarding node has already chosen in order.
-            preceding = owners[: owners.index(me)]
+        if type(message) is Put and message.condition:
+            preceding = () if hops else owners[: owners.index(me)]  # A forwarding node has already chosen in order.
             return () if self._are_unreachable(preceding, placement) else (*preceding, me)
+        if self._store.syncs.is_behind or self._store.is_saturated:
+            others = tuple(owner for owner in owners if owner != me)
+            is_from_owner = isinstance(origin, tuple) and origin[0] in owners  # Its disk is behind too.
+            return () if is_from_owner or self._are_unreachable(others, placement) else others
         return ()
 
     def _are_unreachable(self, owners: Nodes, placement: Placement) -> bool:

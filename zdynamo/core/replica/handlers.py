@@ -101,7 +101,7 @@ class ReplicaHandlers(Component):
         if looks_like_storage_key(message.key, placement.partitions) and buckets.is_dropping_key(message.key):
             # `merge` would discard the record, but the sender's layout may already have a new bucket of this name.
             return [Send(sender, ReplicaRefused(message.request, "recovering"))]
-        self._replica.store.want_sync()
+        self._replica.store.want_background_sync()
         return self.store(sender, message, placement, now)
 
     def store_hint(self, sender: NodeId, message: StoreHint, placement: Placement, now: Now) -> list[Effect]:

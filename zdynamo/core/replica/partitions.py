@@ -151,10 +151,11 @@ class Partition:
         self._save()
 
     def begin_round(self, round: int) -> None:
-        """Advance to tombstone GC round `round` if it is later than the current one. The commit fsyncs the change."""
+        """Advance to tombstone GC round `round` if it is later than the current one, and request an fsync."""
         if round > self.round:
             self.round = round
-            self._save(synced=True)
+            self._save()
+            self._store.want_background_sync()
 
     def is_stale_round(self, round: int) -> bool:
         """Return True if a record that was read or written in tombstone GC round `round` is too old to be stored.

@@ -215,6 +215,8 @@ class Replica:
             return False
         if partition.state != "settled" or partition.round != successor.round:
             return False
+        if store.is_saturated:
+            return False
         if self.buckets.dropping:
             return False
         stored = store.get(key) or NO_BIRTH
@@ -284,9 +286,9 @@ class Replica:
         merged = merge(local, record)
         if merged is not local:
             disk_space = self.store.disk_space
-            if disk_space == "none" or (
-                disk_space == "little" and not all(sibling.tombstone for sibling in record.siblings)
-            ):
+            if disk_space == "none" or self.store.is_saturated:
+                return ReplicaRefused(request, "disk")
+            if disk_space == "little" and not all(sibling.tombstone for sibling in record.siblings):
                 return ReplicaRefused(request, "disk")
             new = encoded if merged is record else encode_record(merged)
             self._put(key, NO_BIRTH if stored is None else stored[:BIRTH_BYTES], local, local_encoded, merged, new)

@@ -16,6 +16,7 @@ from zdynamo.compat.answers import ADAPTED, AnswerAdapter
 from zdynamo.core.events import FromRouter, PeerUnreachable
 from zdynamo.core.node import Node
 from zdynamo.core.peer_links import PeerLinks, aged
+from zdynamo.core.timers import NEVER
 from zdynamo.core.turn import Incoming, Outgoing, Turn
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
@@ -123,13 +124,15 @@ class Processor:
 
         The thread continues to read and refuse new requests, so that the receive thread never blocks.
         """
-        if self._node.idle or now().monotonic_ms >= stop_at_ms:
+        if (self._node.idle and not self._turn.has_held_effects) or now().monotonic_ms >= stop_at_ms:
             self._stop_at_ms = None
             offer(self._drained, [b""])
 
     def _run_turn(self) -> None:
         before_ms = monotonic.now_ms()
-        due_ms = min(self._node.timers.next_due_ms, self._flush_due_ms, self._stop_at_ms or self._flush_due_ms)
+        due_ms = min(
+            self._node.timers.next_due_ms, self._node.store.syncs.due_ms, self._flush_due_ms, self._stop_at_ms or NEVER
+        )
         has_queues = self._from_peers.queues or self._from_clients.queues
         wait_ms = 0 if has_queues else max(0, min(POLL_MS_MAX, due_ms - before_ms))
         ready = self._readiness.wait(wait_ms, sent_on=self._clients if self._client_links.is_unchecked else None)
@@ -324,9 +327,10 @@ class Processor:
         return codec.encode(frame)
 
     def _flush(self, now_ms: int) -> None:
-        """Sync the store and run the other periodic maintenance."""
+        """Run the periodic maintenance."""
         self._flush_due_ms = now_ms + self._flush_interval_ms
-        self._node.store.sync()
+        if self._node.store.durability == "always":  # The log is synced already, but the watermark is not.
+            self._node.store.sync()
         self._log.catch_up()
         self._peer_links.expire(now_ms)
         self._client_links.expire(now_ms)
