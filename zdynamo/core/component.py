@@ -20,7 +20,7 @@ class Component:
         return {}
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect] | None:
-        """React to a new membership view. `before` is None for the first view."""
+        """React to a new membership view, and forget former members. `before` is None for the first view."""
         return None
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:

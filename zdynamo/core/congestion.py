@@ -1,6 +1,6 @@
 """The state of a node's connections as the protocol needs it: transfer delays, and byte budgets for responses."""
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Container, Hashable, Iterable
 
 from zdynamo.protocol.cluster import NodeId
 
@@ -20,6 +20,10 @@ class TransferDelays:
 
     def __init__(self) -> None:
         self._peaks: dict[tuple[NodeId, bool], tuple[int, int]] = {}  # Delay and expiry, by peer and direction.
+
+    def retain(self, members: Container[NodeId]) -> None:
+        """Forget the delays of all other peers."""
+        self._peaks = {key: peak for key, peak in self._peaks.items() if key[0] in members}
 
     def observe(self, peer: NodeId, age_ms: int, now_ms: int, *, inbound: bool) -> None:
         """Record that a chunk or acknowledgement has arrived for a frame that was queued `age_ms` ago."""

@@ -161,6 +161,7 @@ class Node:
         self._reaper = Reaper(context, reaping_timer, self._heal, transfers.on_peer_round, random)
         components = [
             *(self._handshakes, self.clock_monitor, self._peer_timeouts.round_trips),
+            *(self._peer_timeouts, self._response_times),
             transfers,
             eligibility,
             Checkpoints(context),
@@ -256,6 +257,7 @@ class Node:
         before, view = self.placement, event.view
         placement = self.placement = Placement(view, before)
         self.buckets.follow(view.layout)
+        self.congestion.delays.retain(placement.members)
         effects: list[Effect] = []
         for component in self._components:
             effects += component.on_view(placement, before, now) or ()
@@ -291,7 +293,7 @@ class Node:
         if self.placement is None:
             return []
         report: list[Effect] = []
-        if not event.full:
+        if not event.full and event.peer in self.placement.members:  # The report may follow the peer's removal.
             self._peer_timeouts.lost.add(event.peer)
             report = path_lost(self.placement, event.peer, "lost")
         return report + self._dispatcher.on_peer_failed(event.peer, self.placement, now, unavailable=not event.full)

@@ -18,6 +18,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.cluster import FIRST
 from zdynamo.protocol.levels import BUCKETS_LEVEL
+from zdynamo.simulation.availability.cost import costs_like_new
 from zdynamo.simulation.availability.phase import PREPARED_MS, AvailabilityPhase
 from zdynamo.simulation.backups import SimulatedBackup
 from zdynamo.simulation.checks import cluster_invariants
@@ -120,6 +121,7 @@ class Run(ABC):
                 self._check_availability()
             self.violations += [*self.check(), *self._late_detections(), *cluster_invariants.trees_match(simulation)]
             self.violations += self._zones.violations if self._zones else []
+            self._check_healed_cost()
             self.violations += [*cluster_invariants.answered_once(simulation), *cluster_invariants.no_crash(simulation)]
         operations = Counter(self.outcomes())
         if self.backup.made and not self.violations:
@@ -207,6 +209,12 @@ class Run(ABC):
         phase.run(kinds)
         self.violations += phase.violations
         self.coverage.update(phase.counts)
+
+    def _check_healed_cost(self) -> None:
+        """Check that the faults have left no lasting cost, unless the run's nodes refuse concurrent requests."""
+        if not self.violations and self.simulation.limits.requests_max == NodeLimits().requests_max:
+            healed = [cluster_invariants.one_view, cluster_invariants.settled]
+            self.coverage["runs with the healed cost checked"] += self._until([*healed, costs_like_new], CONVERGENCE_MS)
 
     def _fork(self) -> Random:
         return Random(self._random.getrandbits(64))

@@ -431,7 +431,10 @@ def test_requests_are_not_batched_when_an_owner_is_lost() -> None:
     names = [b"%d" % number for number in range(20)]
     begun = node.submit(*puts(*names), *gets(*names))
 
-    assert sent(begun, StoreReplicas) + sent(begun, FetchReplicas) == []
+    batches = sent(begun, StoreReplicas) + sent(begun, FetchReplicas)
+    assert {frozenset(node.node.placement.writers_of(each.key)) for _, batch in batches for each in batch.group} == {
+        frozenset("acd")
+    }
 
 
 def test_a_full_disk_rejects_batched_puts() -> None:

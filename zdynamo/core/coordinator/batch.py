@@ -111,8 +111,10 @@ class Batcher(Generic[B]):
 
     def batch_for(self, entry: Entry, placement: Placement) -> B:
         """Return the open batch that an entry can join, or else a new batch."""
-        can_share = entry.is_batchable and self.is_collecting and not self._lost
+        can_share = entry.is_batchable and self.is_collecting
         peers = placement.peers[entry.partition] if can_share else ()
+        if self._lost and not self._lost.isdisjoint(peers):
+            peers = ()
         batch = self.open.get(peers)
         if batch is not None and batch.entry.quorum == entry.quorum:
             return batch

@@ -115,6 +115,10 @@ class Dispatcher(Service):
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Restart the reads and writes that the new layout affects."""
         self._writes.on_view(placement, before, now)
+        backlogs = self._pending.bytes_to
+        for former in backlogs.keys() - placement.members.keys():
+            if not backlogs[former]:  # Otherwise, an operation has yet to subtract its bytes.
+                del backlogs[former]
         if before is None or before.layout == placement.layout:
             return []
         effects: list[Effect] = []

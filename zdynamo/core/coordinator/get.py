@@ -218,7 +218,8 @@ class Reads(Service):
         needed, is_strict = min(entry.quorum.needed, len(owners)), entry.quorum.primary > 0
         is_owner, has_copy = placement.me in owners, entry.local is not NO_LOCAL_COPY
         fallbacks: Nodes = ()
-        if not is_strict and (self._peer_timeouts.lost or len(others) + is_owner < len(owners)):
+        reaches_all = len(others) + is_owner == len(owners) and self._peer_timeouts.lost.isdisjoint(others)
+        if not is_strict and not reaches_all:
             others, fallbacks = self._preference_list.read_targets(entry.key, placement)
         available = len(others) + (is_owner if is_strict else len(fallbacks) + has_copy)
         if others and available + 1 == needed and not (has_copy or is_strict):  # This node is the last fallback.
@@ -240,7 +241,7 @@ class Reads(Service):
             self._window_ends_at_ms, self._full_reads = now_ms + 1_000, self._limits.full_reads_per_s
         is_full_read, self._full_reads = self._full_reads > 0, self._full_reads - len(read.entries)
         peers = read.placement.peers[read.entry.partition]
-        is_healthy = peers and not self._peer_timeouts.lost and read.placement.suspects.isdisjoint(peers)
+        is_healthy = peers and self._peer_timeouts.lost.isdisjoint(peers) and read.placement.suspects.isdisjoint(peers)
         if not is_healthy or read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN:
             return replicas, ()
         start, count = now_ms % len(peers), read.quorum.needed - 1  # The reads of one turn share their frames.

@@ -36,6 +36,7 @@ class HintEligibility(Service):
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Retry immediately if tombstone GC rounds are missing, because more owners may now be reachable."""
+        placement.drop_former_members(self._requested_at_ms)
         self._timer.set(now.monotonic_ms if self._partitions.rounds_lost else NEVER)
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:

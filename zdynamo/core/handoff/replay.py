@@ -69,6 +69,7 @@ class Handoff(Service):
         """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
         if before is None or before.layout != placement.layout:
             self._retarget_cursor = "", b""
+        placement.drop_former_members(self._replays)
         self._update_ages(now)
         self._timer.set(now.monotonic_ms if self._hints.backlogs else NEVER)
 

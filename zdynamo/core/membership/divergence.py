@@ -38,3 +38,7 @@ class Divergence:
         self._due_ms[record.id] = now_ms + WARN_INTERVAL_MS
         self.members.add(record.id)
         return LogEvent(f"{self._subject}.differ", log_fields(record, remedy=self._remedy), "warning")
+
+    def forget(self, member: NodeId) -> None:
+        self.members.discard(member)
+        self._due_ms.pop(member, None)

@@ -86,6 +86,9 @@ class Gossiper:
         self._exchanged_at_ms[member] = now_ms
         return [Send(member, self._cluster.table_for(member, answer=True))]
 
+    def forget(self, member: NodeId) -> None:
+        self._exchanged_at_ms.pop(member, None)
+
     def catch_up(self, member: NodeId, now_ms: int) -> list[Send]:
         """Exchange tables with a member whose digests differ, subject to `CATCH_UPS_MAX`."""
         if now_ms - self._caught_up_at_ms[0] < EXCHANGE_GAP_MIN_MS:

@@ -35,6 +35,9 @@ class LevelUpgrade:
         if heartbeat.level.prepared > self._cluster.level.active:
             self._confirmed[heartbeat.id] = heartbeat.level.prepared, heartbeat.table_digest
 
+    def forget(self, member: NodeId) -> None:
+        self._confirmed.pop(member, None)
+
     def confirmed_level(self) -> FeatureLevel:
         """Return this node's level, with the prepared level activated if every member has confirmed it."""
         cluster, level = self._cluster, self._cluster.level

@@ -5,11 +5,11 @@ from collections.abc import Iterable
 import msgspec
 import xxhash
 
-from zdynamo.core.membership.validation import is_valid_record
+from zdynamo.core.membership.validation import NUMBER_MAX, is_valid_record
 from zdynamo.protocol.cluster import MemberRecord, NodeId, epoch_of, is_replaced
 
 MEMBERS_MAX = 1_000  # Further members are ignored.
-REMOVED_MAX = 500  # Number of removed members to retain, preferring the most recently started.
+REMOVED_MAX = 500  # Number of removed members to retain. The earliest removals are forgotten first.
 
 
 class MemberTable:
@@ -45,6 +45,14 @@ class MemberTable:
                 updates.pop(evicted, None)
             self._reindex()
         return list(updates.values())
+
+    def removal_of(self, member: MemberRecord) -> MemberRecord:
+        """Return the record that removes a member, with a start time after those of all removed members.
+
+        Every release evicts by start time. The removal of an old member would otherwise be evicted before it spread.
+        """
+        started_ms = max([member.started_ms, *(self._by_id[node].started_ms + 1 for node in self.removed)])
+        return msgspec.structs.replace(member, status="removed", started_ms=min(started_ms, NUMBER_MAX - 1))
 
     def put(self, record: MemberRecord) -> None:
         """Store this node's own record unconditionally."""

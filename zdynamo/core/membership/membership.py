@@ -6,7 +6,7 @@ table exchanges over the peer connections, which run periodically and whenever a
 
 from collections.abc import Sequence
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from zdynamo.core.events import LogEvent, Now, Randomness, Send, Tick, ToRouter
 from zdynamo.core.membership.amendments import Amendments
@@ -291,7 +291,7 @@ class Membership:
         """Remove a member permanently, and notify all other members."""
         record = self.cluster.table.get(member)
         assert record is not None
-        removed = replace(record, status="removed")
+        removed = self.cluster.table.removal_of(record)
         return [*self._merge([removed], None, now_ms), *self._gossiper.exchange_with_all(now_ms)]
 
     def _on_table(self, sender: NodeId, message: Table, now_ms: int) -> list[MembershipEffect]:
@@ -351,6 +351,9 @@ class Membership:
             self._rebalancer.on_member_change(record.id)
             if record.id != self.cluster.me.id:
                 effects += self.detector.track(record, now_ms)
+            if record.status == "removed":
+                for part in (self._gossiper, self._upgrade, self._views, self._buckets):
+                    part.forget(record.id)
         return [*effects, *self._gossiper.rumor(updates, decided), self._new_view(now_ms)]
 
     def _account_for_pause(self, now_ms: int) -> list[MembershipEffect]:
@@ -395,7 +398,7 @@ class Membership:
         """Announce this node's departure, and stop after `LEAVING_MS`."""
         if self._leaves_at_ms is None:
             self._leaves_at_ms = now_ms + LEAVING_MS
-            departed = [replace(self.cluster.me, status="removed")]
+            departed = [self.cluster.table.removal_of(self.cluster.me)]
             announcements: list[MembershipEffect] = [*self._gossiper.rumor(departed)]
             table = Table(tuple(departed), self.cluster.joined_layout, answer=False)
             return announcements + [Send(each.id, table) for each in self.cluster.others]

@@ -97,6 +97,9 @@ class Rebalancer:
     def on_layout_change(self, now_ms: int) -> None:
         """Discard the progress reports and the plan of the previous layout."""
         self._reports.clear()
+        for member in self._down_since_ms.keys() - {each.id for each in self._layout.members}:
+            if member not in self._detector:  # A removed member counts as down until it has left the layout.
+                del self._down_since_ms[member]
         self._plan, self._satisfied = None, ()
         self._query_due_ms = now_ms
         if not self._layout.amendments:

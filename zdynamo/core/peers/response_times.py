@@ -7,6 +7,9 @@ message does not, so work resumes promptly after an outage.
 
 from collections.abc import Iterable
 
+from zdynamo.core.component import Component
+from zdynamo.core.events import Now
+from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol import background
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import RegisterPage
@@ -22,12 +25,16 @@ PEAK_KEPT = 0.75  # The share of a peak that remains after a faster response.
 REQUESTS_MAX = 4_096  # Requests without a response. The oldest is forgotten, and its response is not measured.
 
 
-class ResponseTimes:
+class ResponseTimes(Component):
     """The recent peak response time of each peer. Response types are separate, because only some need an fsync."""
 
     def __init__(self) -> None:
         self._sent_at_ms: dict[tuple[NodeId, type, int], int] = {}
         self._peak_ms: dict[tuple[NodeId, type], int] = {}
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        self._sent_at_ms = {key: at_ms for key, at_ms in self._sent_at_ms.items() if key[0] in placement.members}
+        self._peak_ms = {key: peak_ms for key, peak_ms in self._peak_ms.items() if key[0] in placement.members}
 
     def timeout_ms(self, peers: Iterable[NodeId], response: type, min_ms: int) -> int:
         """Return how long to wait for a response of this type from all the peers."""

@@ -53,6 +53,8 @@ class RoundTrips(Component):
                 self._distance_ms.pop(peer, None)
             if peer not in placement.members:
                 del self._samples_ms[peer], self._measured_at_ms[peer]
+        for zone in self._lowest_ms.keys() - placement.zones.values():
+            del self._lowest_ms[zone]
 
     def _update(self, peer: NodeId, placement: Placement) -> None:
         self.far_ms.pop(peer, None)

@@ -11,6 +11,7 @@ rather than failure, and is not reported.
 from collections.abc import Collection, Iterable
 from typing import Literal
 
+from zdynamo.core.component import Component
 from zdynamo.core.events import Effect, Now, ToRouter
 from zdynamo.core.peers.round_trips import RoundTrips
 from zdynamo.core.ring.placement import Placement
@@ -27,11 +28,11 @@ TIMEOUTS_MAX = 5  # Consecutive timeouts before a peer is reported. A pause of h
 RESPONSES = (ReplicasAgreed, ReplicaStored, ReplicaFetched, ReplicaRefused)
 
 
-class PeerTimeouts:
+class PeerTimeouts(Component):
     """Decides how long to wait for each peer, and when a fallback may replace it."""
 
     def __init__(self, replica_timeout_ms: int) -> None:
-        self.lost: set[NodeId] = set()  # Peers that have sent nothing since their connection broke.
+        self.lost: set[NodeId] = set()  # Members that have sent nothing since their connection broke.
         self.round_trips = RoundTrips(slow_ms=replica_timeout_ms)
         self._timeout_ms = replica_timeout_ms
         self.requests = 0  # Number of requests that this node has admitted.
@@ -40,6 +41,14 @@ class PeerTimeouts:
         self._timeouts: dict[NodeId, tuple[int, int]] = {}  # Number of consecutive timeouts, and time of the last.
         self._budget = FALLBACK_BURST  # Remaining budget of replacements.
         self._refilled_at = 0  # The value of `requests` when the budget was last refilled.
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        """Forget former members, and the latency of members that are down: only their responses could lower it."""
+        self.lost.intersection_update(placement.members)
+        placement.drop_former_members(self._timeouts)
+        self._peak_ms = {peer: peak_ms for peer, peak_ms in self._peak_ms.items() if not placement.is_down(peer)}
+        if not self._peak_ms:
+            self.quick_ms = self._timeout_ms // 2
 
     def on_frame(self, peer: NodeId, messages: Iterable[PeerMessage]) -> None:
         """Mark a peer as connected, and reset its timeout count if `messages` include a replica response."""

@@ -1,6 +1,7 @@
 """This node's knowledge of which members own each key and which are reachable (paper 4.3, 4.6)."""
 
 from collections.abc import Iterable
+from typing import Any
 
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.keyspace import partition_of_storage_key
@@ -128,6 +129,11 @@ class Placement:
 
     def is_down(self, node: NodeId) -> bool:
         return node in self.down or node not in self.members
+
+    def drop_former_members(self, table: dict[NodeId, Any]) -> None:
+        """Delete the entries of nodes that are not members. Call this in `on_view` for each table of peers."""
+        for node in table.keys() - self.members.keys():
+            del table[node]
 
     def restarted_since(self, before: "Placement") -> list[NodeId]:
         """Return the other members whose generation has increased since `before`."""

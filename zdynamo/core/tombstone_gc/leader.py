@@ -65,6 +65,7 @@ class Reaper(Service):
         return dict.fromkeys(self._handlers, self.on_message)
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        self._participant.on_view(placement, before, now)
         self._stripper.on_view_changed(placement)
         self._set_timer()
 

@@ -47,6 +47,9 @@ class Participant(Service):
         self._purge = purge
         self._passes: dict[NodeId, dict[int, Confirmation]] = {}  # By leader and partition, oldest first.
 
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        placement.drop_former_members(self._passes)
+
     def confirm(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:
         number, items = message.partition, message.items
         if not may_lead(sender, number, placement) or len(items) > KEYS_MAX:

@@ -84,6 +84,7 @@ class PartitionTransfers(Service):
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Adopt a new layout, start recovery if data may have been lost, and rebuild the queue."""
         view = placement.view
+        placement.drop_former_members(self._backoff_until_ms)
         self._startup_check.record_generation(view.me.generation)
         reason = ""
         if before is None or before.layout != placement.layout:
