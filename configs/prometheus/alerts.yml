@@ -194,3 +194,19 @@ groups:
         annotations:
           summary: "the event loop of {{ $labels.instance }} is saturated"
           action: Spread clients over all nodes, or add nodes.
+
+      - alert: ZdynamoDiskSlow
+        expr: avg_over_time(zdynamo_store_slow[5m]) > 0.5
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the fsyncs of {{ $labels.instance }} take over 100 ms"
+          action: Check the disk for throttling, errors and other writers. Run zdynamo status to see the duration.
+
+      - alert: ZdynamoWritesStalled
+        expr: increase(zdynamo_store_write_stalls_total[5m]) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "RocksDB on {{ $labels.instance }} keeps stalling writes"
+          action: Give the node more CPU or a faster disk, or add nodes.

@@ -115,3 +115,19 @@ tests:
           - {labels: '{alertname="ZdynamoBucketUnavailable", severity="page"}', value: 1}
           - {labels: '{alertname="ZdynamoRedisGatewayDown", severity="ticket"}', value: 1}
           - {labels: '{alertname="ZdynamoRedisIsolated", severity="ticket"}', value: 1}
+
+  - name: a slow disk and repeated write stalls open tickets, but brief ones do not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x30}
+      - {series: 'zdynamo_store_slow{instance="a"}', values: 0x8 1 0x4 1x15}
+      - {series: 'zdynamo_store_write_stalls_total{instance="a"}', values: 0x8 1x5 2+1x15}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 12m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoDiskSlow", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoWritesStalled", severity="ticket"}', value: 1}

@@ -1,14 +1,20 @@
 """The RocksDB engine returns the space of obsolete records without further writes."""
 
-from contextlib import closing
+import os
+import sys
+from contextlib import closing, suppress
 from itertools import count
+from pathlib import Path
 from random import Random
 
 import pytest
 from harness.cluster import wait_until
 
 from zdynamo.storage.compaction_plan import END, Table, space_needed, split
+from zdynamo.storage.compactor import LEVEL0_FILES_MAX, Compactor
+from zdynamo.storage.memory import MemoryStore
 from zdynamo.storage.rocksdb import RocksStore
+from zdynamo.storage.rocksdb_directory import open_database
 from zdynamo.storage.space import FreeSpace
 
 MIB = 2**20
@@ -162,3 +168,36 @@ def test_the_space_needed_includes_every_table_that_an_upper_table_overlaps():
 
     assert space_needed(half_garbage, LOWEST) == 50
     assert space_needed(half_garbage, [*LOWEST, Table(5, b"aa", b"cc", 20, 20)]) == 110
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a priority for each thread")
+def test_no_thread_of_rocksdb_has_a_priority_that_a_busy_process_could_starve(folder):
+    with open_store(folder) as store:
+        store.compact()
+        commit_until(store, lambda: store.compaction.manual == "finished")
+
+    priorities = set()
+    for thread in Path("/proc/self/task").iterdir():
+        with suppress(OSError):  # The thread has exited.
+            if (thread / "comm").read_text().startswith("rocksdb"):
+                priorities.add(os.getpriority(os.PRIO_PROCESS, int(thread.name)))
+    assert priorities == {os.nice(0)}
+
+
+def test_a_backlog_in_level_0_and_the_resulting_stall_are_reported(tmp_path):
+    with closing(open_database(tmp_path / "store", 32 * MIB)) as database:
+        store = MemoryStore()
+        compactor = Compactor(store, database, tmp_path / "checkpoint")
+        assert not compactor.is_stall_near()
+        database.set_options({"disable_auto_compactions": "true"})
+        for _ in range(LEVEL0_FILES_MAX):
+            database[b"key"] = b"value"
+            database.flush()
+
+        compactor.poll(now_s=0)
+        assert (store.compaction.level0_files, store.compaction.write_stalls) == (LEVEL0_FILES_MAX, 0)
+        assert compactor.is_stall_near()
+        database.set_options({"disable_auto_compactions": "false"})
+        compactor.poll(now_s=0)
+
+        assert store.compaction.write_stalls > 0

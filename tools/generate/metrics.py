@@ -246,7 +246,7 @@ def example() -> tuple[Topology, NodeDescription]:
     histogram, bounds_us = Histogram(0, (0, 0)), (1000,)
     kinds = tuple(RequestCounts(kind, {}, histogram) for kind in ("get", "put", "delete", "list"))
     store, digests = StoreSizes(0, 0, 0), Digests(0, 0, 0)
-    statistics = Statistics(2, 2, bounds_us, kinds, histogram, store, digests, (), ())
+    statistics = Statistics(2, 2, bounds_us, kinds, histogram, store, digests, (), (), syncs=histogram)
     counters, held = dict.fromkeys(METRICS, 0), (HintsHeld("b", 1, 1, 1),)
     node = NodeDescription(bytes(16), "a", "a", "c", counters, (), "rocksdb", "interval", 0, held, statistics)
     return topology, replace(node, round_trips=(RoundTrip("b", 1, False),))

@@ -138,12 +138,13 @@ class StorageSettings(Section):
     """`rocksdb` stores records on disk. `memory` loses them when the process exits."""
 
     durability: Literal["always", "interval", "never"] = "interval"
-    """When to fsync writes. `always` syncs each batch before acknowledging it, `interval` syncs every
+    """When to fsync writes. `always` syncs each batch before acknowledging it, `interval` syncs within
     `flush_interval_ms`, and `never` leaves it to the operating system. In every mode a write reaches the operating
     system before it is acknowledged, so kill -9 loses nothing. A power failure may lose unsynced writes."""
 
     flush_interval_ms: Positive = 1000
-    """Milliseconds between fsyncs if `durability` is `interval`."""
+    """Milliseconds of acknowledged writes that a power failure can lose if `durability` is `interval`. An fsync starts
+    after half of this time."""
 
     disk_free_min: Annotated[int, Meta(ge=0)] = 256 * 2**20
     """Minimum free disk space in bytes. Below this, the node stores only deletes. A value below 128 MiB is raised to

@@ -75,3 +75,4 @@ class Statistics(Struct, array_like=True, frozen=True):
     digests: Digests
     buckets_differ: tuple[NodeId, ...]  # members with different bucket settings
     views_differ: tuple[NodeId, ...]  # members whose member table or layout differs persistently
+    syncs: Histogram | None = None  # fsyncs of the write-ahead log; absent before 0.5 and if the store has no disk

@@ -165,6 +165,7 @@ class Disk:
     machine_boot: str = "first boot"
     slow_ms: tuple[int, int] = (0, 0)  # Minimum and maximum duration of a commit.
     sync_ms: int = 0  # The duration of an fsync.
+    background_sync_ms: int = 0  # Added to `sync_ms` for the fsyncs that run outside the event loop.
 
     def copy(self, *, snapshot: bool = False) -> "Disk":
         """Copy the data directory. A `snapshot` keeps the directory's identity, so the node cannot detect it."""

@@ -75,7 +75,7 @@ class World(Protocol):
 
 def _open_node(world: World, name: str, disk: Disk, random: Random) -> Node:
     """Create the core of a node from its disk, and commit the changes that its start staged."""
-    disk.store.reopen(world.now(name).monotonic_ms, sync_ms=lambda: disk.sync_ms)
+    disk.store.reopen(world.now(name).monotonic_ms, sync_ms=lambda: disk.sync_ms + disk.background_sync_ms)
     node = Node(
         store=disk.store,
         limits=world.limits,

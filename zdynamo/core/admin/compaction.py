@@ -34,6 +34,8 @@ class Compaction(Service):
         return {
             "store.garbage_bytes": sum(self._store.garbage.values()),
             "store.compactions": self._store.compaction.compactions,
+            "store.level0_files": self._store.compaction.level0_files,
+            "store.write_stalls": self._store.compaction.write_stalls,
             "store.compaction_blocked": int(bool(self._store.compaction.error)),
         }
 

@@ -76,7 +76,7 @@ class Status(Service):
         digests = Digests(view.table_digest, view.layout.digest, self._buckets.digest)
         statistics = Statistics(
             self._limits.r, self._limits.w, BOUNDS_US, self.requests.requests(), self.turns.histogram(), sizes, digests,
-            view.buckets_differ, view.views_differ,
+            view.buckets_differ, view.views_differ, store.syncs.durations.histogram() if store.durable else None,
         )  # fmt: skip
         clock = self._clock
         wall_ms, latest_wall_ms = (clock.wall_ms, clock.latest_wall_ms) if clock.is_trusted else (0, 0)
@@ -91,10 +91,11 @@ class Status(Service):
         return self._pending.statistics() | {
             "reads.with_siblings": self.requests.siblings,
             "throttle.bytes_per_s": rate,
+            "store.slow": int(self._store.syncs.slow_ms > 0),
         }
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        """Yield operator notices about replication, unavailable members and diverging views."""
+        """Yield operator notices about replication, unavailable members, diverging views and a slow disk."""
         view = placement.view
         replicas = min(map(len, placement.readers))
         if placement.forming:
@@ -113,4 +114,5 @@ class Status(Service):
         if view.buckets_differ:
             others = ", ".join(sorted(placement.name_of(node) for node in view.buckets_differ))
             yield f"bucket tables differ: {others} (compare [buckets] in their configuration)"
+        yield from self._store.syncs.notices()
         yield from self._buckets.notices(now.monotonic_ms)

@@ -101,6 +101,11 @@ class SyncSchedule:
         if self.slow_ms:
             self.due_ms = min(self.due_ms, self.now_ms + SAMPLE_AGE_MS_MAX)
 
+    def notices(self) -> tuple[str, ...]:
+        if self.is_hung:
+            return (f"slow disk: an fsync has been running for {self.running_ms // 1_000} s",)
+        return (f"slow disk: fsync takes {self.slow_ms} ms",) if self.slow_ms else ()
+
     def _start_at_ms(self) -> int:
         if self._dirty_since_ms <= self._required_ms:
             return self.now_ms

@@ -110,6 +110,12 @@ METRICS: dict[str, Metric] = {
     "expired.stripped": Metric("expired_stripped_total", "Expired records whose values were dropped before reaping."),
     "store.garbage_bytes": Metric("store_garbage_bytes", "Estimated obsolete bytes that are waiting for compaction."),
     "store.compactions": Metric("store_compactions_total", "Key ranges compacted to reclaim disk space."),
+    "store.level0_files": Metric("store_level0_files", "Files that await compaction in level 0. Writes stall at 20."),
+    "store.write_stalls": Metric(
+        "store_write_stalls_total", "Times that RocksDB delayed or stopped writes to let flushes or compactions finish."
+    ),
+    "store.slow": Metric("store_slow", "1 if three of the last five fsyncs took over 100 ms, or one has run for 1 s."),
+    "store.messages_held": Metric("store_messages_held_total", "Messages withheld because an fsync was overdue."),
     "store.compaction_blocked": Metric(
         "store_compaction_blocked", "1 if low free space, a backup or an error prevents a compaction."
     ),
@@ -336,6 +342,10 @@ def _requests(statistics: Statistics) -> Iterator[Family]:
     turns = HistogramMetricFamily("zdynamo_loop_turn_seconds", about)
     turns.add_metric([], _buckets(statistics.turns, statistics), statistics.turns.sum_us / 1e6)
     yield from (durations, turns)
+    if statistics.syncs is not None:
+        syncs = HistogramMetricFamily("zdynamo_store_sync_seconds", "Duration of an fsync of the write-ahead log.")
+        syncs.add_metric([], _buckets(statistics.syncs, statistics), statistics.syncs.sum_us / 1e6)
+        yield syncs
 
 
 def _store_and_views(statistics: Statistics) -> Iterator[Family]:

@@ -320,7 +320,12 @@ def _slow_disk(faults: FaultSchedule) -> ActiveFault:
     name = faults.victim()
     disk, most_ms = faults.simulation.disks[name], faults.random.choice((20, 100, 500))
     disk.slow_ms = (1, most_ms)
-    end = partial(setattr, disk, "slow_ms", (0, 0))
+    disk.background_sync_ms = 10 * most_ms
+
+    def end() -> None:
+        disk.slow_ms = (0, 0)
+        disk.background_sync_ms = 0
+
     return ActiveFault(f"{name}, commits of up to {most_ms} ms", faults.span(500, 6_000), end)
 
 

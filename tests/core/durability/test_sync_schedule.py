@@ -1,0 +1,35 @@
+"""When an fsync starts, when it is overdue, and when a disk counts as slow."""
+
+import pytest
+
+from zdynamo.core.durability.schedule import SyncSchedule
+from zdynamo.core.timers import NEVER
+
+
+@pytest.mark.parametrize("interval_ms", [1, 1_000, 60_000])
+def test_an_fsync_starts_after_half_the_interval_and_is_overdue_at_its_end(interval_ms):
+    syncs = SyncSchedule(interval_ms)
+    syncs.on_written()
+
+    syncs.now_ms = syncs.due_ms
+    assert (syncs.now_ms, syncs.should_start) == (interval_ms // 2, True)
+    syncs.on_started()
+    syncs.update(poll_ms=NEVER)
+    assert not syncs.is_behind
+    syncs.now_ms = syncs.due_ms
+    syncs.update()
+
+    assert (syncs.now_ms, syncs.is_behind) == (interval_ms, True)
+
+
+def test_an_idle_disk_stops_counting_as_slow():
+    syncs = SyncSchedule()
+    for _ in range(3):
+        syncs.on_finished(400_000)
+    syncs.update()
+    assert syncs.slow_ms == 400
+
+    syncs.now_ms = syncs.due_ms
+    syncs.update()
+
+    assert (syncs.now_ms, syncs.slow_ms, syncs.due_ms) == (60_000, 0, NEVER)

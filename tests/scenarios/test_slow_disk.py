@@ -1,0 +1,139 @@
+"""A slow disk delays only its own acknowledgements, and a power cut loses at most one flush interval of them."""
+
+import pytest
+from support.scenarios import BUCKET, cluster, delete, get, put, request_id, send_request, stored_values, values
+
+from zdynamo.core.durability.schedule import HUNG_MS
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.client import DescribeNode, Done, Found, Get, Overloaded, Put
+
+FOREVER_MS = 10**9
+
+
+def small_cluster(names="abc", **limits):
+    simulation = cluster(names=tuple(names), partitions=2, limits=NodeLimits(repair_interval_ms=0, **limits))
+    simulation.run(1_000)
+    return simulation
+
+
+def hang(simulation, names):
+    for name in names:
+        simulation.disks[name].sync_ms = FOREVER_MS
+    put(simulation, "a", b"old", b"v", w=3)
+    simulation.run(1_100)
+
+
+def new_put(key, **fields):
+    return Put(request_id(), "", 2_000, BUCKET, key, b"v", "", **fields)
+
+
+def status(simulation):
+    return send_request(simulation, "a", DescribeNode(request_id(), ""))
+
+
+@pytest.mark.parametrize(
+    ("names", "via", "batch", "condition"),
+    [("a", "a", 1, ""), ("abc", "b", 1, ""), ("abc", "b", 4, ""), ("abc", "a", 4, "absent")],
+    ids=["alone", "replica", "replica of a batch", "coordinator"],
+)
+def test_a_power_cut_loses_at_most_one_second_of_acknowledged_writes(names, via, batch, condition):
+    simulation = small_cluster(names)
+    simulation.disks["a"].sync_ms = 1_500
+    sent, responses = {}, []
+
+    for step in range(22):
+        puts = [new_put(b"%d %d" % (step, n), w=3, condition=condition) for n in range(batch)]
+        sent |= {each.request: (each.key, simulation.time_ms) for each in puts}
+        simulation.request_all(via, puts, responses.append)
+        simulation.run(150)
+    simulation.cut_power("a")
+
+    acknowledged = [sent[each.request] for each in responses if isinstance(each, Done)]
+    lost_at_ms = [at_ms for key, at_ms in acknowledged if not stored_values(simulation, "a", key)]
+    assert 800 < max(lost_at_ms) - min(lost_at_ms) <= 1_000
+
+
+@pytest.mark.parametrize("hung_ms", [0, HUNG_MS], ids=["behind", "hung"])
+@pytest.mark.parametrize("via", "ab")
+def test_no_read_and_no_quorum_write_waits_for_one_disk(via, hung_ms):
+    simulation = small_cluster()
+    hang(simulation, "a")
+    simulation.run(hung_ms)
+    responses = []
+
+    gets = [Get(request_id(), "", 2_000, BUCKET, b"old", r=3) for _ in range(3)]
+    simulation.request_all(via, [*gets, new_put(b"new")], responses.append)
+    simulation.run(30)
+
+    assert sorted(map(type, responses), key=str) == [Done, Found, Found, Found]
+
+
+def test_if_all_disks_are_behind_a_write_waits_and_then_succeeds():
+    simulation = small_cluster()
+    hang(simulation, "abc")
+    responses = []
+
+    simulation.request("a", new_put(b"new"), responses.append)
+    simulation.run(100)
+    assert responses == []
+    assert values(get(simulation, "a", b"old", r=3)) == {b"v"}
+    for disk in simulation.disks.values():
+        disk.sync_ms = 0
+    simulation.run(500)
+
+    assert list(map(type, responses)) == [Done]
+
+
+def test_a_hung_disk_stores_no_more_records_and_receives_them_later():
+    simulation = small_cluster()
+    hang(simulation, "a")
+    simulation.run(HUNG_MS)
+
+    put(simulation, "b", b"new", b"v")
+    get(simulation, "a", b"new", r=3)
+    simulation.run(100)
+
+    assert stored_values(simulation, "a", b"new") == set()
+    simulation.disks["a"].sync_ms = 0
+    simulation.run_until(lambda: stored_values(simulation, "a", b"new"))
+
+
+def test_a_sole_node_with_a_hung_disk_sheds_writes_and_names_the_cause():
+    simulation = small_cluster("a")
+    hang(simulation, "a")
+    simulation.run(HUNG_MS)
+
+    assert isinstance(send_request(simulation, "a", new_put(b"new")), Overloaded)
+    assert "slow disk: an fsync has been running for 5 s" in status(simulation).notices
+
+
+def test_reaping_waits_for_a_slow_disk_without_delaying_reads():
+    simulation = small_cluster(reap_interval_ms=500)
+    put(simulation, "a", b"k", b"v", w=3)
+    delete(simulation, "a", b"k", w=3)
+    simulation.disks["a"].sync_ms = 800
+    counters = simulation.nodes["a"].node.counters
+
+    for _ in range(100):
+        began_ms = simulation.time_ms
+        get(simulation, "a", b"absent", r=3)
+        assert simulation.time_ms - began_ms < 30
+        simulation.run(300)
+        if counters["tombstones.reaped"]:
+            break
+
+    assert counters["tombstones.reaped"] == 1
+
+
+def test_status_names_a_slow_disk_until_it_recovers():
+    simulation = small_cluster("a")
+    notices = []
+
+    for sync_ms in (400, 400, 400, 0, 0, 0):
+        simulation.disks["a"].sync_ms = sync_ms
+        put(simulation, "a", b"k", b"v")
+        simulation.run(1_000)
+        notices.append("slow disk: fsync takes 400 ms" in status(simulation).notices)
+
+    assert notices == [False, False, True, True, True, False]
+    assert status(simulation).statistics.syncs.sum_us == 1_200_000
