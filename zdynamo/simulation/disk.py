@@ -70,7 +70,7 @@ class SimulatedStore(MemoryStore):
             self.sync()
         elif self.syncs.now_ms >= self.syncs.due_ms:
             self.advance_sync()
-        self.is_saturated = self.syncs.slow_ms > 0 and self.syncs.is_hung
+        self.is_saturated = self.syncs.is_hung
         if breaks is not None:
             raise StoreFailed(DISK_FAILED)
 

@@ -106,7 +106,7 @@ class Compactor:
         If that flush is cancelled, the next start replays the log instead.
         """
         is_compacting = self._job is not None and self._job.worker.is_alive()
-        if is_compacting or self._store.syncs.slow_ms or self.is_stall_near():
+        if is_compacting or self._store.syncs.is_lagging or self.is_stall_near():
             self._database.cancel_all_background(False)
         if self._job is not None:
             self._job.worker.join()

@@ -106,7 +106,7 @@ class RocksStore(StagingStore):
             self._run_syncer(self._syncer.sync)
         elif syncs.now_ms >= syncs.due_ms:
             self.advance_sync()
-        self.is_saturated = syncs.slow_ms > 0 and (syncs.is_hung or self._compactor.is_stall_near())
+        self.is_saturated = syncs.is_lagging and (syncs.is_hung or self._compactor.is_stall_near())
         self._check_free_space()  # Check even if nothing was written, because other processes share the disk.
         if (now_s := self._clock()) >= self._compactor.poll_at_s:
             self._compactor.poll(now_s)

@@ -22,6 +22,15 @@ def test_an_fsync_starts_after_half_the_interval_and_is_overdue_at_its_end(inter
     assert (syncs.now_ms, syncs.is_behind) == (interval_ms, True)
 
 
+def test_one_long_fsync_warns_the_store_but_not_the_operator():
+    syncs = SyncSchedule()
+
+    syncs.on_finished(400_000)
+    syncs.update()
+
+    assert (syncs.is_lagging, syncs.notices()) == (True, ())
+
+
 def test_an_idle_disk_stops_counting_as_slow():
     syncs = SyncSchedule()
     for _ in range(3):

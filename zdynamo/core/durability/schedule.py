@@ -18,6 +18,7 @@ SAMPLES = 5
 SLOW_SAMPLES = 3  # A disk is slow if this many of the last `SAMPLES` fsyncs took longer than `SLOW_MS`.
 SLOW_MS = 100
 SAMPLE_AGE_MS_MAX = 60_000  # An idle node takes no samples, and must not report a slow disk indefinitely.
+LAGGING_MS = 300  # One fsync of this length is an early warning: write buffers can fill before three have finished.
 STALLED_MS = 1_000  # A single fsync that has run for this long also makes the disk slow.
 HUNG_MS = 5_000  # Once an fsync has run for this long, writes are refused, because waiting is unlikely to help.
 
@@ -36,6 +37,7 @@ class SyncSchedule:
         self.due_ms = NEVER  # When to call `Store.advance_sync`.
         self.is_behind = False  # `awaited_ms` was not synced at the last `update`.
         self.slow_ms = 0  # The duration of an fsync at the last `update` if the disk was slow, otherwise 0.
+        self.is_lagging = False  # The disk was slow then, or its latest fsync took at least `LAGGING_MS`.
         self.durations = DurationRecorder()
         self._samples: deque[_Sample] = deque(maxlen=SAMPLES)
         self._started_at_ms = NEVER  # Of the running fsync.
@@ -87,11 +89,13 @@ class SyncSchedule:
         self._samples.append(_Sample(self.now_ms, duration_us // 1_000))
 
     def update(self, poll_ms: int = 0) -> None:
-        """Recompute `is_behind`, `slow_ms` and `due_ms`. A running fsync is checked again within `poll_ms`."""
+        """Recompute the state of the disk and `due_ms`. A running fsync is checked again within `poll_ms`."""
         if self.is_synced(self._required_ms):
             self._required_ms = -NEVER
         self.is_behind = not self.is_synced(self.awaited_ms)
         self.slow_ms = self._measure_slowness()
+        latest_ms = max(self.running_ms, self._samples[-1].duration_ms if self._samples else 0)
+        self.is_lagging = self.slow_ms > 0 or latest_ms >= LAGGING_MS
         if self._started_at_ms == NEVER:
             self.due_ms = self._start_at_ms()
         elif self.is_behind:
