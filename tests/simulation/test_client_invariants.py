@@ -257,3 +257,13 @@ def test_the_checkers_scale_to_a_chain_of_thousands_of_writes() -> None:
     reads = [get(letter, at * 10 + 6, at * 10 + 9) for at, letter in enumerate(letters)]
 
     assert broken(*chain, *reads, final=letters[-1]) == []
+
+
+def test_a_short_context_spares_a_predecessor_only_if_the_quorum_may_lack_its_successor():
+    def violations(*, is_strict, is_short):
+        writes = put("a", 0, 1), put("b", 2, 3, seen="a"), put("c", 4, 5, seen="b", strict=is_strict)
+        return broken(*writes, get("ac", 6, 7, strict=False), has_short_contexts=is_short)
+
+    assert violations(is_strict=False, is_short=True) == []
+    assert violations(is_strict=True, is_short=True) == ["no-needless-siblings"]
+    assert violations(is_strict=False, is_short=False) == ["no-needless-siblings"]

@@ -37,6 +37,7 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     hint_bytes_max: int = 2**30
     repair_interval_ms: int = 1_000  # Zero disables periodic anti-entropy.
     repairs_on_read: bool = True  # Only simulations disable read repair. The configuration has no such setting.
+    whole_context_bytes: int = 1_024  # A longer clock is shortened in contexts. Only simulations change this.
     page_bytes: int = 256 * 2**10  # Of a transfer. Only simulations change this and the next limit.
     range_records: int = 16  # Per digest of a transfer. One differing record causes its whole range to be sent.
 

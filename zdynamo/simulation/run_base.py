@@ -41,6 +41,7 @@ SHORT_KINDS = KINDS | VOTE_KINDS  # The faults during the workload.
 ALL_KINDS = SHORT_KINDS | SITE_KINDS | {MINORITY_CLOCKS: minority_clocks} | LASTING_KINDS
 SITE_FAULTS = {*SITE_KINDS, *LASTING_SITE_KINDS}
 SITES_RATIO = 0.35  # The share of runs with sites, if the plan has both site faults and others.
+SHORT_CONTEXTS_RATIO = 0.2  # The share of runs whose nodes shorten every context, as they do for very old keys.
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
 FORMING_MS = 20_000
 CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
@@ -101,6 +102,7 @@ class Run(ABC):
         self.upgrade = SimulatedUpgrade(simulation, self._fork(), self.oldest_level, self.pace)
         simulation.make_disk = self._make_disk
         simulation.limits = _with_small_pages(simulation.limits, Random(f"pages {plan.seed}"))
+        shorten_contexts(simulation, plan, self.coverage)
         self._zones = self._place_in_sites()
 
     def _place_in_sites(self) -> ZoneObserver | None:
@@ -317,6 +319,13 @@ def _with_small_pages(limits: NodeLimits, random: Random) -> NodeLimits:
     """Shrink the pages and ranges of transfers, so that the few keys of a partition span several of each."""
     page_records, range_records = random.choice((1, 2, 4, 16)), random.choice((1, 2, 3))
     return replace(limits, page_bytes=2 * page_records * RECORD_BYTES, range_records=range_records)
+
+
+def shorten_contexts(simulation: Simulation, plan: RunPlan, coverage: Counter[str]) -> None:
+    """Make the nodes of some seeds shorten every context. No run has enough restarts to reach the usual limit."""
+    if Random(f"contexts of {plan.seed}").random() < SHORT_CONTEXTS_RATIO:
+        simulation.limits = replace(simulation.limits, whole_context_bytes=0)
+        coverage["runs with short contexts"] += 1
 
 
 def enough_partitions(wanted: int, nodes: int, n: int = 3) -> int:

@@ -26,6 +26,7 @@ from zdynamo.core.coordinator.retries import TOO_MANY_RETRIES, Retries
 from zdynamo.core.events import Effect, LogEvent, Now, fields_of_key
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import convergent
+from zdynamo.core.records.context import encode_data_type_context
 from zdynamo.core.records.convergent import Edit, Name
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.markers import retried_count
@@ -198,15 +199,17 @@ class ConvergentWrites(Service):
             return Refused(entry.request, TOO_MANY_RETRIES)
         if isinstance(message, Delete):
             entry.changed = is_applied or not entry.bucket_type.is_dead(before, clock.wall_ms)
-        elif isinstance(message, Modify):
+        if isinstance(message, Modify):
             total = convergent.total_of(record, clock.wall_ms) if message.kind == "counter" else 0
             if total != convergent.clamp(total) and abs(total) > abs(convergent.total_of(before, clock.wall_ms)):
                 return Refused(entry.request, OVERFLOW)
             if change.names and (refusal := self._growth_refusal(message, before, record)):
                 return refusal
             entry.response = Modified(entry.request, convergent.clamp(total))
+        else:
+            context = encode_data_type_context(record.clock, entry.key, self._limits.whole_context_bytes)
+            entry.response = Done(entry.request, context, entry.changed)
         entry.staged = record
-        entry.context = record.clock
         return self._replica.stage(entry.key, change.birth, record, local)
 
     def _edit_of(self, change: Change, record: Record, level: int) -> Edit:

@@ -50,7 +50,8 @@ class DirectReads(Service):
         record = decode_stored(encoded) if encoded else EMPTY
         self._counters["reads.direct"] += 1
         self._pending.record_immediate_response()
-        result = response_for(entry.request, entry.key, record, entry.bucket_type, self._replica.clock.wall_ms)
+        whole_bytes = self._limits.whole_context_bytes
+        result = response_for(entry.request, entry.key, record, entry.bucket_type, self._clock.wall_ms, whole_bytes)
         return Vote(entry.request, placement.me, version, result)
 
     def on_get_digest(self, client: bytes, request: GetDigest, placement: Placement, now: Now) -> list[Effect]:

@@ -29,7 +29,7 @@ from zdynamo.core.coordinator.read_repair import ReadRepair
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.timeouts import timed_out
 from zdynamo.core.pending import answer, drop_stale_replicas
-from zdynamo.core.records.context import encode_context
+from zdynamo.core.records.context import encode_context, encode_data_type_context
 from zdynamo.core.records.convergent import encode_value
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import (
@@ -365,8 +365,9 @@ class Reads(Service):
             return read.entry.continuation(ReadResult(read.entry.record, round), placement, now)
         effects: list[Effect] = []
         wall_ms, is_committed = self._replica.clock.wall_ms, self._replica.store.commits > read.commits
+        whole_bytes = self._limits.whole_context_bytes
         for entry in read.entries.values():
-            response = response_for(entry.request, entry.key, entry.record, entry.bucket_type, wall_ms)
+            response = response_for(entry.request, entry.key, entry.record, entry.bucket_type, wall_ms, whole_bytes)
             effects += answer(entry.origin, response, is_committed=is_committed)
         has_capacity = self._pending.bytes_in_flight <= self._limits.in_flight_bytes_max // 2
         if read.waiting and has_capacity and self._lingering <= LINGERING_MAX:
@@ -472,26 +473,34 @@ def _request(read: Read, placement: Placement, now: Now) -> FetchReplica | Fetch
     return FetchReplicas(*header, tuple(keys))
 
 
-def response_for(request: bytes, key: bytes, record: Record, bucket_type: BucketType, wall_ms: int) -> Found | Absent:
+def response_for(
+    request: bytes, key: bytes, record: Record, bucket_type: BucketType, wall_ms: int, whole_context_bytes: int
+) -> Found | Absent:
     """Return the client response for a record: its visible values, oldest first, and its context."""
-    if len(record.siblings) == 1 and not bucket_type.data_type and not has_ended(record.siblings[0], wall_ms):
-        return Found(request, encode_context(record.clock, key), (_value_of(record.siblings[0]),))
+    if bucket_type.data_type:
+        live = bucket_type.visible(record, wall_ms)
+        salt = len(live).to_bytes(4, "big") if live else b""  # The context also changes when an element expires.
+        context = encode_data_type_context(record.clock, key + salt, whole_context_bytes)
+        if not live:
+            return Absent(request, context)
+        return _computed(request, context, record, bucket_type.data_type, live, wall_ms)
+    context = encode_context(record.clock, key, record.siblings, whole_context_bytes)
+    if len(record.siblings) == 1 and not has_ended(record.siblings[0], wall_ms):
+        return Found(request, context, (_value_of(record.siblings[0]),))
     values = bucket_type.visible(record, wall_ms)
-    if bucket_type.data_type and values:
-        return _computed(request, key, record, bucket_type.data_type, values, wall_ms)
-    context = encode_context(record.clock, key)
     if not values:
         return Absent(request, context)
     return Found(request, context, tuple(map(_value_of, sorted(values, key=attrgetter("time")))))
 
 
-def _computed(request: bytes, key: bytes, record: Record, kind: DataType, live: list[Sibling], wall_ms: int) -> Found:
-    """Return a counter, set or map as one value, whose context also changes when an element expires."""
+def _computed(
+    request: bytes, context: bytes, record: Record, kind: DataType, live: list[Sibling], wall_ms: int
+) -> Found:
+    """Return a counter, set or map as one value."""
     expiries = [sibling.expires_ms for sibling in live if sibling.expires_ms > 0]
     written_ms = wall_ms_of(max([sibling.time for sibling in record.siblings]))
     expires_ms = max(expiries) if len(expiries) == len(live) else 0
     value = SiblingValue(MSGPACK, encode_value(kind, record, wall_ms), written_ms, expires_ms)
-    context = encode_context(record.clock, key + len(live).to_bytes(4, "big"))
     return Found(request, context, (value,), kind, min(expiries, default=0))
 
 

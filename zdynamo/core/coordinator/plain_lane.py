@@ -89,7 +89,8 @@ class PlainLane(Service):
         seen, latest = local.record.clock, 0
         if len(put.value) > self._value_bytes_max:
             return False
-        if put.context and put.context != encode_context(seen, key):
+        whole_bytes = self._limits.whole_context_bytes
+        if put.context and put.context != encode_context(seen, key, local.record.siblings, whole_bytes):
             return False
         for old in local.record.siblings:
             if latest or not old.time or request in old.gone:  # The key has siblings, or the put may be a duplicate.

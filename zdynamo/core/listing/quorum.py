@@ -183,7 +183,10 @@ class QuorumListings(Listings):
         return listing.needs_restart(placement)
 
     def _result_of(self, request: bytes, key: bytes, encoded: bytes) -> Found | Absent:
-        return response_for(request, key, decode_stored(encoded), self._buckets.type_of_key(key), self._clock.wall_ms)
+        whole_bytes = self._limits.whole_context_bytes
+        return response_for(
+            request, key, decode_stored(encoded), self._buckets.type_of_key(key), self._clock.wall_ms, whole_bytes
+        )
 
     def _fail(self, listing: Listing) -> list[Effect]:
         got = min(owner_votes(each.responses, each.owners) for each in listing.reads or [listing])

@@ -102,6 +102,7 @@ class History(Struct, kw_only=True):
     # [exemption: wrong-clocks]
     clock_errors: list[ClockError] = []  # Errors that the nodes could not detect. They add to the skew.
     clock_steps_ms: list[float] = []  # When any node's clock was stepped. Until the first step, all are exact.
+    has_short_contexts: bool = False  # Contexts name only the versions that were read, and not their predecessors.
     answers_late_ms: int = 200  # How long after its deadline a response may arrive.
 
     def mark_stale_contexts(self) -> None:

@@ -34,6 +34,7 @@ class KeyHistory:
         self._certain: dict[bytes, int] = {}
         self._certain_without_receipts: dict[bytes, int] = {}
         self._exposed_ms = self._exposures()
+        self._replaced_unread = self.bits(self._values_replaced_unread()) if history.has_short_contexts else 0
         for operation in operations:
             if operation.is_write:
                 self._record_observations(operation)
@@ -154,6 +155,14 @@ class KeyHistory:
             if write.doubled or write.twins
         }
 
+    def _values_replaced_unread(self) -> Iterator[bytes]:
+        """Yield the values that were in the context of a write whose quorum may have lacked them."""
+        for write in (each for each in self.operations if each.has_written):
+            for put in self.puts_in(self.bits(write.context_values or ())):
+                is_on_quorum = put.outcome == "ok" and put.strict and put.end_ms <= write.begin_ms
+                if not (is_on_quorum and write.meets_earlier_writes):
+                    yield put.value
+
     def _values_read_by(self, write: Operation) -> Iterator[bytes]:
         """Yield the values that a write without a context must have read. A delete always reads R owners."""
         if write.kind == "delete" and write.vouched:
@@ -170,8 +179,9 @@ class KeyHistory:
         for put in self.puts_in(self.bits(known)):
             own = self.bits((put.value,))
             seen |= own | self._seen.get(put.request, 0)
-            certain |= self._certain.get(put.request, 0)
-            without_receipts |= self._certain_without_receipts.get(put.request, 0)
+            if not own & self._replaced_unread:  # [exemption: short-context]
+                certain |= self._certain.get(put.request, 0)
+                without_receipts |= self._certain_without_receipts.get(put.request, 0)
             if write.looked_ms >= put.last_attempt_ms and not put.twins:
                 without_receipts |= own
             if put.outcome == "ok" and write.looked_ms >= put.end_ms:  # [exemption: replaced-in-progress]

@@ -153,6 +153,7 @@ class RandomRun(Run):
             clock_skew_ms=self.simulation.limits.clock_skew_ms,
             clock_errors=undetectable_errors(self.faults),
             clock_steps_ms=[at_ms for error in self.faults.clock_errors for at_ms in (error.begin_ms, error.end_ms)],
+            has_short_contexts=not self.simulation.limits.whole_context_bytes,
             answers_late_ms=0,  # Simulated client timers are exact.
         )
 

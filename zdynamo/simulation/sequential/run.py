@@ -20,7 +20,14 @@ from zdynamo.simulation.checks.cluster_invariants import Audit
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.trace import format_trace
 from zdynamo.simulation.network import between
-from zdynamo.simulation.run_base import FORMING_MS, RunPlan, RunResult, describe_error, enough_partitions
+from zdynamo.simulation.run_base import (
+    FORMING_MS,
+    RunPlan,
+    RunResult,
+    describe_error,
+    enough_partitions,
+    shorten_contexts,
+)
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.sequential.delays import Delays
 from zdynamo.simulation.sequential.oracle import DEFAULT, LWW, MAPS, SETS, Oracle
@@ -59,6 +66,7 @@ class SequentialRun:
         self._delays = Delays(self.simulation, self.simulation.order_connections(), self._fork(), plan.faults)
         self._recorder = Recorder(self.simulation, versions_of)
         self._scripts = Scripts(self.simulation)
+        shorten_contexts(self.simulation, plan, self._recorder.coverage)
 
     def result(self) -> RunResult:
         """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
