@@ -34,6 +34,11 @@ def test_one_slow_node_does_not_change_the_round_trip_between_zones():
     ("zones", "warning"),
     [
         ({"east": "abc"}, ""),
+        (
+            {"east": "a", "west": "b", "": "c"},
+            "owners without a zone count as a separate zone: set node.zone on c",
+        ),
+        ({"east": "abc", "west": "def", "south": "g"}, "g owns 16 partitions instead of 7: add nodes to its zone"),
         ({"east": "ab", "west": "cd", "south": "e"}, ""),
         (
             {"east": "ab", "west": "c", "south": "d"},

@@ -70,7 +70,7 @@ RELEASES = {
         level=3,
         schema=wire_0_4,
         former_names={},
-        gated_fields={},
+        gated_fields={"Layout": ("placement",)},
         gated_types=set(),
         gated_messages=set(),
     ),

@@ -34,6 +34,7 @@ from zdynamo.protocol.cluster import (
     LayoutStep,
     MemberRecord,
     MemberStatus,
+    PlacementMode,
 )
 from zdynamo.protocol.layouts import Ballot
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
@@ -54,7 +55,7 @@ STORED_FIELDS = {
     Constants: "partitions n hash_version min_members",
     MemberRecord: "id version name generation process_id started_ms addresses zone weight status priority",
     Addresses: "client peer gossip http",
-    Layout: "number digest step members places others buckets voter_ids amendments drops",
+    Layout: "number digest step members places others buckets voter_ids amendments drops placement",
     BucketDrop: "name since",
     ClusterBucket: "settings consistency state creator revision",
     Bucket: "name r w pr pw expiry_ms conflict",
@@ -121,6 +122,7 @@ def test_internal_keys_and_stored_enums_keep_their_values():
     assert " ".join(get_args(partitions.State)) == "settled comparing quarantining quarantined dropping restoring"
     assert " ".join(get_args(MemberStatus)) == "waiting member leaving removed"
     assert " ".join(get_args(LayoutStep)) == "rest taking leaving"
+    assert " ".join(get_args(PlacementMode)) == "scattered pending neighbours"
 
 
 def test_tables_are_written_in_the_rocksdb_format_of_earlier_releases(directory):

@@ -33,6 +33,8 @@ from zdynamo.protocol.client import (
     Compact,
     CompactionProgress,
     ConditionFailed,
+    ConversionStarted,
+    ConvertPlacement,
     Delete,
     DescribeCluster,
     DescribeNode,
@@ -160,6 +162,7 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("create a linearizable bucket", ChangeBucket(ID, "", 5000, "locks", "create", "linearizable")),
     ("start to drop a bucket", DropBucket(ID, "", 5000, "carts", 9)),
     ("change a bucket's read quorum", ChangeBucket(ID, "", 5000, "carts", "set", r=1)),
+    ("convert the placement", ConvertPlacement(ID, "")),
     ("finalize an upgrade", FinalizeUpgrade(ID, "", 2)),
     ("wait for changes under a prefix", PollChanges(ID, "c1", "default", b"cart:", True, ID, 7, 5000)),
 ]  # fmt: skip
@@ -223,6 +226,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("an outdated request", Stale(ID, ISSUED_MS)),
     ("progress of a drop", DropProgress(ID, 10, True, True, 3000, 64, 256)),
     ("a created bucket", BucketChanged(ID, ClusterBucket(Bucket("locks"), "linearizable"), True)),
+    ("the conversion has started", ConversionStarted(ID)),
     ("finalizing has started", FinalizeStarted(ID)),
     ("a changed key", Changes(ID, 8, (b"cart:7",), False, 2, ISSUED_MS)),
 ]  # fmt: skip

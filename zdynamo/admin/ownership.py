@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from zdynamo.core.ring.layout import needs_spreading, owners_min
+from zdynamo.core.ring.layout import needs_spreading, owners_min, with_effective_zones
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 
@@ -40,8 +40,11 @@ def leaving_members(topology: Topology) -> set[NodeId]:
 
 
 def needs_rebalance(topology: Topology) -> bool:
-    """Return True if the owners or their settings have changed, or their replicas must be spread over the zones."""
-    current = topology.layout.voters
-    owning = [member for member in topology.layout.members if member.id in current]
-    is_uneven = needs_spreading(topology.layout, topology.level.active)
-    return not topology.is_forming and (target_owners(topology) != owning or is_uneven)
+    """Return True if the owners or their settings have changed, or their replicas must be arranged differently."""
+    layout = topology.layout
+    current = layout.voters
+    owning = tuple(member for member in layout.members if member.id in current)
+    has_changed = with_effective_zones(target_owners(topology), layout) != owning
+    are_alive = all(member.state == "alive" for member in topology.members if member.record.id in current)
+    is_uneven = needs_spreading(layout, topology.level.active) or (layout.placement == "pending" and are_alive)
+    return not topology.is_forming and (has_changed or is_uneven)

@@ -11,6 +11,7 @@ from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, t
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.admin.zones import dominant_zone_warning
 from zdynamo.core.ring.layout import at_rest, change_to, needs_spreading, with_reads_moved
+from zdynamo.errors import Refused
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL
@@ -36,6 +37,7 @@ class Share(Struct):
     keys: int  # `keys` and `bytes` (on disk) are estimates for the received partitions.
     bytes: int
     has_room: bool
+    peak_bytes: int = 0  # The estimated disk use just before the node deletes the partitions that it hands off.
 
 
 class Plan(Struct):
@@ -71,6 +73,18 @@ def plan_rebalance(
     return plan
 
 
+def plan_conversion(snapshot: ClusterSnapshot) -> Plan:
+    """Plan the conversion to neighbour placement. Raises: Refused if the disk use of an owner is unknown."""
+    topology = snapshot.topology
+    layout = _final_layout(topology.layout)
+    silent = layout.voters - snapshot.descriptions.keys()
+    if names := sorted(each.record.name for each in topology.members if each.record.id in silent):
+        raise Refused(f"the conversion needs every owner: start or remove {', '.join(names)}")
+    if layout.placement == "scattered":
+        layout = replace(layout, placement="pending")
+    return _estimate(snapshot, change_to(target_owners(topology), layout, topology.constants), removed=())
+
+
 def _estimate(snapshot: ClusterSnapshot, layout: Layout, removed: Collection[NodeId]) -> Plan:
     """Estimate the effect of the moves in a layout."""
     topology = snapshot.topology
@@ -89,10 +103,12 @@ def _estimate(snapshot: ClusterSnapshot, layout: Layout, removed: Collection[Nod
             keys[receiver] += fmean(each[0] for each in known) if known else 0
             size[receiver] += fmean(each[1] for each in known) if known else 0
     names = {member.record.id: member.record.name for member in topology.members}
+    stored = {node: each.statistics.store.disk_bytes for node, each in snapshot.descriptions.items()}
     shares = [
         Share(
             names.get(node, node), owned_before[node], owned_after[node], received[node],
             round(keys[node]), round(size[node]), _has_space(size[node], snapshot.descriptions.get(node)),
+            peak_bytes=stored.get(node, 0) + round(size[node]),
         )
         for node in owned_before | owned_after
     ]  # fmt: skip

@@ -2,6 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from math import ceil
 from statistics import median_low
 
 from msgspec import Struct
@@ -9,6 +10,8 @@ from msgspec import Struct
 from zdynamo.admin.ownership import partitions_owned
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.protocol.client import Topology
+
+OVERLOAD_FACTOR = 1.75  # A node that owns more than this multiple of its weighted share is reported.
 
 
 class ZoneRoundTrip(Struct):
@@ -64,9 +67,30 @@ def _round_trips_from(zone: str, snapshot: ClusterSnapshot) -> list[ZoneRoundTri
 
 
 def zone_warning(topology: Topology) -> str:
-    """Return the `dominant_zone_warning` for the current owners."""
+    """Return the most important warning about the zones of the current owners, or an empty string."""
     voters = topology.layout.voters
-    return dominant_zone_warning(member.record.zone for member in topology.members if member.record.id in voters)
+    owners = [member.record for member in topology.members if member.record.id in voters]
+    missing = sorted(owner.name for owner in owners if not owner.zone)
+    if len(missing) == len(owners):
+        return ""
+    if missing and not any(member.zone for member in topology.layout.members):
+        return f"zones are ignored until every owner has one: set node.zone on {', '.join(missing)}"
+    if warning := dominant_zone_warning(owner.zone for owner in owners):
+        return "; ".join(filter(None, (warning, _overload_warning(topology))))
+    if missing:
+        return f"owners without a zone count as a separate zone: set node.zone on {', '.join(missing)}"
+    return _overload_warning(topology)
+
+
+def _overload_warning(topology: Topology) -> str:
+    """Name the owner to which the zones give the largest share for its weight, if that share is far too large."""
+    owned = partitions_owned(topology.owners)
+    owners = [member.record for member in topology.members if owned[member.record.id]]
+    fullest = max(owners, key=lambda owner: owned[owner.id] / owner.weight)
+    share = ceil(owned.total() * fullest.weight / sum(owner.weight for owner in owners))
+    if owned[fullest.id] <= OVERLOAD_FACTOR * share or len(owners) <= topology.constants.n:
+        return ""
+    return f"{fullest.name} owns {owned[fullest.id]} partitions instead of {share}: add nodes to its zone"
 
 
 def dominant_zone_warning(owner_zones: Iterable[str]) -> str:

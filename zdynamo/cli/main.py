@@ -26,6 +26,7 @@ SECTIONS = {
     },
     "Change membership": {
         "join": "members", "leave": "members", "remove": "members", "plan": "plan", "safe": "safe",
+        "placement": "placement",
     },
     "Maintenance": {
         "backup": "backup", "restore": "backup", "repair": "repair", "compact": "compact", "upgrade": "upgrade",

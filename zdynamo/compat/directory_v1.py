@@ -19,6 +19,7 @@ from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.ring.layout import build_layout, first_layout
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.protocol.cluster import Constants, Layout, LayoutMember, MemberRecord, NodeId
+from zdynamo.protocol.levels import OLDEST_LEVEL
 from zdynamo.system.durable import rename_durably, sync_path, sync_tree, write_atomically
 
 ROLLBACK = "rollback-0.1"  # In the data directory: the store and `membership.json` from before the migration.
@@ -66,7 +67,7 @@ class MembershipV1(Struct, frozen=True):
             founders = [record.in_layout for record in self.records if record.id == founder]
             if not founders:
                 raise ValueError("the node that bootstrapped the cluster is not a member")
-            return first_layout(founders, constants)
+            return first_layout(founders, constants, level=OLDEST_LEVEL)
         number, digest, fields = self.layout
         if digest != xxhash.xxh3_64_intdigest(msgpack.encode((number, fields))):
             raise ValueError("the saved ring layout does not match its digest")

@@ -76,7 +76,8 @@ class NodeSettings(Section):
     """Data directory. Stores the node's identity, member table and records across restarts."""
 
     zone: str = ""
-    """Failure domain, such as a rack or region. A key's replicas are placed in different zones if there are enough."""
+    """Failure domain, such as a rack or region. A key's replicas are placed in different zones if there are enough.
+    If empty, a member keeps its last zone, and a replacement inherits it."""
 
     weight: Annotated[int, Meta(ge=1, le=1000)] = 1
     """The node's share of the data, relative to the weights of the other nodes."""

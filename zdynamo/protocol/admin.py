@@ -136,6 +136,14 @@ class FinalizeUpgrade(Struct, array_like=True, tag=12, frozen=True):
     token: bytes = b""
 
 
+class ConvertPlacement(Struct, array_like=True, tag=30, frozen=True):
+    """Convert the cluster to neighbour placement. Repeat the request while `Layout.placement` is scattered."""
+
+    request: RequestId
+    cluster: str
+    token: bytes = b""
+
+
 class BucketChanged(Struct, array_like=True, tag=22, frozen=True):
     """The cluster has agreed on the bucket's settings, and the bucket is active."""
 
@@ -246,12 +254,18 @@ class FinalizeStarted(Struct, array_like=True, tag=16, frozen=True):
     request: RequestId
 
 
+class ConversionStarted(Struct, array_like=True, tag=36, frozen=True):
+    """The node has accepted the request. The conversion is complete when a layout at rest has neighbour placement."""
+
+    request: RequestId
+
+
 CheckpointRequest = Checkpoint | ReadCheckpoint
 AdminRequest = (
     Repair | ChangeMember | CheckpointRequest | FinalizeUpgrade | Compact | ChangeBucket | RecoverPartitions
-    | MeasureBuckets | RebuildTrees | DropBucket
+    | MeasureBuckets | RebuildTrees | DropBucket | ConvertPlacement
 )  # fmt: skip
 AdminResponse = (
     RepairProgress | MemberChanged | CheckpointStepped | CheckpointPart | FinalizeStarted | CompactionProgress
-    | BucketChanged | BucketsMeasured | RecoveryProgress | RebuildProgress | DropProgress
+    | BucketChanged | BucketsMeasured | RecoveryProgress | RebuildProgress | DropProgress | ConversionStarted
 )  # fmt: skip

@@ -140,6 +140,8 @@ Owners = tuple[tuple[NodeId, ...], ...]  # by partition
 # At "rest", no partition moves. During "taking", the new owners copy data while the old owners serve reads. During
 # "leaving", the new owners serve reads, and the old owners still receive writes for readers with the previous layout.
 LayoutStep = Literal["rest", "taking", "leaving"]
+# How new owners are chosen. "pending" is neighbour placement that is applied as soon as all members are available.
+PlacementMode = Literal["scattered", "pending", "neighbours"]
 FIRST = 1  # The number of the initial layout, which contains only the bootstrapping node.
 
 
@@ -157,6 +159,7 @@ class Layout(Struct, array_like=True, frozen=True):
     voter_ids: tuple[tuple[NodeId, int], ...] = ()  # the store of each member that may vote in linearizable buckets
     amendments: int = 0  # the number of consecutive layouts, up to this one, that changed only buckets or voter IDs
     drops: tuple[BucketDrop, ...] = ()  # sorted by name; always empty below feature level 3
+    placement: PlacementMode = "scattered"  # how the next owners are chosen; always scattered below feature level 4
 
     @property
     def owners(self) -> Owners:

@@ -64,6 +64,7 @@ class AmendLayout(Struct, array_like=True, tag=-3, frozen=True):
     buckets: tuple[ClusterBucket, ...]
     voter_ids: tuple[tuple[NodeId, int], ...]
     drops: tuple[BucketDrop, ...]
+    converts: bool = False  # Also request neighbour placement.
 
 
 MembershipMessage = (

@@ -32,6 +32,7 @@ DROP_LEVEL = 3  # Layouts list the buckets that are being dropped; see `core/adm
 TTL_LEVEL = 3  # A put may keep a TTL, a register's TTL may be replaced, and a counter, set or map may be touched.
 BOUNDS_LEVEL = 3  # An increment may have a minimum and a maximum.
 BUNDLES_LEVEL = 3  # The ballots of several keys share a message; see `core/linearizable/bundles.py`.
+PLACEMENT_LEVEL = 4  # Partitions may be placed on neighbours; see `core/ring/neighbours.py`.
 RECEIPTS_LEVEL = 4  # Records keep all receipts, of which release 0.4 keeps 16; see `core/records/receipts.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.

@@ -1,14 +1,15 @@
-"""Starts most runs at an earlier feature level, and finalizes their upgrade under faults."""
+"""Starts most runs at an earlier feature level, and finalizes their upgrade under faults. Most then convert."""
 
 from collections.abc import Iterator
 from random import Random
 
-from zdynamo.protocol.client import ClientAnswer, FinalizeStarted, FinalizeUpgrade
+from zdynamo.protocol.client import ClientAnswer, ConvertPlacement, FinalizeStarted, FinalizeUpgrade
 from zdynamo.protocol.levels import NEWEST, NEWEST_LEVEL, FeatureLevel
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.simulator import Simulation
 
 RETRY_MS = 1_000  # Finalizing is refused while a member is down, so the operator repeats it.
+CONVERSION_SHARE = 0.75  # Of the upgraded clusters. The others keep their scattered placement.
 
 
 class SimulatedUpgrade:
@@ -23,12 +24,15 @@ class SimulatedUpgrade:
         simulation.bootstrap_level = FeatureLevel(level, level)
         self.accepted_ms: int | None = None  # When a node first accepted the request to finalize.
         self._is_abandoned = False
+        self._converts_until_ms = 0
 
     def begin(self, within_ms: int) -> None:
         """If the cluster needs an upgrade, start to finalize it at a random time, and retry until that succeeds."""
         simulation = self._simulation
         if simulation.bootstrap_level != NEWEST:
             simulation.at(simulation.time_ms + self._random.randint(0, within_ms), self._finalize)
+            if self._random.random() < CONVERSION_SHARE:
+                self._converts_until_ms = simulation.time_ms + within_ms
 
     def finished(self, simulation: Simulation) -> Iterator[Violation]:
         """Check that every node has stored the newest feature level."""
@@ -51,6 +55,15 @@ class SimulatedUpgrade:
     def _on_response(self, response: ClientAnswer) -> None:
         if isinstance(response, FinalizeStarted) and self.accepted_ms is None:
             self.accepted_ms = self._simulation.time_ms
+            self._convert()
+
+    def _convert(self) -> None:
+        """Request neighbour placement repeatedly while the faults last."""
+        simulation = self._simulation
+        if not self._is_abandoned and simulation.time_ms < self._converts_until_ms:
+            request = ConvertPlacement(self._random.randbytes(16), "")
+            simulation.request(self._random.choice(sorted(simulation.disks)), request, lambda _: None)
+            simulation.at(simulation.time_ms + self._retry_ms, self._convert)
 
 
 def one_level(simulation: Simulation) -> Iterator[Violation]:

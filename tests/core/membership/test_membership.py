@@ -30,7 +30,7 @@ BIGGEST = 2**64 - 1
 
 
 def numbered(layout: Layout, number: int) -> Layout:
-    return build_layout(number, "rest", layout.members, layout.places)
+    return replace(build_layout(number, "rest", layout.members, layout.places), placement=layout.placement)
 
 
 CONSTANTS = Constants(16, 3, HASH_VERSION, 1)

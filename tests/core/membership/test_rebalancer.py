@@ -95,7 +95,7 @@ def test_a_change_is_rolled_back_when_a_receiver_stays_down() -> None:
 
     a.run(2 * ROLLBACK_MS)
 
-    assert a.decided == ["taking", "rest"]
+    assert a.decided == ["taking", "rest", "rest"]  # The last layout only ends the pending placement.
     assert a.view.layout.owners == ((a.id,),) * 16
 
 
@@ -139,7 +139,7 @@ def test_a_change_is_rolled_back_immediately_if_a_down_receiver_blocks_writes() 
 
     a.run(ROLLBACK_MS // 2)
 
-    assert a.decided == ["taking", "rest"]
+    assert a.decided == ["taking", "rest", "rest"]  # The last layout only ends the pending placement.
 
 
 def test_a_member_with_a_zero_share_triggers_no_layout_change() -> None:

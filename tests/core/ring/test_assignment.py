@@ -3,6 +3,7 @@
 import hashlib
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from math import ceil, floor
 
 import pytest
@@ -30,8 +31,19 @@ def plain(count: int) -> Members:
     return members(*[("", 1)] * count)
 
 
-def owners(of: Members, before: Owners = (), partitions: int = PARTITIONS, n: int = 3) -> Owners:
-    return [tuple(of[place].id for place in group) for group in next_owners(before, of, partitions, n)]
+def owners(
+    of: Members, before: Owners = (), partitions: int = PARTITIONS, n: int = 3, placement="neighbours"
+) -> Owners:
+    return [
+        tuple(of[place].id for place in group) for group in next_owners(before, of, partitions, n, placement=placement)
+    ]
+
+
+scattered = partial(owners, placement="scattered")
+
+
+def owner_sets(owned: Owners) -> int:
+    return len(set(map(frozenset, owned)))
 
 
 def loads(owned: Owners) -> Counter[NodeId]:
@@ -55,10 +67,11 @@ memberships = st.lists(st.tuples(st.sampled_from(["", "x", "y", "z", "u"]), st.i
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("owners", [owners, scattered])
 @given(memberships, memberships, st.integers(0, 9), st.integers(1, 7), st.integers(1, 7))
 @settings(max_examples=200)
 def test_every_change_keeps_owners_distinct_zones_spread_and_shares_exact(
-    before: list[tuple[str, int]], after: list[tuple[str, int]], first: int, n_before: int, n: int
+    owners, before: list[tuple[str, int]], after: list[tuple[str, int]], first: int, n_before: int, n: int
 ) -> None:
     """Members join, leave, and change their zones and weights."""
     of = members(*after, first=first)
@@ -85,12 +98,12 @@ KINDS = {
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("count", [3, 5, 10, 30])
-def test_a_join_moves_the_fewest_copies_possible_and_a_leave_hardly_more(kind: str, count: int) -> None:
+def test_a_scattered_join_moves_the_fewest_copies_possible_and_a_leave_hardly_more(kind: str, count: int) -> None:
     fewer, more = (members(*map(KINDS[kind], range(size))) for size in (count, count + 1))
 
-    small = owners(fewer)
-    large = owners(more, small)
-    small_again = owners(fewer, large)
+    small = scattered(fewer)
+    large = scattered(more, small)
+    small_again = scattered(fewer, large)
 
     assert moved(small, large) == fewest_moves(small, more)
     assert moved(large, small_again) <= 1.02 * fewest_moves(large, fewer)
@@ -130,19 +143,19 @@ def test_members_coordinate_equally_many_partitions(count: int) -> None:
         assert max(leads.values()) - min(leads.values()) <= 4
 
 
-def test_a_partition_with_unchanged_owners_keeps_its_coordinator() -> None:
-    before = owners(plain(10))
+def test_a_scattered_partition_with_unchanged_owners_keeps_its_coordinator() -> None:
+    before = scattered(plain(10))
 
-    after = owners(plain(11), before)
+    after = scattered(plain(11), before)
 
     assert all(new == old for new, old in zip(after, before, strict=True) if set(new) == set(old))
 
 
 @pytest.mark.slow
-def test_each_member_shares_partitions_with_all_others() -> None:
+def test_each_scattered_member_shares_partitions_with_all_others() -> None:
     """This spreads the load of its failure and of its recovery."""
     for member in plain(10):
-        shares = loads([group for group in owners(plain(10)) if member.id in group])
+        shares = loads([group for group in scattered(plain(10)) if member.id in group])
 
         assert len(shares) == 10
         assert max(count for other, count in shares.items() if other != member.id) < 2.5 * 2 * 77 / 9
@@ -179,3 +192,45 @@ def test_an_even_spread_caps_the_share_of_a_heavy_zone() -> None:
         for member, share in zip(of, target_shares(of, 20, 6, is_even=is_even), strict=True):
             shares[member.zone] += share
         assert shares == expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "largest", "factor"),
+    [
+        ("plain", 7, 2),
+        pytest.param("plain", 25, 2, marks=pytest.mark.slow),
+        pytest.param("three zones", 18, 2, marks=pytest.mark.slow),
+        pytest.param("five zones", 24, 2, marks=pytest.mark.slow),
+        pytest.param("weights", 24, 5, marks=pytest.mark.slow),
+    ],
+)
+def test_a_cluster_that_grows_node_by_node_keeps_few_owner_sets(kind, largest, factor):
+    owned = owners(members(*map(KINDS[kind], range(3))))
+    for count in range(4, largest + 1):
+        of = members(*map(KINDS[kind], range(count)))
+
+        grown = owners(of, owned)
+
+        assert owner_sets(grown) <= 1.5 * count
+        assert moved(owned, grown) <= factor * fewest_moves(owned, of)
+        owned = grown
+
+
+@pytest.mark.parametrize("kind", ["plain", "three zones"])
+def test_doubling_moves_half_of_the_data_and_each_member_coordinates_one_owner_set(kind):
+    before = owners(members(*map(KINDS[kind], range(6))))
+
+    after = owners(members(*map(KINDS[kind], range(12))), before)
+
+    assert moved(before, after) <= 0.55 * 3 * PARTITIONS
+    assert len({(group[0], frozenset(group)) for group in after}) == owner_sets(after) == 12
+
+
+def test_only_a_pending_conversion_rearranges_a_balanced_table():
+    before = scattered(plain(8))
+
+    converted = owners(plain(8), before, placement="pending")
+
+    assert owners(plain(8), before) == before
+    assert owner_sets(converted) == 8 < owner_sets(before)
+    assert owners(plain(8), converted, placement="pending") == converted

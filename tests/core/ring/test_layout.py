@@ -46,7 +46,7 @@ def test_reads_move_to_the_new_owners_before_writes_leave_the_old_ones() -> None
         (3, "leaving"),
         (4, "rest"),
     ]
-    assert TAKING.owners == FIRST.owners
+    assert [*map(set, TAKING.owners)] == [*map(set, FIRST.owners)]
     assert LEAVING.owners == rest.owners != FIRST.owners
     for old, new, taking, leaving in zip(
         FIRST.owners, rest.owners, TAKING.other_owners, LEAVING.other_owners, strict=True
@@ -58,7 +58,8 @@ def test_reads_move_to_the_new_owners_before_writes_leave_the_old_ones() -> None
 def test_a_rolled_back_change_restores_the_owners() -> None:
     given_up = roll_back(range(4), TAKING)
 
-    assert (given_up.number, given_up.step, given_up.owners) == (3, "rest", FIRST.owners)
+    assert (given_up.number, given_up.step, given_up.owners) == (3, "rest", TAKING.owners)
+    assert given_up.placement == "pending"
     assert is_valid_layout(given_up, CONSTANTS)
 
 
@@ -87,7 +88,9 @@ def test_a_join_moves_only_the_share_of_the_new_member() -> None:
 def test_a_change_without_transfers_completes_immediately() -> None:
     heavier = replace(A, weight=2), replace(B, weight=4), replace(C, weight=2)
 
-    assert change_to(heavier, FIRST, CONSTANTS) == build_layout(2, "rest", heavier, PLACES)
+    changed = change_to(heavier, FIRST, CONSTANTS)
+
+    assert changed == replace(build_layout(2, "rest", heavier, PLACES), placement="neighbours")
 
 
 def test_a_member_without_partitions_stays_in_the_layout_until_removed() -> None:

@@ -11,7 +11,7 @@ from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.cluster import Layout, MemberState
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaStored, StoreReplica
 
-KEY = storage_key(b"default", b"k", PARTITIONS)
+KEY = storage_key(b"default", b"key", PARTITIONS)
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_an_incoming_owner_stores_records_but_is_not_authoritative() -> None:
 def test_a_moving_partition_is_written_to_both_owner_sets_and_read_from_one() -> None:
     first, taking, leaving, rest = (seen_by("a", layout) for layout in (FIRST, TAKING, LEAVING, REST))
 
-    assert taking.readers == first.readers
+    assert [*map(set, taking.readers)] == [*map(set, first.readers)]
     assert leaving.readers == rest.readers
     both = [set(old) | set(new) for old, new in zip(first.writers, rest.writers, strict=True)]
     assert [set(owners) for owners in taking.writers] == [set(owners) for owners in leaving.writers] == both

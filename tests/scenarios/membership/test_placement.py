@@ -1,14 +1,16 @@
-"""Priorities and the even spread over zones take effect in a running cluster, from feature level 3."""
+"""Zones, priorities, the even spread and neighbour placement take effect in a running cluster."""
 
+import pytest
 from support.scenarios import all_own, get, put, request_id, send_request, values
 
-from zdynamo.protocol.client import FinalizeUpgrade
+from zdynamo.admin.zones import zone_warning
+from zdynamo.protocol.client import ConvertPlacement, DescribeCluster, FinalizeUpgrade, Refused
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.simulation.simulator import Simulation
 
 
-def started(zones, *, level=3, n=3, **priorities):
-    simulation = Simulation(1, n=n, partitions=8, min_members=len(zones))
+def started(zones, *, level=3, n=3, partitions=8, **priorities):
+    simulation = Simulation(1, n=n, partitions=partitions, min_members=len(zones))
     simulation.zones, simulation.priorities = dict(zip("abcdef", zones, strict=False)), priorities
     simulation.bootstrap_level = FeatureLevel(level, level)
     for name in simulation.zones:
@@ -59,3 +61,66 @@ def test_finalizing_alone_starts_the_rebalance_to_an_even_spread():
     send_request(simulation, "a", FinalizeUpgrade(request_id(), "", 3))
 
     simulation.run_until(lambda: all({*"de"} <= {*owners} for owners in owner_names(simulation)), 10_000)
+
+
+def owner_sets(simulation):
+    return len(set(map(frozenset, owner_names(simulation))))
+
+
+@pytest.mark.slow
+def test_a_conversion_needs_level_4_and_a_request_and_waits_for_a_member_that_is_down():
+    simulation = started([""] * 6, partitions=32)
+    put(simulation, "a", b"key", b"value")
+    before = owner_names(simulation)
+    early = send_request(simulation, "a", ConvertPlacement(request_id(), ""))
+    send_request(simulation, "a", FinalizeUpgrade(request_id(), "", 4))
+    simulation.run(3_000)
+    simulation.stop("f")
+    simulation.run(3_000)
+
+    send_request(simulation, "c", ConvertPlacement(request_id(), ""))
+    simulation.run(3_000)
+    assert owner_names(simulation) == before and owner_sets(simulation) > 6
+    simulation.start("f")
+    simulation.run_until(lambda: owner_sets(simulation) == 6 and all_own(simulation))
+
+    assert isinstance(early, Refused) and "feature level 4" in early.reason
+    assert simulation.nodes["b"].view.layout.placement == "neighbours"
+    assert values(get(simulation, "f", b"key")) == {b"value"}
+
+
+def restart(simulation, name, zone):
+    simulation.stop(name)
+    simulation.zones[name] = zone
+    simulation.start(name)
+    simulation.run(1_500)
+
+
+def test_zones_take_effect_once_every_owner_has_one():
+    simulation = started([""] * 4, level=4)
+    before = owner_names(simulation)
+
+    for name, zone in zip("abc", "xyz", strict=True):
+        restart(simulation, name, zone)
+    during = owner_names(simulation)
+    warning = zone_warning(send_request(simulation, "a", DescribeCluster(request_id(), "")))
+    restart(simulation, "d", "z")
+
+    assert during == before
+    assert warning == "zones are ignored until every owner has one: set node.zone on d"
+    simulation.run_until(lambda: all({*"ab"} <= {*owners} for owners in owner_names(simulation)), 10_000)
+
+
+@pytest.mark.parametrize("loses_disk", [False, True])
+def test_a_member_that_starts_without_a_zone_keeps_its_zone(loses_disk):
+    simulation = started("xyz")
+    simulation.stop("c")
+    simulation.zones["c"] = ""
+    if loses_disk:
+        simulation.lose_disk("c")
+    simulation.run(500)
+
+    simulation.start("c", "a")
+    simulation.run_until(lambda: simulation.all_see("abc"))
+
+    assert sorted(member.record.zone for member in simulation.nodes["b"].view.members) == ["x", "y", "z"]

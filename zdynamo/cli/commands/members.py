@@ -3,9 +3,8 @@
 import shlex
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
@@ -14,7 +13,6 @@ from msgspec.structs import replace
 from zdynamo.admin.documents import member_document
 from zdynamo.admin.ownership import partitions_owned, target_owners
 from zdynamo.admin.plans import plan_rebalance
-from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.safety import check_requests, removal_violations, surviving_replicas
 from zdynamo.admin.snapshot import CONCURRENCY, ClusterSnapshot, take_snapshot
 from zdynamo.cli.commands.safe import member_names, summarize_violations, with_verb
@@ -32,8 +30,8 @@ from zdynamo.cli.options import (
     node_arguments,
     require_nodes,
 )
-from zdynamo.cli.transfers import transfer_lines
-from zdynamo.console import WrongUsage, note, one_line, progress_bar, show_json, show_line
+from zdynamo.cli.rebalancing import STATUS_TIMEOUT_MS, note_on_interrupt, watch_rebalance
+from zdynamo.console import WrongUsage, note, one_line, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Topology
 from zdynamo.protocol.cluster import MemberView, NodeId
@@ -44,10 +42,6 @@ if TYPE_CHECKING:
 Action = Literal["join", "leave", "remove"]
 # Member statuses that confirm each request.
 CONFIRMING_STATUSES = {"join": ("member",), "leave": ("leaving", "removed"), "remove": ("removed",)}
-PROGRESS_POLL_SECONDS = 0.25  # Polling interval.
-NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
-IDLE_SECONDS = 5.0  # The change is considered cancelled after this long without a rebalance.
-STATUS_TIMEOUT_MS = 1_000  # Timeout for each member's status. Slower members are shown as unresponsive.
 RETRY_SECONDS = 1.0  # Retry interval, because a forwarded request can be lost.
 POLL_SECONDS = 0.05  # Polling interval.
 
@@ -84,8 +78,8 @@ def join(
         members = find_members(names, zones, topology)
         _request_change("join", members, topology, client, timeout_ms)
         ids = {member.record.id for member in members}
-        with _note_on_interrupt(f"the join of {member_names(members)} continues in the background: see zdynamo status"):
-            topology = _watch_rebalance(client, lambda latest: _have_joined(ids, latest), "joining", timeout_ms)
+        with note_on_interrupt(f"the join of {member_names(members)} continues in the background: see zdynamo status"):
+            topology = watch_rebalance(client, lambda latest: _have_joined(ids, latest), "joining", timeout_ms)
     _show("owns {owns} partitions", members, topology, as_json=as_json)
 
 
@@ -123,8 +117,8 @@ def leave(
                 note(f"warning: {warning}")
         subject = with_verb(members, "is", "are")
         cancel = shlex.join(["zdynamo", "join", *(member.record.name for member in members)])
-        with _note_on_interrupt(f"{subject} still leaving: see zdynamo status, or cancel with {cancel}"):
-            topology = _watch_rebalance(
+        with note_on_interrupt(f"{subject} still leaving: see zdynamo status, or cancel with {cancel}"):
+            topology = watch_rebalance(
                 client, lambda latest: ids.issubset(latest.removed), f"{subject} leaving", timeout_ms
             )
     _show("has left", members, topology, as_json=as_json)
@@ -177,8 +171,8 @@ def remove(
             note("rebalancing waits until linearizable buckets are recovered: run zdynamo bucket recover")
             topology = client.topology(deadline_ms=timeout_ms)
         else:
-            with _note_on_interrupt(f"{removed}, and rebalancing continues in the background: see zdynamo status"):
-                topology = _watch_rebalance(
+            with note_on_interrupt(f"{removed}, and rebalancing continues in the background: see zdynamo status"):
+                topology = watch_rebalance(
                     client, lambda latest: _are_removed(ids, latest), f"removing {member_names(members)}", timeout_ms
                 )
     _show("was removed", members, topology, as_json=as_json)
@@ -259,16 +253,6 @@ def _status(node: NodeId, topology: Topology) -> str:
     return next((member.record.status for member in topology.members if member.record.id == node), "removed")
 
 
-@contextmanager
-def _note_on_interrupt(message: str) -> Iterator[None]:
-    """On Ctrl-C, print `message`, which explains that the change continues."""
-    try:
-        yield
-    except KeyboardInterrupt:
-        note(message)
-        raise
-
-
 def _have_joined(nodes: set[NodeId], topology: Topology) -> bool:
     """Return True if all of `nodes` are owners and no rebalance is in progress."""
     return topology.layout.step == "rest" and nodes <= topology.layout.voters
@@ -294,36 +278,3 @@ def _show(done: str, members: Sequence[MemberView], topology: Topology, *, as_js
         return
     for document in documents:
         show_line(f"{document['name']} {done.format(**document)}")
-
-
-def _watch_rebalance(client: "Client", is_done: Callable[[Topology], bool], label: str, timeout_ms: int) -> Topology:
-    """Show rebalance progress until `is_done` returns True, and return the final topology.
-
-    Raises:
-        RequestError: No node responds.
-        Refused: No rebalance is in progress, because another request superseded the change.
-    """
-    seen_s = time.monotonic()  # When a rebalance was last observed.
-    note_due_s = seen_s + NOTE_SECONDS
-    with progress_bar(label) as update:
-        while not is_done(topology := client.topology(deadline_ms=timeout_ms)):
-            snapshot = take_snapshot(client, timeout_ms, STATUS_TIMEOUT_MS)
-            change = current_rebalance(snapshot)
-            if change is None and time.monotonic() > seen_s + IDLE_SECONDS:
-                raise Refused(f"{label}: the change was cancelled by another membership request; see zdynamo status")
-            if change is not None:
-                seen_s = time.monotonic()
-                update(
-                    total=change.copies or None,
-                    completed=change.moved,
-                    description=summarize_rebalance(change, with_counts=False),
-                )
-            if time.monotonic() >= note_due_s and not sys.stderr.isatty():
-                note_due_s = time.monotonic() + NOTE_SECONDS
-                for line in (
-                    summarize_rebalance(change) if change else label,
-                    *transfer_lines(snapshot, snapshot.members),
-                ):
-                    note(line)
-            time.sleep(PROGRESS_POLL_SECONDS)
-    return topology

@@ -31,7 +31,10 @@ if TYPE_CHECKING:
 NEW_MAX = 100  # Maximum number of hypothetical nodes.
 
 ChangeArgument = Annotated[
-    str, typer.Argument(metavar="join|leave|remove", help="The change to preview. Default: the current or pending one.")
+    str,
+    typer.Argument(
+        metavar="join|leave|remove|convert", help="The change to preview. Default: the current or pending one."
+    ),
 ]
 NodesArgument = Annotated[
     str,
@@ -51,16 +54,18 @@ def plan(
     """Preview the data that a membership change would move.
 
     BEFORE and AFTER count the partition replicas that a node owns, and RECEIVES those that it must copy. Key and byte
-    counts are estimates, which assume that a node's partitions are equal in size.
+    counts are estimates, which assume that a node's partitions are equal in size. PEAK is its disk use just before it
+    deletes the partitions that it hands off.
 
     REPLICAS is the number of copies per key, and ZONES the number of zones that they span. FULLEST is the largest
     node's share relative to the weighted mean. If finalizing an upgrade will move data, a second plan shows how much.
 
-    Given a number, join adds that many nodes of weight 1, each to the smallest zone.
+    Given a number, join adds that many nodes of weight 1, each to the smallest zone. convert previews
+    zdynamo placement convert.
 
     Example: zdynamo plan leave b; with two more machines: zdynamo plan join 2
     """
-    from zdynamo.admin.plans import plan_rebalance
+    from zdynamo.admin.plans import plan_conversion, plan_rebalance
 
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
@@ -76,7 +81,8 @@ def plan(
     removed = [find_member(each, snapshot.topology).record.id for each in names if change == "remove"]
     if snapshot.topology.is_forming:
         raise Refused("the cluster is still forming and has no data to move: start the remaining nodes")
-    planned, rebalance = plan_rebalance(snapshot, targets, removed), current_rebalance(snapshot)
+    planned = plan_conversion(snapshot) if change == "convert" else plan_rebalance(snapshot, targets, removed)
+    rebalance = current_rebalance(snapshot)
     if as_json:
         show_json(to_builtins(planned))
         return
@@ -89,11 +95,13 @@ def plan(
 
 
 def owners_after(change: str, names: list[str], topology: Topology) -> list[LayoutMember] | None:
-    """Return the owners after the change, or None if `change` is empty. Raise typer.BadParameter or Refused."""
-    if not change:
+    """Return the owners after the change, or None if they stay the same. Raise typer.BadParameter or Refused."""
+    if change == "convert" and names:
+        raise typer.BadParameter("plan convert applies to the whole cluster: omit the nodes", param_hint="NODE")
+    if change in ("", "convert"):
         return None
     if change not in ("join", "leave", "remove"):
-        raise typer.BadParameter(f"unknown change {change!r}: use join, leave or remove", param_hint="CHANGE")
+        raise typer.BadParameter(f"unknown change {change!r}: use join, leave, remove or convert", param_hint="CHANGE")
     if not names:
         raise typer.BadParameter(f"plan {change} requires at least one node", param_hint="NODE")
     targets = {member.id: member for member in target_owners(topology)}
@@ -137,9 +145,21 @@ def show(plan: "Plan") -> None:
         flush=True,
     )
     shares = [
-        (each.name, each.before, each.after, each.takes, _format_size(each.keys, each.bytes)) for each in plan.members
+        (
+            each.name,
+            each.before,
+            each.after,
+            each.takes,
+            _format_size(each.keys, each.bytes),
+            short_bytes(each.peak_bytes) if each.peak_bytes else "-",
+        )
+        for each in plan.members
     ]
-    show_table(("NODE", "BEFORE", "AFTER", "RECEIVES", "ESTIMATE"), shares, right=("BEFORE", "AFTER", "RECEIVES"))
+    show_table(
+        ("NODE", "BEFORE", "AFTER", "RECEIVES", "ESTIMATE", "PEAK"),
+        shares,
+        right=("BEFORE", "AFTER", "RECEIVES", "PEAK"),
+    )
     print(flush=True)
     spreads = (("before", plan.before), ("after", plan.after))
     show_table(

@@ -1,6 +1,6 @@
-"""Validates operator requests to admit, decommission or remove a member.
+"""Validates operator requests to admit, decommission or remove a member, or to convert the placement.
 
-An accepted request only sets a status in the member table, and `membership/rebalancer.py` then moves the partitions.
+An accepted request only marks the member table or the layout, and `membership/rebalancer.py` then moves the partitions.
 Requests are therefore idempotent, and the change continues if the client disconnects.
 """
 
@@ -10,19 +10,19 @@ from zdynamo.core.component import Component, Handlers
 from zdynamo.core.events import Effect, Now, Reply, ToRouter
 from zdynamo.core.ring.layout import owners_min
 from zdynamo.core.ring.placement import UNAVAILABLE, Placement
-from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused, Topology
+from zdynamo.protocol.client import ChangeMember, ConversionStarted, ConvertPlacement, MemberChanged, Refused, Topology
 from zdynamo.protocol.cluster import MemberStatus, MemberView, NodeId, Owners
-from zdynamo.protocol.internal import View
+from zdynamo.protocol.internal import AmendLayout, View
 from zdynamo.protocol.layouts import MemberStatusChange
 
 STATUS: dict[str, MemberStatus] = {"join": "member", "leave": "leaving", "remove": "removed"}
 
 
 class MemberChanges(Component):
-    """Serves `zdynamo join`, `zdynamo leave` and `zdynamo remove`."""
+    """Serves `zdynamo join`, `zdynamo leave`, `zdynamo remove` and `zdynamo placement convert`."""
 
     def handlers(self) -> Handlers:
-        return {ChangeMember: self.on_change}
+        return {ChangeMember: self.on_change, ConvertPlacement: self.on_convert}
 
     def on_change(self, client: bytes, request: ChangeMember, placement: Placement, now: Now) -> list[Effect]:
         """Pass a join, leave or remove request to the membership (router) thread, or refuse it."""
@@ -30,6 +30,15 @@ class MemberChanges(Component):
             return [Reply(client, Refused(request.request, reason))]
         change = MemberStatusChange(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
         return [ToRouter(placement.view.cluster, placement.me, change), Reply(client, MemberChanged(request.request))]
+
+    def on_convert(self, client: bytes, request: ConvertPlacement, placement: Placement, now: Now) -> list[Effect]:
+        """Request the amendment that begins the conversion, unless it has begun."""
+        layout = placement.view.layout
+        started = Reply(client, ConversionStarted(request.request))
+        if layout.placement != "scattered":
+            return [started]
+        amendment = AmendLayout(layout.number, layout.buckets, layout.voter_ids, layout.drops, converts=True)
+        return [ToRouter(placement.view.cluster, placement.me, amendment), started]
 
 
 def refusal_reason(requests: Sequence[ChangeMember], cluster: View | Topology) -> str:

@@ -1,8 +1,10 @@
-"""Proposes amendments, which are layouts that keep the owners and change only the buckets, drops or voter IDs.
+"""Proposes amendments, which keep the owners and change only the buckets, drops, voter IDs or placement.
 
 Each node proposes its own amendments, even if it is not a voter. A proposal that loses to another layout is not carried
 over: the process thread derives its next request from the layout that won.
 """
+
+from msgspec.structs import replace
 
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect
@@ -20,10 +22,12 @@ class Amendments:
         self._voter_id = 0  # The voter ID that awaits readmission, or 0.
 
     def on_request(self, request: AmendLayout, now_ms: int) -> list[MembershipEffect]:
-        """Propose a change of the buckets, unless it derives from an older layout. The sender repeats the request."""
+        """Propose the amendment, unless it derives from an older layout. The sender repeats the request."""
         layout = self._cluster.joined_layout
         if request.number != layout.number or not self._paxos.is_due(now_ms):
             return []
+        if request.converts:
+            layout = replace(layout, placement="pending")
         return self._paxos.propose(amended(layout, request.buckets, request.voter_ids, request.drops), now_ms)
 
     def on_readmit(self, voter_id: int, now_ms: int) -> list[MembershipEffect]:

@@ -33,12 +33,13 @@ class ClusterState:
         self._buckets = Buckets(profile.buckets, profile.limits)
         self._replaces = profile.replaces
         self._priority = profile.priority
+        self._configured_zone = profile.zone  # If it is empty, the member keeps its last zone.
         self._bootstrap_level = profile.bootstrap_level
         me = saved.node or random_id(random)
         known = self.table.get(me)
         self.me = MemberRecord(
             me, known.version if known else 0, profile.name, saved.generation + 1, random_id(random), now.wall_ms,
-            profile.addresses, profile.zone, profile.weight,
+            profile.addresses, profile.zone or (known.zone if known else ""), profile.weight,
             known.status if known else "member" if profile.auto_join else "waiting",
         )  # fmt: skip
 
@@ -89,7 +90,7 @@ class ClusterState:
         """Bootstrap a cluster in which this node owns every partition."""
         self.id, self.level = cluster, self._bootstrap_level
         self.me = replace(self.me, status="member", priority=self.priority)
-        self.layout = first_layout([self.me.in_layout], self.constants)
+        self.layout = first_layout([self.me.in_layout], self.constants, level=self.level.active)
 
     def abandon(self) -> None:
         """Abandon the current cluster, which must not have accepted any data."""
@@ -107,7 +108,7 @@ class ClusterState:
             self.keeps_replicas = True  # An override of a pending leave was lost with the disk.
             self.me = replace(
                 self.me, id=replaced.id, version=replaced.version, generation=replaced.generation + 1,
-                status=replaced.status,
+                status=replaced.status, zone=self.me.zone or replaced.zone,
             )  # fmt: skip
             if self._replaces:
                 self._supersede(replaced)
@@ -163,6 +164,7 @@ class ClusterState:
             fields: dict[str, object] = {"generation": generation, "remembered": claim.generation}
             events.append(LogEvent("member.old_copy", fields, "warning"))
             generation = self.old_copy = claim.generation + 1
+            me = replace(me, zone=self._configured_zone or claim.zone)
             self.votes_forgotten_to, self.vote = NUMBER_MAX, replace(self.vote, recalled=0)
         self.me = replace(me, version=max(me.version, claim.version), generation=generation)
         return events

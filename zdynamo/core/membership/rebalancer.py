@@ -18,6 +18,7 @@ from zdynamo.core.ring.layout import (
     needs_spreading,
     owners_min,
     roll_back,
+    with_effective_zones,
     with_reads_moved,
     without,
 )
@@ -169,10 +170,10 @@ class Rebalancer:
         )
 
     def _needs_plan(self) -> bool:
-        """Return True if the current owners differ from the desired ones, or are not spread evenly over the zones."""
+        """Return True if the current owners differ from the desired ones, or must be arranged differently."""
         layout, owners = self._layout, self._paxos.voters
         current = tuple(member for member in layout.members if member.id in owners)
-        return self._desired != current or needs_spreading(layout, self._level)
+        return self._desired != current or needs_spreading(layout, self._level) or layout.placement == "pending"
 
     def _poll(self, now_ms: int) -> list[MembershipEffect]:
         """Ask the members that cannot receive partitions, or cannot leave yet, whether that still applies."""
@@ -216,6 +217,7 @@ class Rebalancer:
             if self._state(record.id) not in UNAVAILABLE:
                 if self._down_since_ms.pop(record.id, None) is not None:
                     self._plan = None
+                    self._satisfied = ()
             elif record.id not in self._down_since_ms:
                 self._down_since_ms[record.id] = now_ms
                 self._plan = None
@@ -229,7 +231,8 @@ class Rebalancer:
         may_plan = self._plan is None and layout.step == "rest" and is_stable
         if may_plan and desired not in ((), self._satisfied) and self._needs_plan():
             plan = self._plan_change(desired)
-            if (plan.members, plan.places, plan.others) == (layout.members, layout.places, ()):
+            keeps_owners = (plan.members, plan.places, plan.others) == (layout.members, layout.places, ())
+            if keeps_owners and plan.placement == layout.placement:
                 self._satisfied = desired
             else:
                 self._plan = plan
@@ -251,7 +254,7 @@ class Rebalancer:
         self._retained = keeping[: max(0, self._cluster.constants.n - len(staying))]
         others = [record for record in leaving if record not in self._retained]
         self._retained += others[: max(0, owners_min(layout) - len(staying) - len(self._retained))]
-        return tuple(record.in_layout for record in eligible if record.status == "member" or record in self._retained)
+        return with_effective_zones((record.in_layout for record in staying + self._retained), layout)
 
     def _plan_change(self, desired: tuple[LayoutMember, ...]) -> Layout:
         """Return the first layout of the change, without the moves that depend on a full or stalled member."""

@@ -1,13 +1,14 @@
-"""Assignment of partitions to owners for the next layout, moving as few replicas as possible (paper 6.2, strategy 3).
+"""Assignment of partitions to owners for the next layout (paper 6.2, strategy 3).
 
 Each member has a target share of all replicas, proportional to its weight. A member owns a partition at most once, so
 no share exceeds the number of partitions. With at least as many zones as replicas, a zone has at most one replica of
 each partition. With fewer zones, it has at least one, and an *even spread* gives it no more than necessary: six
 replicas in three zones are placed two by two.
 
-Vacancies left by departed members are filled by the members furthest below their targets. Replicas then move from
-members above their target (rounded up) to members below theirs (rounded down). If zones forbid a direct move, the
-shortest chain of moves through other members is used.
+A plan starts from the owners that `neighbours.py` arranges or, under scattered placement, from the current owners. It
+then meets these requirements with the fewest moves. Vacancies are filled by the members furthest below their targets.
+Replicas then move from members above their target (rounded up) to members below theirs (rounded down). If zones forbid
+a direct move, the shortest chain of moves through other members is used.
 
 One node computes the assignment, and the layout distributes it. Members are identified by their index in the layout.
 """
@@ -18,8 +19,9 @@ from fractions import Fraction
 from itertools import compress
 from math import ceil, floor
 
+from zdynamo.core.ring.neighbours import Group, Shares, arrange, circle_of, count_moves
 from zdynamo.core.ring.ring import rendezvous_hash
-from zdynamo.protocol.cluster import LayoutMember, NodeId
+from zdynamo.protocol.cluster import LayoutMember, NodeId, PlacementMode
 
 
 def zone_replicas_max(members: Iterable[LayoutMember], replicas: int) -> int:
@@ -78,22 +80,36 @@ def next_owners(
     *,
     is_even: bool = True,
     reprioritized: Collection[NodeId] = (),
+    placement: PlacementMode = "neighbours",
 ) -> tuple[tuple[int, ...], ...]:
     """Return, for each partition, the indexes in `members` of N distinct owners, or of all members if there are fewer.
 
     `current` lists the current owners, and is empty for a new cluster. Members in `unavailable` receive additional
-    partitions only if no other member can. `is_even` requires an even spread. The partitions of the `reprioritized`
+    partitions only if no other member can, which suspends neighbour placement.
+    `is_even` requires an even spread. The partitions of the `reprioritized`
     members, whose priority has changed, choose their first owner again.
     """
     index_of = {member.id: index for index, member in enumerate(members)}
     before = [[index_of[owner] for owner in owners if owner in index_of] for owners in current] or [[]] * partitions
     avoided = frozenset(index_of[node] for node in unavailable if node in index_of)
-    plan = _Plan([*map(list, before)], members, min(n, len(members)), avoided, is_even=is_even)
-    plan.spread_over_zones()
-    plan.fill()
-    plan.balance()
-    kept = [[] if any(members[index].id in reprioritized for index in group) else group for group in before]
-    return tuple(map(tuple, _order_by_leader(plan.groups, kept, members, plan.targets)))
+    replicas = min(n, len(members))
+    shares = Shares(
+        partitions,
+        replicas,
+        targets=[float(target) for target in target_shares(members, partitions, replicas, is_even=is_even)],
+        zones=[member.zone for member in members],
+        zone_replicas_min=int(len({member.zone for member in members}) < replicas),
+        zone_replicas_max=zone_replicas_max(members, replicas) if is_even else replicas,
+    )
+    groups = _Plan(before, members, shares, avoided).complete()
+    is_scattered = len(set(map(frozenset, before))) > len(members)
+    must_move = count_moves(before, groups) > 0 or (placement == "pending" and is_scattered)
+    if placement == "scattered" or avoided or len(members) == replicas or not must_move:
+        kept = [[] if any(members[index].id in reprioritized for index in group) else group for group in before]
+        return tuple(map(tuple, _order_by_leader(groups, kept, members, shares.targets)))
+    arranged = arrange(before, [index_of[node] for node in circle_of(current) if node in index_of], shares)
+    groups = _Plan(arranged, members, shares, avoided).complete()  # This corrects only rounding.
+    return _balance_leaders(groups, members, shares.targets)
 
 
 Rounding = Callable[[float], int]
@@ -103,27 +119,28 @@ class _Plan:
     """The replica set of each partition, adjusted one move at a time."""
 
     def __init__(
-        self,
-        groups: list[list[int]],
-        members: Sequence[LayoutMember],
-        replicas: int,
-        avoided: frozenset[int],
-        *,
-        is_even: bool,
+        self, groups: Sequence[Sequence[int]], members: Sequence[LayoutMember], shares: Shares, avoided: frozenset[int]
     ) -> None:
         """Start from `groups`. Members in `avoided` receive additional partitions only as a last resort."""
-        self.groups = groups
+        self.groups = [list(group) for group in groups]
         self._avoided = avoided
-        self.targets = [float(target) for target in target_shares(members, len(groups), replicas, is_even=is_even)]
-        self._replicas = replicas
+        self.targets = shares.targets
+        self._replicas = shares.replicas
         self._ids = [member.id for member in members]
-        self._zones = [member.zone for member in members]
-        self._zones_min = min(replicas, len(set(self._zones)))  # Zones that each replica set must span.
-        self._zone_replicas_max = zone_replicas_max(members, replicas) if is_even else replicas
+        self._zones = shares.zones
+        self._zones_min = min(shares.replicas, len(set(self._zones)))  # Zones that each replica set must span.
+        self._zone_replicas_max = shares.zone_replicas_max
         self._owned: list[dict[int, None]] = [{} for _ in members]  # Each member's partitions, in insertion order.
         for partition, group in enumerate(groups):
             for member in group:
                 self._owned[member][partition] = None
+
+    def complete(self) -> list[list[int]]:
+        """Return the replica sets, once they meet all requirements."""
+        self.spread_over_zones()
+        self.fill()
+        self.balance()
+        return self.groups
 
     def spread_over_zones(self) -> None:
         """Remove owners from replica sets that are too large or badly spread, as N or zones may have changed."""
@@ -260,3 +277,28 @@ def _order_by_leader(
         leads[leader] += 1
         ordered.append([leader, *(member for member in group if member != leader)])
     return ordered
+
+
+def _balance_leaders(
+    groups: list[list[int]], members: Sequence[LayoutMember], targets: Sequence[float]
+) -> tuple[Group, ...]:
+    """Keep each first owner, unless another owner has a higher priority or leads fewer partitions for its target."""
+    leaders = [group[0] for group in groups]
+    leads = Counter(leaders)
+
+    def rank(member: int) -> tuple[int, float]:
+        return -members[member].priority, (leads[member] + 1) / targets[member]
+
+    previous = None
+    while leaders != previous:
+        previous = leaders.copy()
+        for partition, group in enumerate(groups):
+            leads[leaders[partition]] -= 1
+            leaders[partition] = min(leaders[partition], *group, key=rank)
+            leads[leaders[partition]] += 1
+    ordered = []
+    for leader, group in zip(leaders, groups, strict=True):
+        leads[leader] -= 1
+        others = sorted(set(group) - {leader}, reverse=leads[leader] % 2 == 1)  # Both neighbours share a failover.
+        ordered.append((leader, *others))
+    return tuple(ordered)

@@ -6,8 +6,8 @@ taking    New owners copy the data and receive all writes. The old owners serve 
 leaving   New owners have all data and serve reads. Old owners still receive writes, for nodes on the previous layout.
 rest      All nodes know the new owners. The old owners hand off their remaining records.
 
-Every transition keeps the buckets, drops and voter IDs. An *amendment* changes only those, in any step. Each
-partition's owners are ordered by descending priority. A new order moves no data, and takes a single layout.
+Every transition keeps the buckets, drops and voter IDs. An *amendment* changes only those or the placement, in any
+step. Each partition's owners are ordered by descending priority. A new order moves no data, and takes a single layout.
 """
 
 from collections import Counter
@@ -30,8 +30,9 @@ from zdynamo.protocol.cluster import (
     LayoutMember,
     LayoutStep,
     NodeId,
+    PlacementMode,
 )
-from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL, NEWEST_LEVEL
+from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL, NEWEST_LEVEL, PLACEMENT_LEVEL
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -45,8 +46,21 @@ def first_layout(
 ) -> Layout:
     """Return the layout for a cluster without data. The order of `members` does not affect the result."""
     ordered = tuple(sorted(members))
-    places = next_owners((), ordered, constants.partitions, constants.n, is_even=level >= EVEN_SPREAD_LEVEL)
-    return build_layout(number, "rest", ordered, _by_priority(places, ordered))
+    placement: PlacementMode = "neighbours" if level >= PLACEMENT_LEVEL else "scattered"
+    is_even = level >= EVEN_SPREAD_LEVEL
+    places = next_owners((), ordered, constants.partitions, constants.n, is_even=is_even, placement=placement)
+    return replace(build_layout(number, "rest", ordered, _by_priority(places, ordered)), placement=placement)
+
+
+def with_effective_zones(desired: Iterable[LayoutMember], layout: Layout) -> tuple[LayoutMember, ...]:
+    """Return the desired owners, sorted. A layout without zones ignores them until every owner has one.
+
+    Members without a zone count as one zone, so the first member that got a zone would receive all partitions.
+    """
+    members = tuple(sorted(desired))
+    if all(member.zone for member in members) or any(member.zone for member in layout.members):
+        return members
+    return tuple(replace(member, zone="") for member in members)
 
 
 def change_to(
@@ -62,18 +76,23 @@ def change_to(
     If no data has to move, the result is final. Previous owners remain members, because they may still store
     records. `away` lists the members that cannot receive partitions now. `level` is the active feature level.
     """
-    ordered = tuple(sorted(desired))
+    ordered = with_effective_zones(desired, layout)
     priorities = {member.id: member.priority for member in layout.members}
     reprioritized = {member.id for member in ordered if member.priority != priorities.get(member.id)}
     chosen = next_owners(
         layout.owners, ordered, constants.partitions, constants.n, away,
-        is_even=level >= EVEN_SPREAD_LEVEL, reprioritized=reprioritized,
+        is_even=level >= EVEN_SPREAD_LEVEL, reprioritized=reprioritized, placement=layout.placement,
     )  # fmt: skip
     members = tuple(sorted({member.id: member for member in (*layout.members, *ordered)}.values()))
     index_of = {member.id: index for index, member in enumerate(members)}
     old = tuple(tuple(index_of[owner] for owner in owners) for owners in layout.owners)
     new = tuple(tuple(index_of[ordered[index].id] for index in places) for places in chosen)
     others = tuple(() if set(new[index]) == set(places) else new[index] for index, places in enumerate(old))
+    if layout.placement != "scattered":
+        if len(ordered) <= constants.n or all(member.id not in away for member in ordered):
+            layout = replace(layout, placement="neighbours")
+        elif any(others):
+            layout = replace(layout, placement="pending")
     if not any(others):
         return _successor(layout, "rest", members, new)
     readers = tuple(old[index] if moves else new[index] for index, moves in enumerate(others))
@@ -107,6 +126,8 @@ def at_rest(layout: Layout) -> Layout:
 def roll_back(partitions: Collection[int], layout: Layout, number: int = 0) -> Layout:
     """Return the layout without the moves of these partitions. By default it has the next number."""
     others = tuple(() if index in partitions else new for index, new in enumerate(layout.others))
+    if layout.placement == "neighbours":  # The remaining moves alone leave the members out of balance.
+        layout = replace(layout, placement="pending")
     if not any(others):
         return _successor(layout, "rest", layout.members, layout.places, number=number)
     return _successor(layout, "taking", layout.members, layout.places, others, number=number)
@@ -184,12 +205,13 @@ def _successor(
     *,
     number: int = 0,
 ) -> Layout:
-    """Build the next layout, with the same buckets and drops, and the voter IDs of the remaining members."""
+    """Build the next layout, with the same buckets, drops and placement, and the remaining members' voter IDs."""
     ids = {member.id for member in members}
     voter_ids = tuple(entry for entry in layout.voter_ids if entry[0] in ids)
     places, others = _by_priority(places, members), _by_priority(others, members)
     number = number or layout.number + 1
-    return _with_digest(Layout(number, 0, step, members, places, others, layout.buckets, voter_ids, 0, layout.drops))
+    following = replace(layout, number=number, step=step, members=members, places=places, others=others)
+    return _with_digest(replace(following, voter_ids=voter_ids, amendments=0))
 
 
 def _by_priority(table: Table, members: tuple[LayoutMember, ...]) -> Table:
@@ -198,7 +220,7 @@ def _by_priority(table: Table, members: tuple[LayoutMember, ...]) -> Table:
 
 
 def _with_digest(layout: Layout) -> Layout:
-    """Compute the digest. It omits unused fields of later feature levels, so that earlier releases agree with it."""
+    """Compute the digest. It omits the placement and the unused fields of later levels, as earlier releases do."""
     members = [each if each.priority else (each.id, each.zone, each.weight) for each in layout.members]
     fields = layout.number, layout.step, members, layout.places, layout.others
     added = layout.buckets, layout.voter_ids, layout.amendments, *layout.drops

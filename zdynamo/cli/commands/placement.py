@@ -1,0 +1,112 @@
+"""The command `placement`, which shows how partitions are placed, and converts a cluster to neighbour placement."""
+
+import sys
+import time
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from zdynamo.admin.plans import plan_conversion
+from zdynamo.admin.snapshot import take_snapshot
+from zdynamo.cli.commands.plan import show
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    YesOption,
+    connect,
+)
+from zdynamo.cli.rebalancing import PROGRESS_POLL_SECONDS, note_on_interrupt, watch_rebalance
+from zdynamo.console import WrongUsage, counted, show_json, show_line
+from zdynamo.errors import Refused, Unreachable
+from zdynamo.protocol.client import ConversionStarted, ConvertPlacement, Topology
+from zdynamo.protocol.levels import PLACEMENT_LEVEL, level_required
+
+if TYPE_CHECKING:
+    from zdynamo.client import Client
+
+DESCRIPTIONS = {
+    "scattered": "scattered placement",
+    "pending": "neighbour placement, incomplete until all owners are up and have free space",
+    "neighbours": "neighbour placement",
+}
+
+
+def placement(
+    action: Annotated[str, typer.Argument(metavar="convert", help="Convert. Default: only show the placement.")] = "",
+    yes: YesOption = False,
+    nodes: NodesOption = DEFAULT_NODES,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Show the placement, or convert to neighbour placement.
+
+    With neighbour placement, each node shares its partitions with only a few others, so requests cost less in a large
+    cluster. A cluster that was created before release 0.5 keeps its scattered placement until you convert it.
+
+    The conversion is permanent, and can move half of the data. It first shows the plan, as zdynamo plan convert does.
+    Ctrl-C stops the progress display, not the conversion.
+
+    Example: zdynamo placement convert
+    """
+    if action not in ("", "convert"):
+        raise typer.BadParameter(f"unknown action {action!r}: use convert, or omit it", param_hint="ACTION")
+    with connect(nodes, timeout_ms) as client:
+        topology = client.topology(deadline_ms=timeout_ms)
+        if action and topology.layout.placement == "scattered":
+            _confirm(client, timeout_ms, yes=yes, as_json=as_json)
+            _request_conversion(client, timeout_ms)
+        if action:
+            with note_on_interrupt("the conversion continues in the background: see zdynamo status"):
+                topology = watch_rebalance(client, _has_ended, "converting", timeout_ms)
+    layout = topology.layout
+    owner_sets = len(set(map(frozenset, layout.owners)))
+    if as_json:
+        show_json({"placement": layout.placement, "owners": len(layout.voters), "owner_sets": owner_sets})
+    else:
+        extent = f"{counted(owner_sets, 'owner set')} on {counted(len(layout.voters), 'node')}"
+        show_line(f"{DESCRIPTIONS[layout.placement]}: {extent}")
+    if action and layout.placement != "neighbours":
+        raise Refused("the conversion resumes when all owners are up: see zdynamo status")
+
+
+def _confirm(client: "Client", timeout_ms: int, *, yes: bool, as_json: bool) -> None:
+    """Show the plan, and ask for confirmation. Raises: Refused, WrongUsage."""
+    snapshot = take_snapshot(client, timeout_ms)
+    if snapshot.topology.level.active < PLACEMENT_LEVEL:
+        raise Refused(level_required("neighbour placement", PLACEMENT_LEVEL))
+    plan = plan_conversion(snapshot)
+    if not as_json:
+        show(plan)
+    if full := [each.name for each in plan.members if not each.has_room]:
+        raise Refused(f"nothing was changed: free disk space on {', '.join(full)}, or add nodes first")
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise WrongUsage(
+            f"the conversion would move {counted(plan.copies, 'partition replica')}: pass --yes to confirm"
+        )
+    if not typer.confirm("Convert the cluster permanently?", err=True):
+        raise Refused("cancelled: nothing was changed")
+
+
+def _request_conversion(client: "Client", timeout_ms: int) -> None:
+    """Repeat the request until the layout reflects it. Raises: Refused, Unreachable."""
+    from zdynamo.admin.rpc import ask
+
+    deadline_s = time.monotonic() + timeout_ms / 1000
+    while (topology := client.topology(deadline_ms=timeout_ms)).layout.placement == "scattered":
+        if time.monotonic() > deadline_s:
+            raise Unreachable(f"the conversion was not confirmed within {timeout_ms} ms: see zdynamo placement")
+        contact = next(each.record for each in topology.members if each.record.id == topology.answered_by)
+        ask(contact.addresses.client, lambda id: ConvertPlacement(id, topology.cluster), ConversionStarted, timeout_ms)
+        time.sleep(PROGRESS_POLL_SECONDS)
+
+
+def _has_ended(topology: Topology) -> bool:
+    """Return True if the conversion is complete, or waits for an owner that is down."""
+    layout = topology.layout
+    down = {member.record.id for member in topology.members if member.state == "down"}
+    return layout.step == "rest" and (layout.placement == "neighbours" or not down.isdisjoint(layout.voters))
