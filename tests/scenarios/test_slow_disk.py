@@ -68,13 +68,13 @@ def test_no_read_and_no_quorum_write_waits_for_one_disk(via, hung_ms):
     assert sorted(map(type, responses), key=str) == [Done, Found, Found, Found]
 
 
-def test_if_all_disks_are_behind_a_write_waits_and_then_succeeds():
+def test_if_all_disks_are_behind_a_write_waits_and_is_coordinated_once():
     simulation = small_cluster()
     hang(simulation, "abc")
     responses = []
 
     simulation.request("a", new_put(b"new"), responses.append)
-    simulation.run(100)
+    simulation.run(1_000)
     assert responses == []
     assert values(get(simulation, "a", b"old", r=3)) == {b"v"}
     for disk in simulation.disks.values():
@@ -82,6 +82,7 @@ def test_if_all_disks_are_behind_a_write_waits_and_then_succeeds():
     simulation.run(500)
 
     assert list(map(type, responses)) == [Done]
+    assert sum(each.node.counters["puts"] for each in simulation.nodes.values()) == 2, "one for each key"
 
 
 def test_a_hung_disk_stores_no_more_records_and_receives_them_later():

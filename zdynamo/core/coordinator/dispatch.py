@@ -94,7 +94,10 @@ class Dispatcher(Service):
         if isinstance(message, Get):
             return self._get(origin, message, key, partition, due_ms, placement, now)
         if coordinators := self._other_coordinators(origin, message, key, partition, hops, placement):
-            return self._forward(Forwarding(origin, message, hops, due_ms), coordinators, placement, now)
+            forward = Forwarding(origin, message, hops, due_ms)
+            if not forward.is_conditional and placement.me in placement.readers[partition]:  # This disk is behind.
+                forward.has_timeout = False  # If the other disks are too, further attempts only add to their load.
+            return self._forward(forward, coordinators, placement, now)
         return self._begin_write[kind](origin, message, key, partition, due_ms, placement, now)
 
     def start_batching(self, count: int, waited_ms: int) -> None:
