@@ -156,11 +156,14 @@ class KeyHistory:
         }
 
     def _values_replaced_unread(self) -> Iterator[bytes]:
-        """Yield the values that were in the context of a write whose quorum may have lacked them."""
+        """Yield the values that were in the context of a write whose quorum may have lacked them.
+
+        The history does not show the quorum of an attempt that has outlived its call.
+        """
         for write in (each for each in self.operations if each.has_written):
             for put in self.puts_in(self.bits(write.context_values or ())):
                 is_on_quorum = put.outcome == "ok" and put.strict and put.end_ms <= write.begin_ms
-                if not (is_on_quorum and write.meets_earlier_writes):
+                if write.doubled or not (is_on_quorum and write.meets_earlier_writes):
                     yield put.value
 
     def _values_read_by(self, write: Operation) -> Iterator[bytes]:
