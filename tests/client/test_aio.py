@@ -11,7 +11,7 @@ from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import AsyncClient, Client, Value, errors
 from zdynamo.client.api.operations import K
-from zdynamo.client.engine.window import WINDOW
+from zdynamo.client.engine.flow.window import WINDOW
 from zdynamo.protocol.client import DescribeCluster, Get, ListKeys, Put, QuorumNotMet, Refused
 
 

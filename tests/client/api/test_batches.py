@@ -5,7 +5,7 @@ from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, Value, errors
 from zdynamo.client.api.listing import Listing
-from zdynamo.client.engine.window import WINDOW
+from zdynamo.client.engine.flow.window import WINDOW
 from zdynamo.protocol.client import Found, Get, KeysListed, ListKeys, Put, QuorumNotMet, Refused, SiblingValue
 
 

@@ -34,8 +34,8 @@ from zdynamo.client.engine.events import (
     Send,
     Tick,
 )
+from zdynamo.client.engine.flow.window import WINDOW
 from zdynamo.client.engine.outcomes import NOT_STARTED, DeadlinePassed, Outcome
-from zdynamo.client.engine.window import WINDOW
 from zdynamo.protocol.client import (
     Absent,
     ClientLimits,

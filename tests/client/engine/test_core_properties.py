@@ -159,7 +159,9 @@ def test_each_call_ends_exactly_once_by_its_deadline_unless_cancelled(script):
 
 
 class CoreWithoutShortcut(ClientCore):
-    _send_first = ClientCore._route
+    def __init__(self, *arguments, **options):
+        super().__init__(*arguments, **options)
+        self._attempts._send_first = self._attempts._route
 
 
 def test_the_shortcut_for_first_attempts_has_the_effects_of_the_general_path():

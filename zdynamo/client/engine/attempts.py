@@ -1,0 +1,427 @@
+"""The attempts of a started call, from its first request to its outcome.
+
+`Overloaded` and retryable `Refused` responses are retried on another node after a delay, until the deadline. `Failover`
+decides what follows a late response, `QuorumNotMet` or `OutcomeUnknown`. `ConditionFailed` is not retried. A write with
+an unanswered earlier attempt is never reported as a definite failure. An increment without an ID is sent again only if
+every earlier attempt is known to have stored nothing.
+
+A write that was sent twice succeeds only through a retry, whose receipt makes the other attempts harmless. If the first
+attempt succeeds instead, the client *confirms* it with another retry (`core/records/receipts.py`).
+
+A linearizable bucket applies each request ID at most once, so there `QuorumNotMet` and `OutcomeUnknown` are retried
+until the deadline, and a failed condition is the outcome of every attempt.
+"""
+
+from collections.abc import Callable
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from zdynamo.client.engine.calls import Batch, Call, Failure, Submission
+from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read
+from zdynamo.client.engine.discovery import Discovery
+from zdynamo.client.engine.events import (
+    Complete,
+    Effect,
+    Send,
+)
+from zdynamo.client.engine.failover import BACKOFF_MS, Failover, take_backoff_ms
+from zdynamo.client.engine.flow.window import collect
+from zdynamo.client.engine.health import NEVER_MS, HealthMonitor
+from zdynamo.client.engine.limits import Limits
+from zdynamo.client.engine.outcomes import NoNodeReached, Outcome
+from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, Link, Routes
+from zdynamo.client.engine.timers import Timers
+from zdynamo.protocol.client import (
+    Absent,
+    ClientAnswer,
+    ConditionFailed,
+    DataRequest,
+    Done,
+    Found,
+    Get,
+    Modified,
+    OutcomeUnknown,
+    Overloaded,
+    Put,
+    QuorumNotMet,
+    Refused,
+    Stale,
+    Topology,
+    Vote,
+    WrongType,
+)
+from zdynamo.protocol.linearizable import FORMAT, version_in
+from zdynamo.protocol.request_types import DATA_REQUESTS, SUCCESS_RESPONSES, WRITE_REQUESTS
+
+CONNECT_WAIT_MS = 1_000  # How long a call waits for the first connection while every bootstrap node is unreachable.
+
+WITH_CONTEXT = frozenset({Found, Absent, Done, ConditionFailed})
+
+
+class Attempts:
+    """Sends the calls that have started, and retries them within their deadlines."""
+
+    def __init__(
+        self,
+        client: bytes,
+        *,
+        routes: Routes,
+        health: HealthMonitor,
+        failover: Failover,
+        discovery: Discovery,
+        limits: Limits,
+        timers: Timers,
+        new_id: Callable[[], bytes],
+        wall_ms: Callable[[], int] | None,
+    ) -> None:
+        self.calls: dict[bytes, Call[Any]] = {}
+        self.bytes_in_flight = 0
+        self._client = client
+        self._routes = routes
+        self._health = health
+        self._failover = failover
+        self._discovery = discovery
+        self._limits = limits
+        self.timers = timers
+        self._new_id = new_id
+        self._wall_ms = wall_ms
+        self._clock_offset_ms = 0  # Added to the wall clock for `issued_ms`. Learned from `Stale` responses.
+        self._pipelining_until_ms = NEVER_MS
+        self._parked: dict[bytes, Call[Any]] = {}  # Calls waiting for a connection or for the cluster's limits.
+
+    def begin(self, call: Call[Any], hedge_after_ms: int, now_ms: int) -> list[Effect]:
+        """Give a call its request ID, and send it as soon as a node is connected."""
+        self._failover.begin(call, hedge_after_ms)
+        call.id = self._client + self._failover.calls.to_bytes(8)
+        self.calls[call.id] = call
+        self.bytes_in_flight += call.value_bytes
+        if len(self.calls) >= PIPELINING_CALLS_MIN:
+            self._pipelining_until_ms = now_ms + PIPELINING_MS
+        self._routes.is_pipelining = now_ms < self._pipelining_until_ms
+        if now_ms < call.due_ms and not (call.bound_to or self._limits.violation(call.request, call.value_bytes)):
+            return self._send_first(call, now_ms)
+        if self._limits.known and self._limits.level_error(call.request):
+            self._limits.known = False  # The upgrade may have been finalized since the last topology.
+            return self._discovery.refresh(now_ms) + self._route(call, now_ms)
+        return self._route(call, now_ms)
+
+    def _send_first(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Send the first attempt of a valid call. This shortcut omits the steps of `_route` that concern retries."""
+        request = call.request
+        link = self._routes.pick(request, ())
+        if link is None or not link.up:
+            return self._park(call, link, now_ms)
+        call.state = "sent"
+        call.link = call.first_coordinator = link
+        call.attempts = call.attempts_open = 1
+        link.outstanding[call.id] = now_ms
+        self.timers.wake(call, self._failover.first_check_at_ms(call, link, now_ms))
+        if type(request) in WRITE_REQUESTS and self._wall_ms:
+            call.issued_ms = self._wall_ms() + self._clock_offset_ms
+        message = call.message(self._discovery.cluster, now_ms, confirms=self._routes.has_receipts)
+        return self._first_get(call, link, message) if type(message) is Get else [Send(link.address, message)]
+
+    def cancel(self, submission: Submission[Any]) -> None:
+        """Forget a call, or the started calls of a batch."""
+        if isinstance(submission, Batch):
+            for call in [call for call in self.calls.values() if call.batch is submission]:
+                self._finish(call)
+        elif isinstance(submission, Call) and submission.id in self.calls:
+            self._finish(submission)
+
+    def on_disconnected(self, link: Link, now_ms: int) -> list[Effect]:
+        """Continue the calls whose requests were lost with a connection."""
+        outstanding, link.outstanding = link.outstanding, {}
+        effects: list[Effect] = []
+        for call in [self.calls[id] for id in outstanding]:
+            if call.bound_to:
+                effects += self._finish(call, None if call.is_write else NoNodeReached((link.address,), link.problem))
+            elif call.link is link:
+                effects += self._route(call, now_ms)
+        return effects
+
+    def on_response(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
+        """Handle a node's response to an attempt, unless it is a topology."""
+        if call.direct and link is call.direct.primary:
+            return self.advance_direct(call, call.direct, call.direct.on_response(answer), now_ms)
+        kind = type(answer)
+        if kind in WITH_CONTEXT and answer.context[:1] == FORMAT:  # type: ignore[union-attr]
+            self._on_versioned_response(call)
+        if type(answer) is Found:
+            if answer.siblings:
+                self._routes.last_read_bytes = len(answer.siblings[0].value)
+        elif kind is Vote:  # The call has fallen back or moved to another node.
+            if call.link is not link:
+                link.outstanding.pop(call.id, None)
+            return []
+        elif kind not in SUCCESS_RESPONSES:
+            return self._on_failure(call, link, cast("Failure", answer), now_ms)
+        return self._on_success(call, link, answer, now_ms)
+
+    def _on_success(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
+        sent_at_ms, request_type = link.outstanding.get(call.id), type(call.request)
+        if sent_at_ms is not None and request_type in DATA_REQUESTS:
+            self._health.on_success(link, request_type, sent_at_ms, now_ms)
+        lacks_receipt = call.attempts_open > 1 and link is call.first_coordinator and type(answer) in (Done, Modified)
+        if lacks_receipt and self._routes.keeps_receipt(call.request):
+            return self._confirm(call, link, now_ms)
+        if call.stalled_at:
+            self._failover.on_overtaking(call, link, now_ms)
+        return self._finish(call, answer)
+
+    def _confirm(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
+        """Send a write again, as a retry, to the node whose first attempt has succeeded."""
+        if now_ms >= call.due_ms:
+            return self._finish(call)
+        call.detach()
+        call.first_coordinator = None
+        call.stalled_at = ()
+        self._parked.pop(call.id, None)
+        return [self._send(call, link, now_ms)]
+
+    def on_described(self, call: Call[Any], link: Link, topology: Topology, now_ms: int) -> list[Effect]:
+        """Complete a topology request, unless its node is isolated and another bootstrap node may not be."""
+        if call.bound_to or not (link.is_isolated and self._routes.has_promising_seed):
+            return self._finish(call, topology)
+        call.isolated_view, call.due_ms = topology, min(call.due_ms, now_ms + call.timeout_ms)
+        link.outstanding.pop(call.id, None)
+        return self._back_off(call, now_ms) if call.link is link else []
+
+    def _on_versioned_response(self, call: Call[Any]) -> None:
+        """Learn from a response that the call's bucket is linearizable, before any topology reports the bucket."""
+        if isinstance(call.request, DataRequest) and call.request.bucket not in self._routes.linearizable:
+            self._routes.linearizable.add(call.request.bucket)
+            self._discovery.refresh_at_ms = -1
+
+    def advance_direct(
+        self, call: Call[Any], read: DirectRead, result: ClientAnswer | Get | None, now_ms: int
+    ) -> list[Effect]:
+        """Continue a get that the client coordinates itself by reading from two replicas.
+
+        `result` is None to wait for the other replica, a `Get` to let a node coordinate instead, or the response.
+        """
+        if result is None:
+            if read.primary_vote:
+                call.state = "voting"
+                wait_ms = min(WITNESS_WAIT_MS, call.hedge_after_ms or WITNESS_WAIT_MS, (call.due_ms - now_ms) // 4)
+                self.timers.wake(call, now_ms + wait_ms)
+            return []
+        call.state = "sent"
+        call.direct = None
+        if not isinstance(result, Get):
+            return self.on_response(call, read.primary, result, now_ms)
+        if now_ms >= call.due_ms:
+            return self._finish(call)
+        call.request = result
+        return [self._send(call, read.primary, now_ms)]
+
+    def on_timer(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Handle a call's timer: its deadline, a response timeout, or the end of a retry delay."""
+        if now_ms >= call.due_ms:
+            if call.link:  # With short deadlines, only a probe can find that the node is unresponsive or far.
+                self._health.ping(call.link, now_ms)
+            return self._finish(call)
+        match call.state:
+            case "parked":
+                return self._on_still_parked(call, now_ms)
+            case "sent":
+                assert call.link is not None
+                return self._on_unanswered(call, call.link, now_ms)
+            case "voting":
+                assert call.direct is not None
+                return self.advance_direct(call, call.direct, call.direct.decide(), now_ms)
+            case "delayed":
+                is_missed = isinstance(call.last, QuorumNotMet | OutcomeUnknown) and call.tried
+                if is_missed and not self._routes.is_linearizable(call.request):
+                    return self._retry_elsewhere(call, now_ms)
+                return self._route(call, now_ms)
+
+    def _on_still_parked(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        if not (call.attempts or self._routes.has_had_response) and self._routes.unreached:
+            return self._finish(call)
+        self.timers.wake(call, min(call.due_ms, now_ms + CONNECT_WAIT_MS))
+        needs_topology = self._routes.topology is None or not self._limits.known
+        return self._discovery.refresh(now_ms) if needs_topology and now_ms >= self._discovery.refresh_at_ms else []
+
+    def _route(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Send the call to the best node, or park it until a node is available. Never send after the deadline.
+
+        A large request, or one that needs a newer feature level, stays parked until the cluster's limits are known.
+        """
+        if now_ms >= call.due_ms:
+            return self._finish(call)
+        if call.attempts_open and not call.can_resend:
+            return self._finish(call, call.last if type(call.last) is OutcomeUnknown else OutcomeUnknown(call.id, 1, 0))
+        violation = "" if call.attempts else self._limits.violation(call.request, call.value_bytes)
+        if violation and self._limits.refuses(call.value_bytes):
+            return self._finish(call, Refused(call.id, violation))
+        call.detach()
+        link = None if violation else call.bound_to or self._routes.pick(call.request, call.tried)
+        if link is None or not link.up:
+            return self._park(call, link, now_ms)
+        send = self._send(call, link, now_ms)
+        return self._first_get(call, link, send.message) if type(send.message) is Get and call.attempts == 1 else [send]
+
+    def _first_get(self, call: Call[Any], link: Link, get: Get) -> list[Effect]:
+        """Send the first attempt of a get, as a direct read if possible."""
+        if not (call.bound_to or call.batch) and (
+            read := begin_direct_read(self._routes, get, link, self.calls.values())
+        ):
+            call.direct = read
+            return [Send(link.address, read.get), Send(read.witness.address, read.get_digest)]
+        return [Send(link.address, get)]
+
+    def _park(self, call: Call[Any], link: Link | None, now_ms: int) -> list[Effect]:
+        call.state = "parked"
+        self._parked[call.id] = call
+        if link:
+            link.outstanding[call.id] = now_ms  # Lets the call fail if its only permitted node is unreachable.
+        self.timers.wake(call, min(call.due_ms, now_ms + CONNECT_WAIT_MS))
+        return []
+
+    def route_parked(self, now_ms: int) -> list[Effect]:
+        parked, self._parked = self._parked, {}
+        effects: list[Effect] = []
+        for call in parked.values():
+            effects += self._route(call, now_ms)
+        return effects
+
+    def _send(self, call: Call[Any], link: Link, now_ms: int) -> Send:
+        call.state = "sent"
+        call.link = link
+        self.timers.wake(call, self._failover.first_check_at_ms(call, link, now_ms))
+        return self._attempt(call, link, now_ms)
+
+    def _attempt(self, call: Call[Any], link: Link, now_ms: int) -> Send:
+        if not call.attempts and self._wall_ms and type(call.request) in WRITE_REQUESTS:
+            call.issued_ms = self._wall_ms() + self._clock_offset_ms
+        call.attempts += 1
+        call.attempts_open += 1
+        link.outstanding[call.id] = now_ms
+        # Refused attempts count in a linearizable bucket. Otherwise the next owner would forward the retry back.
+        is_counted = call.attempts > 1 and self._routes.is_linearizable(call.request)
+        attempt = call.attempts if is_counted else call.attempts_open
+        if attempt == 1:
+            call.first_coordinator = link
+        message = call.message(self._discovery.cluster, now_ms, attempt=attempt, confirms=self._routes.has_receipts)
+        if call.attempts_open > 1 and type(message) is Put and self._wall_ms:
+            elapsed_ms = now_ms - (call.due_ms - call.deadline_ms)
+            started_at_ms = self._discovery.cluster_time_ms(now_ms, self._wall_ms()) - elapsed_ms
+            message = replace(message, started_at_ms=started_at_ms, elapsed_ms=elapsed_ms)
+        return Send(link.address, message)
+
+    def _on_unanswered(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
+        """Hedge the call, move it to another node, or keep waiting.
+
+        After a hedge, the first node still decides how the call fails.
+        """
+        timeout_at_ms = link.outstanding[call.id] + call.timeout_ms
+        decision = self._failover.on_unanswered(call, link, now_ms)
+        if not isinstance(decision, Link):
+            self.timers.wake(call, min(call.due_ms, decision))
+            return []
+        if now_ms >= timeout_at_ms:
+            call.detach()
+            return [self._send(call, decision, now_ms)]
+        call.may_hedge = False
+        call.hedge_after_ms = 0
+        call.tried = [*call.tried, decision]
+        self.timers.wake(call, min(call.due_ms, timeout_at_ms))
+        return [self._attempt(call, decision, now_ms)]
+
+    def _on_failure(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
+        if type(answer) is WrongType or (type(answer) is ConditionFailed and version_in(answer.context) is not None):
+            return self._finish(call, answer)  # The key has recorded this result for all attempts.
+        if link is not call.link and call.id not in link.outstanding:
+            return []  # A repeated or late response must not be counted as the refusal of another attempt.
+        sent_at_ms = link.outstanding.get(call.id, now_ms)
+        if not call.bound_to:
+            link.outstanding.pop(call.id, None)
+        if type(answer) is Refused and self._discovery.is_temporary_mismatch(answer, call.bound_to):
+            answer = replace(answer, retry=True)
+        call.last, call.failed_at_ms = answer, now_ms
+        if not isinstance(answer, OutcomeUnknown):
+            call.attempts_open -= 1
+        if type(answer) is Stale and self._wall_ms:
+            self._clock_offset_ms = answer.issued_ms + (now_ms - sent_at_ms) // 2 - self._wall_ms()
+        if isinstance(answer, QuorumNotMet | OutcomeUnknown):
+            call.stall_at(link)
+            self._health.request_view(link, now_ms)  # The node may be isolated.
+        if call.link is not link:
+            return []  # An earlier attempt failed. The latest attempt decides the outcome.
+        return self._retry_or_finish(call, link, answer, now_ms)
+
+    def _retry_or_finish(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
+        is_linearizable = self._routes.is_linearizable(call.request)
+        match answer:
+            case Refused(retry=True):
+                return self._discovery.on_refusal(answer, now_ms) + self._back_off(call, now_ms)
+            case Overloaded(retry_after_ms=retry_after_ms):
+                effects = self._retry_later(call, max(BACKOFF_MS, retry_after_ms), now_ms)
+                if is_linearizable:  # Return to the same owner, because a second proposer would add to the load.
+                    call.tried = [other for other in call.tried if other is not link]
+                return effects
+            case QuorumNotMet() | OutcomeUnknown() if is_linearizable:
+                return self._discovery.refresh_soon(now_ms) + self._retry_promptly(call, now_ms)
+            case QuorumNotMet() | OutcomeUnknown() if not call.bound_to:
+                call.detach()
+                return self._discovery.refresh_soon(now_ms) + self._retry_elsewhere(call, now_ms)
+            case Stale() if not call.attempts_open:
+                return self._reissue(call, now_ms)
+        return self._finish(call)
+
+    def _retry_promptly(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Retry a call immediately the first time, and after a growing delay from then on."""
+        if call.has_retried_immediately:
+            return self._back_off(call, now_ms)
+        call.has_retried_immediately = True
+        return self._route(call, now_ms) if self._failover.has_time(call, now_ms) else self._finish(call)
+
+    def _reissue(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Restart a write that no node has applied. A new `issued_ms` requires a new request ID."""
+        self._on_versioned_response(call)
+        del self.calls[call.id]
+        if call.bound_to:
+            call.bound_to.outstanding.pop(call.id, None)
+        call.id, call.attempts = self._new_id(), 0
+        self.calls[call.id] = call
+        call.link, call.tried = None, []
+        return self._retry_promptly(call, now_ms)
+
+    def _retry_elsewhere(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Continue a call whose node has missed the quorum on another node, or wait for an attempt in progress."""
+        may_retry = call.can_resend and self._failover.has_time(call, now_ms)
+        decision = self._failover.on_missed_quorum(call, now_ms) if may_retry else None
+        if isinstance(decision, Link):
+            return [self._send(call, decision, now_ms)]
+        call.link = next((link for link in call.tried if call.id in link.outstanding), None)
+        if call.link:
+            call.state = "sent"
+            self.timers.wake(call, min(call.due_ms, now_ms + call.timeout_ms))
+            return []
+        return self._finish(call) if decision is None else self._retry_later(call, decision - now_ms, now_ms)
+
+    def _back_off(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        return self._retry_later(call, take_backoff_ms(call), now_ms)
+
+    def _retry_later(self, call: Call[Any], delay_ms: int, now_ms: int) -> list[Effect]:
+        if not self._failover.has_time(call, now_ms + delay_ms):
+            return self._finish(call)
+        call.detach()
+        call.state = "delayed"
+        self.timers.wake(call, now_ms + delay_ms)
+        return []
+
+    def _finish(self, call: Call[Any], outcome: Outcome | None = None) -> list[Effect]:
+        """Complete the call with `outcome`, or by default with the failure that its attempts imply."""
+        del self.calls[call.id]
+        if self._parked:
+            self._parked.pop(call.id, None)
+        self.bytes_in_flight -= call.value_bytes
+        self.timers.forget(call)
+        for link in (*call.tried, call.link, call.bound_to):  # An unsent call may be registered on `bound_to`.
+            if link is not None:
+                link.outstanding.pop(call.id, None)
+        outcome = outcome or call.isolated_view or call.failure_outcome(self._routes.unreached)
+        return collect(call.batch, call.position, outcome) if call.batch else [Complete(call, outcome)]

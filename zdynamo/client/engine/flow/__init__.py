@@ -1,0 +1,1 @@
+"""Flow control: when a call starts, and when it is refused instead."""
