@@ -4,8 +4,10 @@ import json
 import shlex
 
 import pytest
+from support.cli import as_text, zdynamo
 from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
+from support.secured import secured_node, token
 
 from zdynamo.client.api.fairness import RESERVATION_PREFIX
 
@@ -133,3 +135,26 @@ def test_no_key_is_loaded_after_invalid_settings_that_precede_their_bucket_name(
     done = source.run("load", str(tmp_path / "dump.json"), *PATIENT)
 
     assert (done.returncode, done.stdout) == (1, "0 keys written, 1 failed\n")
+
+
+def test_a_file_that_ends_early_is_reported_as_incomplete(tmp_path):
+    with ipc_cluster(1, partitions=4) as cluster:
+        cluster.client(deadline_ms=SETUP_MS).put_many({"a": 1, "b": 2})
+        first, last = cluster.run("dump", "--all", *PATIENT).stdout.splitlines(keepends=True)
+
+        def outcome(text, *flags):
+            (tmp_path / "dump.json").write_text(text)
+            done = cluster.run("load", str(tmp_path / "dump.json"), *PATIENT, *flags)
+            return done.returncode, "incomplete" in done.stderr
+
+        assert outcome(first + last, "--expect-complete") == outcome(last) == (0, False)
+        assert outcome(first) == (0, True)
+        assert outcome(first, "--expect-complete") == outcome("", "--expect-complete") == (1, True)
+
+
+def test_a_token_that_can_read_no_bucket_fails(tmp_path):
+    with secured_node(tmp_path) as address:
+        done = as_text(zdynamo("dump", "--all", "--node", address, *PATIENT, ZDYNAMO_TOKEN=token(writes=("typo",))))
+
+    assert done.returncode == 1
+    assert "cannot read any" in done.stderr

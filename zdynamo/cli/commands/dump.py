@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from typer import BadParameter, Option
 
+from zdynamo.backup.marks import MarkWriter
 from zdynamo.cli.commands.kv import R
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -22,7 +23,7 @@ from zdynamo.cli.options import (
     default_bucket,
 )
 from zdynamo.console import counted, note, progress_bar
-from zdynamo.errors import RequestError, Unreachable
+from zdynamo.errors import NotAllowed, RequestError, Unreachable
 from zdynamo.keyspace import DEFAULT_BUCKET
 
 if TYPE_CHECKING:
@@ -72,23 +73,42 @@ def dump(
 
 
 async def write_buckets(client: "LoopClient", prefix: bytes, *, throttle: bool, r: int = 0) -> None:
-    """Print the settings of all buckets, and then their keys.
-
-    A bucket that fails does not stop the others, which may need fewer owners. Its error is raised at the end.
-    """
+    """Print the settings of all buckets, and then their keys. Raises: RequestError."""
     from zdynamo.backup.jsonl import format_bucket_line
     from zdynamo.security.tokens import ALL, claimed_grant, own_credentials
 
     buckets = [each for each in await client.all_buckets(r=r) if each.state != "dropping"]
     if any(grant and not grant.may_read(ALL) for grant in (claimed_grant(each.token) for each in own_credentials())):
+        if not buckets:
+            raise NotAllowed("the token cannot read any existing bucket: use a token with read access", unknown=False)
         note("warning: the token cannot read all buckets, so the dump omits any others")
-    _print_lines(format_bucket_line(each) for each in buckets if each.source != "defaults")
+    marks = MarkWriter()
+    is_complete = False
+    try:
+        _print_lines((format_bucket_line(each) for each in buckets if each.source != "defaults"), marks)
+        written = await _write_all_keys(client, buckets, prefix, marks, throttle=throttle, r=r)
+        is_complete = True
+    finally:
+        sys.stdout.buffer.write(marks.finish(is_complete=is_complete))
+        sys.stdout.buffer.flush()
+    note(f"{counted(written, 'key')} dumped from {counted(len(buckets), 'bucket')}")
+
+
+async def _write_all_keys(
+    client: "LoopClient", buckets: list["BucketInfo"], prefix: bytes, marks: MarkWriter, *, throttle: bool, r: int
+) -> int:
+    """Print the keys of the buckets, and return their count.
+
+    A bucket that fails does not stop the others, which may need fewer owners. Its error is raised at the end.
+    """
     remaining = [each.name for each in buckets if each.state == "active" or each.keys]
     failures: dict[str, RequestError] = {}
     written = 0
     for index, name in enumerate(remaining):
         try:
-            written += await write_keys(client, name, prefix, "", throttle=throttle, r=r, lists_expiries=True)
+            written += await write_keys(
+                client, name, prefix, "", throttle=throttle, r=r, lists_expiries=True, marks=marks
+            )
         except Unreachable as error:
             failures |= dict.fromkeys(remaining[index:], error)
             break
@@ -96,9 +116,9 @@ async def write_buckets(client: "LoopClient", prefix: bytes, *, throttle: bool, 
             note(f"bucket {name!r} failed: {error}")
             failures[name] = error
     if failures:
-        note(f"the dump is incomplete: repeat it, or append the output of dump --bucket for {shlex.join(failures)}")
+        note(f"the dump is incomplete: repeat it, or also run dump --bucket for {shlex.join(failures)}")
         raise next(iter(failures.values()))
-    note(f"{counted(written, 'key')} dumped from {counted(len(buckets), 'bucket')}")
+    return written
 
 
 async def write_keys(
@@ -110,6 +130,7 @@ async def write_keys(
     throttle: bool,
     r: int = 0,
     lists_expiries: bool = False,
+    marks: MarkWriter | None = None,
 ) -> int:
     """Print keys and values as JSON Lines and return the count. On RequestError, print a resume cursor and re-raise."""
     from zdynamo.backup.dumper import BucketDump
@@ -118,7 +139,7 @@ async def write_keys(
     try:
         with progress_bar(f"dumping {bucket}", unit="keys", is_shown=not sys.stdout.isatty()) as update:
             async for lines in source.batches(throttle=throttle):
-                _print_lines(lines)
+                _print_lines(lines, marks)
                 written += len(lines)
                 update(completed=written, total=source.estimated_count)
     except RequestError:
@@ -128,10 +149,11 @@ async def write_keys(
     return written
 
 
-def _print_lines(lines: Iterable[bytes]) -> None:
+def _print_lines(lines: Iterable[bytes], marks: MarkWriter | None) -> None:
     from zdynamo.backup.jsonl import escape_for_terminal
 
-    sys.stdout.buffer.writelines(map(escape_for_terminal, lines) if sys.stdout.isatty() else lines)
+    escaped = map(escape_for_terminal, lines) if sys.stdout.isatty() else lines
+    sys.stdout.buffer.writelines(marks.add(escaped) if marks else escaped)
     sys.stdout.buffer.flush()
 
 

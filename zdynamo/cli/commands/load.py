@@ -13,6 +13,7 @@ import typer
 from typer import Argument, Option
 
 from zdynamo.admin.json_values import json_value
+from zdynamo.backup.marks import MarkReader
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
     from zdynamo.backup.loader import Line
 
 LINE_BYTES_MAX = 256 * 2**20  # JSON escapes can make a record of the default maximum size six times as long.
+ENDS_EARLY = "the file is incomplete: it lacks the last line of dump --all; unless you filtered it, export it again"
+UNMARKED = "the file may be incomplete: it is not the unedited output of dump --all from release 0.5 or later"
 
 FileArgument = Annotated[
     Path | None, Argument(metavar="[FILE]", parser=path_parser, help="A JSON Lines file. Default: standard input (-).")
@@ -40,6 +43,9 @@ FileArgument = Annotated[
 TargetOption = Annotated[str, bucket_option("Override the bucket named in each line.", envvar=None)]
 LineLimitOption = Annotated[
     int, Option("--line-bytes-max", metavar="SIZE", parser=size_parser, help="Stop at a line longer than this.")
+]
+CompleteOption = Annotated[
+    bool, Option("--expect-complete", help="After loading, exit with 1 unless the input was a whole dump --all.")
 ]
 
 
@@ -51,6 +57,7 @@ def load(
     line_bytes_max: LineLimitOption = LINE_BYTES_MAX,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
+    expects_complete: CompleteOption = False,
 ) -> None:
     """Write keys from JSON Lines, such as the output of dump.
 
@@ -62,6 +69,8 @@ def load(
     counter, set or map bucket first. In a linearizable bucket, keys get new versions and a line with siblings fails.
     A counter, set or map bucket accepts integers, lists or objects respectively.
 
+    A file of dump --all that ends early is loaded with a warning.
+
     Example: zdynamo load carts.json
     """
     addresses = check_addresses(nodes, timeout_ms)
@@ -71,6 +80,7 @@ def load(
     from zdynamo.client.io.loop import LoopClient
 
     outcomes: Counter[str] = Counter()
+    marks = MarkReader()
 
     def report(line: "Line") -> None:
         outcomes[_outcome(line)] += 1
@@ -87,7 +97,8 @@ def load(
 
     async def run() -> None:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            await load_lines(client, read_lines(stream, line_bytes_max), bucket, report, throttle=not full_speed)
+            lines = marks.observe(read_lines(stream, line_bytes_max))
+            await load_lines(client, lines, bucket, report, throttle=not full_speed)
 
     source = file.open("rb") if file and str(file) != "-" else nullcontext(standard_input("FILE"))
     with source as stream, _progress(stream, as_json=as_json) as advance:
@@ -96,7 +107,11 @@ def load(
         others = [f"{outcomes[name]} {name}" for name in ("expired", "failed") if outcomes[name]]
         created = [f"{counted(outcomes['created'], 'bucket')} created"] * bool(outcomes["created"])
         print(", ".join([*created, f"{counted(outcomes['put'], 'key')} written", *others]))
-    if outcomes["failed"]:
+    if marks.ends_early:
+        note(f"warning: {ENDS_EARLY}")
+    elif expects_complete and not marks.is_complete and not outcomes["failed"]:
+        note(UNMARKED)
+    if outcomes["failed"] or (expects_complete and not marks.is_complete):
         raise typer.Exit(FAILED)
 
 
