@@ -5,6 +5,8 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
+from zdynamo import errors
+from zdynamo.client.api.buckets.drop import Drop
 from zdynamo.client.api.convergent import make_set_update
 from zdynamo.core.records.terms import LEAP_TERMS
 from zdynamo.errors import OutcomeUnknown, Refused
@@ -359,3 +361,19 @@ def test_a_drop_removes_the_hints_for_a_member_that_is_down():
     sim.run_until(lambda: not stored(sim))
 
     assert not core(sim, "a").replica.hints.backlogs
+
+
+@pytest.mark.slow
+def test_waiting_for_an_interrupted_drop_lasts_until_it_is_complete():
+    cluster = simulate(partitions=2)
+    db = cluster.client()
+    db.put("k", 1, bucket="orders")
+    cluster.kill("c")
+    cluster.wait_until_down("c")
+    with pytest.raises(errors.OutcomeUnknown):
+        db.drop_bucket("orders", force=True, deadline_ms=1_000)
+    cluster.start("c")
+
+    db._run(Drop("orders", 5_000, 30_000, db._now_ms).waiting_steps())
+
+    assert any(not cluster.client(via=name).topology().layout.drops for name in cluster.names)

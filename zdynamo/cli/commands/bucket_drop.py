@@ -1,7 +1,8 @@
 """The command `bucket drop`."""
 
 import sys
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -22,7 +23,7 @@ from zdynamo.errors import RequestError
 if TYPE_CHECKING:
     from zdynamo.client import Client, DropStatus
 
-RESUME = "repeat the command to wait for the drop"
+RESUME = "add --wait to wait for the drop without starting another"
 
 
 def drop(
@@ -31,31 +32,48 @@ def drop(
     nodes: NodesOption = DEFAULT_NODES,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
+    only_waits: Annotated[bool, typer.Option("--wait", help="Only wait for a drop in progress.")] = False,
 ) -> None:
     """Remove a bucket with its keys and settings, after confirmation.
 
     The bucket may have any type, and need not have been created. It refuses requests until every member has removed
     its records, and its name can then be used again.
 
-    The cluster completes a drop even if this command is interrupted. Repeat the command to wait for it. If the drop
-    makes no progress for 30 s, for example because a member is down, the exit code is 5.
+    The cluster completes a drop even if this command is interrupted. To wait for it, pass --wait, which never starts a
+    drop. If the drop makes no progress for 30 s, for example because a member is down, the exit code is 5.
 
     Example: zdynamo bucket drop sessions
     """
     with connect(nodes, timeout_ms) as client:
         topology = client.topology()
-        is_resumed = any(each.name == name for each in topology.layout.drops)
+        is_dropping = any(each.name == name for each in topology.layout.drops)
         if down := [each.record.name for each in topology.members if each.state == "down"]:
             note(f"the drop cannot complete while members are down: {', '.join(sorted(down))}")
-        if not is_resumed and _is_unused(client, name):
-            note(f"warning: bucket {name!r} has no keys and no settings: check the name with zdynamo bucket list --all")
-        force = not is_resumed and (yes or _confirm(client, name))
-        with exit_if_unknown(RESUME):
-            _drop(client, name, force=force)
+        if only_waits:
+            _wait(client, name, timeout_ms)
+        else:
+            _drop(client, name, is_dropping=is_dropping, is_confirmed=yes)
+    is_dropped = is_dropping or not only_waits
     if as_json:
-        show_json({"name": name, "dropped": True})
+        show_json({"name": name, "dropped": is_dropped})
     else:
-        show_line(f"Dropped bucket {name}.")
+        show_line(f"Dropped bucket {name}." if is_dropped else f"No drop of bucket {name} is in progress.")
+
+
+def _drop(client: "Client", name: str, *, is_dropping: bool, is_confirmed: bool) -> None:
+    if not is_dropping and _is_unused(client, name):
+        note(f"warning: bucket {name!r} has no keys and no settings: check the name with zdynamo bucket list --all")
+    force = not is_dropping and (is_confirmed or _confirm(client, name))
+    with _progress() as show:
+        client.drop_bucket(name, force, progress=show)
+
+
+def _wait(client: "Client", name: str, timeout_ms: int) -> None:
+    from zdynamo.client.api.buckets.drop import PATIENCE_MS, Drop
+    from zdynamo.client.api.validation import check_bucket
+
+    with _progress() as show:
+        client._run(Drop(check_bucket(name), timeout_ms, PATIENCE_MS, client._now_ms, show).waiting_steps())
 
 
 def _is_unused(client: "Client", name: str) -> bool:
@@ -75,8 +93,10 @@ def _confirm(client: "Client", name: str) -> bool:
     return has_keys
 
 
-def _drop(client: "Client", name: str, *, force: bool) -> None:
-    with progress_bar("dropping", unit="partitions") as update:
+@contextmanager
+def _progress() -> Iterator[Callable[["DropStatus"], None]]:
+    """Yield a function that shows a drop's progress. If the wait ends early, explain how to resume it."""
+    with exit_if_unknown(RESUME), progress_bar("dropping", unit="partitions") as update:
 
         def show(status: "DropStatus") -> None:
             details = "; ".join(filter(None, (f"{status.records:,} records removed", status.obstacle)))
@@ -84,7 +104,7 @@ def _drop(client: "Client", name: str, *, force: bool) -> None:
             update(description=description, total=status.partitions, completed=status.partitions_done)
 
         try:
-            client.drop_bucket(name, force, progress=show)
+            yield show
         except KeyboardInterrupt:
             note(f"a drop that has started continues in the cluster: {RESUME}")
             raise

@@ -95,8 +95,8 @@ def leave(
     """Decommission members after transferring their data.
 
     The nodes serve requests until the transfer is complete. Then they and this command exit with code 0. If several
-    nodes leave together, their data moves only once. Ctrl-C stops only the progress display; repeat the command to
-    resume it. To cancel the leave, run zdynamo join.
+    nodes leave together, their data moves only once. Ctrl-C stops only this command, and zdynamo status
+    still shows the progress. To cancel the leave, run zdynamo join.
 
     Example: zdynamo leave d; for a whole zone: zdynamo leave --zone east
     """

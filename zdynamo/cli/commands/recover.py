@@ -37,7 +37,7 @@ def recover(
     the records of the remaining owners, which must all be up, and lets them vote again. Other partitions are unchanged.
 
     Acknowledged writes may be lost, and a held lock may be granted again, so stop the lock holders first. The exit code
-    is 1 if partitions still need recovery. After an interruption, repeat the command.
+    is 1 if partitions still need recovery. Without --accept-data-loss, the command only lists them.
 
     Example: zdynamo bucket recover; then: zdynamo bucket recover --accept-data-loss
     """

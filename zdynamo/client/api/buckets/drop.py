@@ -41,7 +41,8 @@ def drop_bucket(
     """Remove a bucket's keys and settings from all nodes, and wait until its name can be used again.
 
     The bucket refuses requests meanwhile. Once a drop has started, the cluster completes it without the client, as
-    soon as every member is up. Repeat the call to wait again. Dropping a bucket that does not exist is harmless.
+    soon as every member is up. To wait after an error, poll `buckets` while the bucket's state is "dropping": another
+    call could drop a new bucket of that name. Dropping a bucket that does not exist is harmless.
 
     Args:
         name: The bucket name. The bucket need not have been created.
@@ -101,6 +102,12 @@ class Drop:
             if not force and (yield from has_keys(self._name, self._call_ms)):
                 raise errors.Refused(f"bucket {self._name!r} has keys: {USE_FORCE} to drop them with it")
         yield Call(DescribeCluster(UNSENT, ""), only_at=self._address, read=raw_outcome, deadline_ms=self._call_ms)
+
+    def waiting_steps(self) -> Steps:
+        """Wait for the end of a drop in progress, if there is one. Never start a drop."""
+        state = answer_of((yield from self._ask(0)), DropProgress)
+        if state.is_dropping:
+            yield from self._wait(state)
 
     def _wait(self, state: DropProgress) -> Steps:
         """Poll until a later layout lacks the drop. Return that report, and whether any earlier one was current."""
