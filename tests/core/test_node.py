@@ -68,6 +68,7 @@ from zdynamo.protocol.peer import (
     ReplicaStored,
     StoreHint,
     StoreReplica,
+    SurveyReplica,
     Table,
 )
 from zdynamo.protocol.request_types import REQUEST_TYPES
@@ -218,7 +219,7 @@ def test_mutated_peer_frames_never_raise_and_their_effects_can_be_encoded(seed: 
         StoreHint(9, 900, 1, 0, key, record(), ("c", "d")), ReplayHint(9, 900, 0, key, record()),
         ListReplica(9, 900, key, key + b"z", 10, 1), FetchPartition(9, number, b"", 1000, 0, 1),
         PartitionPage(9, number, True, 0, records, last=True, layout=1), RoundsRequest(),
-        RoundsResponse((0,) * PARTITIONS),
+        RoundsResponse((0,) * PARTITIONS), SurveyReplica(9, 1, "default", number, b""),
         ReapAsk(9, number, 1, 0, items), BeginRound(9, number, 1, 1), Reap(9, number, 1, 0, items),
         CompareHashes(9, 1, number, 5), CompareKeys(9, number, 0, (1, 2), b""),
         SwapRecords(9, number, 0, records), CompareRecords(9, number, 1, items), RecordsCompared(9, 1, (0, 7)),

@@ -73,6 +73,7 @@ from zdynamo.protocol.client import (
     Get,
     GetDigest,
     KeysListed,
+    KeysSurveyed,
     ListKeys,
     MeasureBuckets,
     MemberChanged,
@@ -98,6 +99,7 @@ from zdynamo.protocol.client import (
     SiblingState,
     SiblingValue,
     Stale,
+    SurveyKeys,
     Topology,
     Touch,
     Vote,
@@ -166,10 +168,12 @@ from zdynamo.protocol.peer import (
     ReplicaRefused,
     ReplicasAgreed,
     ReplicaStored,
+    ReplicaSurveyed,
     SiblingSummary,
     StoreHint,
     StoreReplica,
     StoreReplicas,
+    SurveyReplica,
     Table,
 )
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCounts, Statistics, StoreSizes
@@ -207,8 +211,8 @@ REQUESTS: dict[ClientRequest, str] = {
         "74780301cdea60a9756e6368616e676564c4190102030405060708090a0b0c0d0e0f10111213141516171801c400000000c2"
     ),
     DELETE: (
-        "9e02c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b657902c4036374780203c4190102030405"
-        "060708090a0b0c0d0e0f10111213141516171801c40000c2"
+        "9f02c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b657902c4036374780203c4190102030405"
+        "060708090a0b0c0d0e0f10111213141516171801c40000c200"
     ),
     Touch(REQUEST, "cl", 5000, "default", b"key", 60000, 2, b"ctx", 1, 2): (
         "9f0bc410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b6579cdea6002c4036374780102c400c400"
@@ -216,6 +220,9 @@ REQUESTS: dict[ClientRequest, str] = {
     ),
     DescribeCluster(REQUEST, "cl"): "9403c410000102030405060708090a0b0c0d0e0fa2636cc400",
     DescribeNode(REQUEST, "cl"): "9404c410000102030405060708090a0b0c0d0e0fa2636cc400",
+    SurveyKeys(REQUEST, "cl", 5000, "default", 7, b"pre", 2): (
+        "991ac410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c7407c40370726502c400"
+    ),
     ListKeys(
         REQUEST, "cl", 5000, "default", 7, b"pre", b"after", 100, 2
     ): "9c05c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c7407c403707265c40561667465726402c400c2",
@@ -284,8 +291,11 @@ ANSWERS: dict[ClientAnswer, str] = {
         "9291019090900090a973636174746572656409cfffffffffffffffff9197a16201020102cd03e8a36c777792cd1000ce0080000091b0"
         "66656463626139383736353433323130920101c090c0"
     ),
+    KeysSurveyed(REQUEST, ((7, (b"key",)),)): (
+        "9320c410000102030405060708090a0b0c0d0e0f91920791c4036b6579"
+    ),
     KeysListed(REQUEST, (b"key", b"other"), b"other", True, (7, 0)): (
-        "9609c410000102030405060708090a0b0c0d0e0f92c4036b6579c4056f74686572c4056f74686572c3920700"
+        "9709c410000102030405060708090a0b0c0d0e0f92c4036b6579c4056f74686572c4056f74686572c392070090"
     ),
     Changes(REQUEST, 8, (b"key",), False, 2, 9): "9718c410000102030405060708090a0b0c0d0e0f0891c4036b6579c20209",
     Explained(
@@ -396,6 +406,8 @@ PEER: dict[PeerMessage, str] = {
         81, 7, 300, 5, ((b"\x00\x01\x07defaultkey", 2**64 - 1),)
     ): "96135107cd012c059192c40d00010764656661756c746b6579cfffffffffffffffff",
     Reaped(81, 7, (1,)): "941451079101",
+    SurveyReplica(82, 300, "default", 7, b"pre"): ("964052cd012ca764656661756c7407c403707265"),
+    ReplicaSurveyed(82, ((7, ReplicaListed(82, True, 3, (), b"", True)),)): ("934152919207981652c30390c400c3c2"),
     ListReplica(
         82, 4000, b"\x00\x01\x07defaultkey", b"\x00\x02", 1000, 300
     ): "971552cd0fa0c40d00010764656661756c746b6579c4020002cd03e8cd012c",
@@ -595,7 +607,7 @@ def test_tags_never_change() -> None:
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
             "ConvertPlacement": 30,
             "Compact": 13, "GetDigest": 14, "Mutate": 15, "ChangeBucket": 16, "RecoverPartitions": 17,
-            "MeasureBuckets": 25, "DropBucket": 23,
+            "MeasureBuckets": 25, "DropBucket": 23, "SurveyKeys": 26,
             "PollChanges": 18, "Modify": 19, "RebuildTrees": 20,
         },
         "ClientAnswer": {
@@ -604,7 +616,7 @@ def test_tags_never_change() -> None:
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
             "ConversionStarted": 36,
             "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18, "Mutated": 19, "WrongType": 20, "Stale": 21,
-            "BucketsMeasured": 31,
+            "BucketsMeasured": 31, "KeysSurveyed": 32,
             "BucketChanged": 22, "RecoveryProgress": 23, "Changes": 24, "Modified": 25, "RebuildProgress": 26,
             "DropProgress": 29,
         },
@@ -621,6 +633,7 @@ def test_tags_never_change() -> None:
             "RecordsCompared": 45, "MemberStatusChange": 46, "StoreReplicas": 47, "FetchReplicas": 48,
             "ReplicasAgreed": 49, "Prepare": 50, "Accept": 51, "RegisterVote": 52, "FetchRegisters": 53,
             "RegisterPage": 54, "NotVoting": 55, "Ballots": 58, "BallotVotes": 59,
+            "SurveyReplica": 64, "ReplicaSurveyed": 65,
             "BucketStatusRequest": 57, "BucketStatusResponse": 56, "DropStatusRequest": 62, "DropStatusResponse": 63,
         },
     }  # fmt: skip

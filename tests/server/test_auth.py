@@ -32,6 +32,7 @@ from zdynamo.protocol.client import (
     RecoverPartitions,
     Refused,
     Repair,
+    SurveyKeys,
     Touch,
 )
 from zdynamo.protocol.request_types import REQUEST_TYPES
@@ -47,6 +48,7 @@ REQUESTS: dict[type, ClientRequest] = {
     DescribeCluster: DescribeCluster(ID, ""),
     DescribeNode: DescribeNode(ID, ""),
     ListKeys: ListKeys(ID, "", 1, "orders", 0),
+    SurveyKeys: SurveyKeys(ID, "", 1, "orders", 0),
     PollChanges: PollChanges(ID, "", "orders", b"k", False, ID, 0, 0),
     Explain: Explain(ID, "", 1, "orders", b"k"),
     GetDigest: GetDigest(ID, "", "orders", b"k", 1),
@@ -67,7 +69,7 @@ REQUESTS: dict[type, ClientRequest] = {
     ReadCheckpoint: ReadCheckpoint(ID, "", "nightly", "000012.sst", 0),
 }
 LOOKING = {DescribeCluster, DescribeNode, MeasureBuckets}
-READING = LOOKING | {Get, GetDigest, ListKeys, Explain, PollChanges}
+READING = LOOKING | {Get, GetDigest, ListKeys, SurveyKeys, Explain, PollChanges}
 WRITING = READING | {Put, Delete, Touch, Mutate, Modify}
 
 

@@ -49,6 +49,7 @@ from zdynamo.protocol.client import (
     Get,
     GetDigest,
     KeysListed,
+    KeysSurveyed,
     ListKeys,
     MeasureBuckets,
     MemberChanged,
@@ -74,6 +75,7 @@ from zdynamo.protocol.client import (
     SiblingState,
     SiblingValue,
     Stale,
+    SurveyKeys,
     Topology,
     Touch,
     Vote,
@@ -100,8 +102,8 @@ VECTORS = ROOT / "docs" / "vectors.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "admin", "client")]
 # The messages that every client needs. Their tables are in the page, whereas the site renders the others from source.
-DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, Modify, DescribeCluster, ListKeys, GetDigest, PollChanges)
-DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, Topology, KeysListed, Vote, Changes)
+DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, Modify, DescribeCluster, ListKeys, SurveyKeys, GetDigest, PollChanges)
+DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, Topology, KeysListed, KeysSurveyed, Vote, Changes)
 ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale)
 KEY_FIELDS = ["deadline_ms", "bucket", "key"]  # The page describes these fields once, for all requests that share them.
 COLUMNS = ("Index", "Field", "Type", "Default", "Notes")
@@ -144,6 +146,7 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("request the topology", DescribeCluster(ID, "")),
     ("request a node's status", DescribeNode(ID, "")),
     ("list keys", ListKeys(ID, "", 5000, "default", 17, b"cart:", b"cart:7", 1000, 0)),
+    ("survey keys", SurveyKeys(ID, "", 5000, "default", 0, b"cart:")),
     ("explain a key", Explain(ID, "", 5000, "default", b"key")),
     ("start a repair", Repair(ID, "", -1, 0)),
     ("decommission a member", ChangeMember(ID, "", B, "leave")),
@@ -203,6 +206,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
         ),
     ),
     ("a page of keys", KeysListed(ID, (b"cart:7", b"cart:8"), b"cart:8", True)),
+    ("two surveyed partitions", KeysSurveyed(ID, ((0, ()), (1, (b"cart:7",))))),
     (
         "the replicas of a key",
         Explained(

@@ -27,6 +27,7 @@ NAME_BYTES_MAX = 1024  # Of a set's member, a map's field name, or an increment'
 COLLECTION_BYTES_MAX = 2**20  # Of a counter, set or map, and of one update. Every update rewrites the whole record.
 TEXT, MSGPACK = "text/plain", "application/msgpack"  # The content types that `increment` and `append` interpret.
 REDIS_SORTED_SET = "application/x-redis-zset"  # A MessagePack array of [member, score], by score and then member.
+SURVEY_PARTITIONS = 128  # Covered by one `SurveyKeys`. Each may cost a node a disk read, all within one turn.
 MIN_TOKEN_MAX = 2**52  # Leaves room for later versions, which stay below 2**53.
 
 
@@ -104,6 +105,7 @@ class Delete(Struct, array_like=True, tag=2, frozen=True):
     token: bytes = b""
     issued_ms: int = 0  # as in `Put`
     confirms_retries: bool = False  # as in `Put`
+    cutoff_ms: int = 0  # if not 0, keep a key that has a value written after this Unix time (feature level 4)
 
 
 class Touch(Struct, array_like=True, tag=11, frozen=True):
@@ -222,6 +224,19 @@ class ListKeys(Struct, array_like=True, tag=5, frozen=True):
     r: int = 0
     token: bytes = b""
     with_digests: bool = False
+
+
+class SurveyKeys(Struct, array_like=True, tag=26, frozen=True):
+    """List a bucket's keys in up to 128 partitions, as far as that is cheap. Requires feature level 4."""
+
+    request: RequestId
+    cluster: str
+    deadline_ms: int
+    bucket: str
+    partition: int  # the first partition
+    prefix: bytes = b""
+    r: int = 0
+    token: bytes = b""
 
 
 class PollChanges(Struct, array_like=True, tag=18, frozen=True):
@@ -452,6 +467,14 @@ class KeysListed(Struct, array_like=True, tag=9, frozen=True):
     last: bytes  # the last key scanned
     more: bool
     digests: tuple[int, ...] = ()  # if requested, a hash of each key's `Found`, or 0 if unknown
+    absent: tuple[bytes, ...] = ()  # in a linearizable bucket, the keys that the node read and found without a value
+
+
+class KeysSurveyed(Struct, array_like=True, tag=32, frozen=True):
+    """The partitions that were listed completely. Send `ListKeys` for each of the others."""
+
+    request: RequestId
+    partitions: tuple[tuple[int, tuple[bytes, ...]], ...]  # each partition's number, and its keys in order
 
 
 class Changes(Struct, array_like=True, tag=24, frozen=True):
@@ -521,8 +544,10 @@ WriteRequest = Put | Delete | Touch | Mutate | Modify
 DataRequest = Get | WriteRequest
 ClientRequest = (
     DataRequest | DescribeCluster | DescribeNode | ListKeys | Explain | GetDigest | PollChanges | AdminRequest
-)
+    | SurveyKeys
+)  # fmt: skip
 ClientAnswer = (
     Found | Absent | Done | QuorumNotMet | OutcomeUnknown | Overloaded | Refused | Topology | NodeDescription
     | KeysListed | Explained | ConditionFailed | Vote | Mutated | Modified | WrongType | Stale | Changes | AdminResponse
+    | KeysSurveyed
 )  # fmt: skip

@@ -34,6 +34,9 @@ BOUNDS_LEVEL = 3  # An increment may have a minimum and a maximum.
 BUNDLES_LEVEL = 3  # The ballots of several keys share a message; see `core/linearizable/bundles.py`.
 PLACEMENT_LEVEL = 4  # Partitions may be placed on neighbours; see `core/ring/neighbours.py`.
 RECEIPTS_LEVEL = 4  # Records keep all receipts, of which release 0.4 keeps 16; see `core/records/receipts.py`.
+CUTOFF_LEVEL = 4  # Every node honours the cutoff of a delete; see `client/api/bulk_delete.py`.
+SURVEY_LEVEL = 4  # One request lists many partitions; see `core/listing/survey.py`.
+ABSENT_ANCHOR_LEVEL = 4  # A Redis cursor may point at a key without a value, which a gateway of 0.4 cannot find.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
 # The levels of client requests are in `protocol/request_types.py`.
@@ -43,6 +46,7 @@ MESSAGE_LEVELS: dict[str, int] = {
     "NotVoting": BUCKETS_LEVEL,
     **dict.fromkeys(("DropStatusRequest", "DropStatusResponse"), DROP_LEVEL),
     **dict.fromkeys(("Ballots", "BallotVotes"), BUNDLES_LEVEL),
+    **dict.fromkeys(("SurveyReplica", "ReplicaSurveyed"), SURVEY_LEVEL),
 }
 
 

@@ -252,6 +252,23 @@ class ReplicaListed(Struct, array_like=True, tag=22, frozen=True):
     comparing: bool = False  # As in `ReplicaFetched`. There are no entries unless this or `settled` is true.
 
 
+class SurveyReplica(Struct, array_like=True, tag=64, frozen=True):
+    """Request the receiver's lists for a `SurveyKeys`."""
+
+    request: int
+    layout: int
+    bucket: str
+    partition: int
+    prefix: bytes
+
+
+class ReplicaSurveyed(Struct, array_like=True, tag=65, frozen=True):
+    """Some of the sender's partitions, each with its list. There are none if the layouts differ."""
+
+    request: int
+    lists: tuple[tuple[int, ReplicaListed], ...]
+
+
 class Inspect(Struct, array_like=True, tag=23, frozen=True):
     """Request the state of a key on the receiver, for `Explain`."""
 
@@ -328,6 +345,8 @@ PeerMessage = (
     | ReplicasAgreed
     | ListReplica
     | ReplicaListed
+    | SurveyReplica
+    | ReplicaSurveyed
     | Inspect
     | Inspected
     | StoreHint

@@ -23,15 +23,17 @@ from zdynamo.protocol.client import (
     Found,
     Get,
     KeysListed,
+    KeysSurveyed,
     ListKeys,
     Overloaded,
     PollChanges,
     QuorumNotMet,
     Refused,
     SiblingValue,
+    SurveyKeys,
     digest_of_result,
 )
-from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.levels import SURVEY_LEVEL, FeatureLevel, level_required
 
 ID = request_id(0)
 WALL_MS = 1_800_000_000_000  # The nodes' time when the client's monotonic clock reads zero.
@@ -60,6 +62,7 @@ class Script:
         self.has_digests = topology is None or topology.level.active > 1
         self.held = None  # If a list, it collects reads instead of letting them complete.
         self.failing_partitions, self.pages = set(), 0
+        self.surveyed = KeysSurveyed(ID, ())
 
     def run(self, for_ms=0, *, consumes=True):
         """Advance the time, and return the events as (type, key) pairs."""
@@ -113,6 +116,8 @@ class Script:
         if isinstance(request, Get):
             self.reads.append(request.key)
             return self.results.get(request.key, Absent(ID, b"%d" % self.now_ms))
+        if isinstance(request, SurveyKeys):
+            return self.surveyed
         if not isinstance(request, ListKeys):
             return self.topology or NoNodeReached(("tcp://a:1",))
         self.listings += request.partition == 0 and not request.after
@@ -201,6 +206,19 @@ def test_a_read_from_before_a_gap_is_repeated():
     script.release()
 
     assert script.run() == [("put", b"k"), ("delete", b"k")]
+
+
+@pytest.mark.parametrize(
+    "surveyed", [KeysSurveyed(ID, ((partition(b"k"), ()),)), Refused(ID, level_required("survey", SURVEY_LEVEL))]
+)
+def test_a_resync_finds_a_delete_after_an_empty_or_refused_survey(surveyed):
+    script = synced({b"k": found(b"1")}, prefix="k")
+    script.results.clear()
+    script.surveyed = surveyed
+
+    script.notify(gap=True)
+
+    assert script.run(2_000) == [("delete", b"k")]
 
 
 def test_gaps_coalesce_into_one_resync_per_second():

@@ -3,12 +3,13 @@
 from typing import Any
 
 import pytest
+from support.clusters import eventually
 from support.redis_database import Relay, caller_of
 from support.redis_peers import in_event_loop
 
 from zdynamo.client import Client
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import ListKeys, Mutate, Refused
+from zdynamo.protocol.client import Delete, ListKeys, Refused, SurveyKeys
 from zdynamo.redis.database.keyspace import PAGE_KEYS
 from zdynamo.redis.replies import OK, CommandError
 from zdynamo.testkit.cluster import InProcessCluster
@@ -28,11 +29,27 @@ async def test_a_flush_deletes_every_page_of_only_its_database(cluster: InProces
         assert [await caller.keyspace("DBSIZE", number=number) for number in (3, 4)] == [0, 1]
 
 
+@in_event_loop
+async def test_a_flush_spares_a_key_that_is_overwritten_after_it_was_listed(relay: Relay, native: Client) -> None:
+    def overwrite(request: Any) -> Any:
+        if isinstance(request, Delete) and request.key == b"k":
+            eventually(lambda: native.topology().wall_ms > request.cutoff_ms)
+            native.put("k", b"new", bucket="redis2")
+        return relay.forward(request)
+
+    async with caller_of(relay) as caller:
+        await caller.pipeline("SET k old", "SET other old", number=2)
+        relay.script = overwrite
+
+        assert await caller.keyspace("FLUSHDB", number=2) == OK
+        assert await caller.keyspace("KEYS *", number=2) == [b"k"]
+
+
 @pytest.mark.parametrize(("refused", "code"), [((b"k",), "UNKNOWN .* only some keys"), ((b"k", b"other"), "ERR no")])
 @in_event_loop
 async def test_a_failed_flush_reports_whether_it_deleted_keys(relay: Relay, refused: tuple[bytes], code: str) -> None:
     def refuse(request: Any) -> Any:
-        is_refused = isinstance(request, Mutate) and request.key in refused
+        is_refused = isinstance(request, Delete) and request.key in refused
         return Refused(request.request, "no") if is_refused else relay.forward(request)
 
     async with caller_of(relay) as caller:
@@ -46,7 +63,7 @@ async def test_a_failed_flush_reports_whether_it_deleted_keys(relay: Relay, refu
 @in_event_loop
 async def test_a_failed_page_fails_the_listing(relay: Relay) -> None:
     def refuse(request: Any) -> Any:
-        is_refused = isinstance(request, ListKeys) and request.partition == 7
+        is_refused = isinstance(request, SurveyKeys) or (isinstance(request, ListKeys) and request.partition == 7)
         return Refused(request.request, "no") if is_refused else relay.forward(request)
 
     relay.script = refuse

@@ -13,6 +13,7 @@ from zdynamo.client import Client
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import Topology, WriteRequest
 from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.redis.database import keyspace
 from zdynamo.redis.database import scan as scans
 from zdynamo.redis.database.keyspace import PAGE_KEYS
 from zdynamo.testkit.cluster import InProcessCluster
@@ -119,7 +120,31 @@ async def test_no_key_is_skipped_if_the_key_at_a_cursor_is_deleted(relay: Relay,
         keys, *_ = await scan_all(relay, callers, "MATCH crowd:*", lambda _: native.delete(anchor, bucket="redis0"))
     native.put(anchor, b"v", bucket="redis0")
 
-    assert (set(keys), len(keys)) == (crowded - {anchor}, len(crowded) - 1 + PAGE_KEYS - 1)
+    assert (set(keys), len(keys)) == (crowded - {anchor}, len(crowded) - 1)
+
+
+@in_event_loop
+async def test_a_partition_is_repeated_if_the_key_at_a_cursor_has_been_reaped(relay: Relay, crowded) -> None:
+    async with caller_of(relay) as caller:
+        _, keys = await scan(caller, b"%d" % PARTITIONS, "MATCH crowd:* COUNT 1000", 0)
+
+    assert keys == crowded
+
+
+@pytest.mark.parametrize(("gateways", "requests_max"), [(1, 1), (2, 2)])
+@in_event_loop
+async def test_a_call_stops_within_a_run_of_deleted_keys(relay: Relay, native, monkeypatch, gateways, requests_max):
+    monkeypatch.setattr(keyspace, "PAGE_KEYS", 4)
+    monkeypatch.setattr(scans, "READ_KEYS_MAX", 4)
+    candidates = (b"run:%04d" % number for number in count())
+    *deleted, live = islice((key for key in candidates if partition_of(b"redis0", key, PARTITIONS) == 0), 16)
+    native.put_many(dict.fromkeys([*deleted, live], b"v"), bucket="redis0")
+    native.delete_many(deleted, bucket="redis0")
+
+    async with caller_of(relay) as one, caller_of(relay) as other:
+        keys, _, requests = await scan_all(relay, cycle([one, other][:gateways]), "MATCH run:*")
+
+    assert (keys, requests) == ([live], requests_max)
 
 
 @in_event_loop

@@ -209,6 +209,8 @@ def delete(
     If the condition of --if-version fails, nothing is deleted and the exit code is 1. In a linearizable bucket,
     --context is a condition too.
 
+    --prefix and --all spare the keys that are written after the command began.
+
     Example: zdynamo delete greeting
 
     Example: zdynamo delete --prefix session/ --bucket web
@@ -225,7 +227,9 @@ def delete(
             if key:
                 many_keys.delete_lines(client, as_json=as_json, bucket=bucket, r=r, w=w)
             else:
-                many_keys.delete_prefix(client, os.fsencode(prefix or ""), bucket, confirm=not yes, as_json=as_json)
+                many_keys.delete_prefix(
+                    client, os.fsencode(prefix or ""), bucket, timeout_ms, confirm=not yes, as_json=as_json
+                )
             return
         try:
             if if_version is None:

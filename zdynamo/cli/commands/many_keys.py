@@ -14,6 +14,7 @@ from zdynamo.admin.json_values import json_value, value_fields, version_fields
 from zdynamo.backup.jsonl import parse_key_line
 from zdynamo.cli.options import standard_input
 from zdynamo.cli.outcomes import is_linearizable
+from zdynamo.client.api.bulk_delete import BulkDelete
 from zdynamo.client.values import Value
 from zdynamo.console import (
     FAILED,
@@ -79,7 +80,9 @@ def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
         raise typer.Exit(OUTCOME_UNKNOWN if unknown and is_linearizable(client, options["bucket"]) else FAILED)
 
 
-def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, confirm: bool, as_json: bool) -> None:
+def delete_prefix(
+    client: "Client", prefix: bytes, bucket: str, timeout_ms: int, *, confirm: bool, as_json: bool
+) -> None:
     """Count and delete the keys with a prefix. If `confirm` is true, prompt for confirmation first.
 
     Raises:
@@ -87,6 +90,8 @@ def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, confirm: bool
         WrongUsage: Confirmation is required and standard input is not a terminal.
         RequestError: A request fails. Some keys may already be deleted.
     """
+    deletion = BulkDelete(client._now_ms, timeout_ms)
+    client._run(deletion.begin(client.topology()))  # Keys written during the count or the prompt are spared too.
     count = _count_keys(client, prefix, bucket)
     selection = f"{counted(count, 'key')} in bucket {bucket}" + f" with the prefix {os.fsdecode(prefix)}" * bool(prefix)
     if count and confirm:
@@ -95,10 +100,10 @@ def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, confirm: bool
         typer.confirm(one_line(f"Delete {selection}?"), err=True, abort=True)
     with progress_bar("deleting", count, unit="keys") as update:
         try:
-            delete = partial(client.delete_prefix, prefix) if prefix else client.clear
-            deleted = delete(bucket=bucket, progress=lambda done: update(completed=done)) if count else 0
+            steps = deletion.delete_prefix(bucket, prefix, progress=lambda done: update(completed=done))
+            deleted = client._run(steps) if count else 0
         except ZdynamoError:
-            note("some keys may already be deleted: repeat the command to delete the rest")
+            note("some keys may already be deleted: see zdynamo keys; a new deletion includes the keys written since")
             raise
     if as_json:
         show_json({"deleted": deleted})

@@ -11,7 +11,17 @@ from zdynamo.client.api.validation import DEFAULT, UNSENT, check_bucket, check_c
 from zdynamo.client.engine.calls import Batch, Call, Submission
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.errors import Malformed, Refused
-from zdynamo.protocol.client import ClientRequest, DescribeCluster, KeysListed, ListKeys, Topology
+from zdynamo.protocol.client import (
+    SURVEY_PARTITIONS,
+    ClientRequest,
+    DescribeCluster,
+    KeysListed,
+    KeysSurveyed,
+    ListKeys,
+    SurveyKeys,
+    Topology,
+)
+from zdynamo.protocol.levels import SURVEY_LEVEL
 
 PAGE_KEYS = 1_000
 # Partitions whose first page is fetched concurrently. Most buckets have few keys per partition.
@@ -34,6 +44,7 @@ class Listing:
             _decode_cursor(self._initial_cursor) if self._initial_cursor else (b"", 0, b"")
         )
         self._partitions = 0  # Zero until the topology is known.
+        self._unsurveyed = 0  # The first partition that needs a survey.
         self._pages: dict[int, KeysListed] = {}  # Fetched but unread pages, by partition.
         self._keys: deque[bytes] = deque()
         self._page: KeysListed | None = None  # The page that `_keys` came from.
@@ -48,12 +59,21 @@ class Listing:
         while not self._keys and self._partition < self._partitions:
             page = self._pages.pop(self._partition, None)
             if page is None:
-                return self._next_pages()
+                needs_survey = self._partition >= self._unsurveyed and not self._after
+                return self._survey() if needs_survey else self._next_pages()
             self._page = page
             self._keys.extend(page.keys)
             if not self._keys:
                 self._advance(page)
         return None
+
+    def _survey(self) -> Call[None]:
+        request = SurveyKeys(UNSENT, "", 0, self._bucket, self._partition, self._prefix, self._r)
+        return Call(request, read=self._on_surveyed, deadline_ms=self._deadline_ms)
+
+    def _on_surveyed(self, outcome: Outcome) -> None:
+        self._unsurveyed = self._partition + SURVEY_PARTITIONS
+        self._pages |= surveyed_pages(outcome)
 
     def _next_pages(self) -> Batch[None]:
         """Request the next page of a partly read partition, or else the first pages of several partitions."""
@@ -61,7 +81,8 @@ class Listing:
             partitions, limit = [self._partition], PAGE_KEYS
         else:
             end = min(self._partition + PREFETCH_PARTITIONS, self._partitions)
-            partitions, limit = [*range(self._partition, end)], PREFETCH_KEYS
+            partitions = [each for each in range(self._partition, end) if each not in self._pages]
+            limit = PREFETCH_KEYS
         pages: list[ClientRequest] = [
             ListKeys(UNSENT, "", 0, self._bucket, partition, self._prefix, self._after, limit=limit, r=self._r)
             for partition in partitions
@@ -106,6 +127,7 @@ class Listing:
             raise Refused("the cursor belongs to another bucket, prefix or cluster: use those of the original listing")
         self._scope = scope
         self._partitions = topology.constants.partitions
+        self._unsurveyed = 0 if topology.level.active >= SURVEY_LEVEL else self._partitions
 
     def _advance(self, page: KeysListed) -> None:
         """Advance to the next page or partition."""
@@ -114,6 +136,13 @@ class Listing:
             self._partition += 1
             first = self._first_partition
             self.estimated_count = self._returned * (self._partitions - first) // (self._partition - first)
+
+
+def surveyed_pages(outcome: object) -> dict[int, KeysListed]:
+    """Return the only page of each partition that a survey has listed. After a failure, there are none."""
+    if not isinstance(outcome, KeysSurveyed):
+        return {}
+    return {number: KeysListed(outcome.request, keys, b"", more=False) for number, keys in outcome.partitions}
 
 
 def _decode_cursor(cursor: str) -> tuple[bytes, int, bytes]:

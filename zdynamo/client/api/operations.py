@@ -10,7 +10,7 @@ from inspect import Parameter, Signature, signature
 from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
 
 from zdynamo.client.api.batches import K, batch_of
-from zdynamo.client.api.delete_prefix import Progress, delete_steps
+from zdynamo.client.api.bulk_delete import BulkDelete, Progress
 from zdynamo.client.api.expire import Expire
 from zdynamo.client.api.update import BucketResolver, Function, StepsTo, Update
 from zdynamo.client.api.validation import (
@@ -438,7 +438,7 @@ def delete_prefix(
     progress: Progress | None = None,
     deadline_ms: Duration | None = None,
 ) -> StepsTo[int]:
-    """Delete every key that starts with a prefix.
+    """Delete every key that starts with a prefix, except those written after the call began.
 
     Args:
         prefix: A non-empty key prefix.
@@ -451,14 +451,14 @@ def delete_prefix(
 
     Raises:
         Refused: The prefix is empty. Use `clear` to delete all keys.
-        RequestError: A request failed. Deleted keys stay deleted; call again to delete the rest.
+        RequestError: A request failed. Deleted keys stay deleted. A new call also deletes the keys written since.
 
     Example:
         client.delete_prefix("session:")
     """
     bucket = self._bucket_or_default(bucket)
     check_key(prefix, name="prefix")
-    return delete_steps(prefix, bucket, self._within_ms(deadline_ms), progress)
+    return BulkDelete(self._now_ms, self._within_ms(deadline_ms)).run(bucket, prefix, progress)
 
 
 def clear(
@@ -468,7 +468,7 @@ def clear(
     progress: Progress | None = None,
     deadline_ms: Duration | None = None,
 ) -> StepsTo[int]:
-    """Delete every key in a bucket.
+    """Delete every key in a bucket, except those written after the call began.
 
     Args:
         bucket: The bucket to empty. Required unless the client is a bucket handle. The other
@@ -478,14 +478,15 @@ def clear(
         The number of keys deleted.
 
     Raises:
-        RequestError: A request failed. Deleted keys stay deleted; call again to delete the rest.
+        RequestError: A request failed. Deleted keys stay deleted. A new call also deletes the keys written since.
 
     Example:
         client.clear(bucket="sessions")
     """
     if bucket is None and self._bucket == DEFAULT_BUCKET:
         raise TypeError("clear() deletes every key of a bucket: name it with bucket=")
-    return delete_steps(b"", self._bucket_or_default(bucket), self._within_ms(deadline_ms), progress)
+    bucket = self._bucket_or_default(bucket)
+    return BulkDelete(self._now_ms, self._within_ms(deadline_ms)).run(bucket, b"", progress)
 
 
 def explain(

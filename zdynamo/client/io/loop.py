@@ -14,8 +14,8 @@ import zmq
 from msgspec.structs import replace
 
 from zdynamo.client.aio import AsyncClient
-from zdynamo.client.api.update import BucketResolver
-from zdynamo.client.engine.calls import Batch, Call, Submission
+from zdynamo.client.api.update import BucketResolver, StepsTo
+from zdynamo.client.engine.calls import Batch, Call, Submission, T
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Cancelled
@@ -184,6 +184,10 @@ class LoopClient(AsyncClient):
         except RequestError as error:
             asyncio.get_running_loop().call_soon(on_outcome, DriverEnded(error))
         return call
+
+    async def run_steps(self, steps: StepsTo[T]) -> T:
+        """Run a multi-step operation whose requests keep their own `token` fields, as in `send`."""
+        return await asyncio.create_task(self._run(steps), context=Context())
 
     def resolver_of(self, bucket: str) -> Resolver | None:
         """Return the bucket's resolver, or None if it has no merge function. Raises: MergeFunctionError."""

@@ -102,6 +102,13 @@ class Retries(Service):
         """Return the merge of a read and the local copy, which may have changed since the read began."""
         return records.merge(self._replica.load(entry.key).record, read.record)
 
+    def is_spared(self, entry: WriteEntry, read: ReadResult, cutoff_ms: int) -> bool:
+        """Return True if a delete has a cutoff, and its key has a value or element that was written since."""
+        if not cutoff_ms:
+            return False
+        values = entry.bucket_type.visible(self.with_local_copy(entry, read), self._clock.wall_ms)
+        return any(self._clock.is_since(cutoff_ms, wall_ms_of(each.time)) for each in values)
+
     def write(self, entry: WriteEntry, read: ReadResult, placement: Placement, now: Now) -> list[Effect]:
         """Write the entry's version, unless the record shows that it is late."""
         local = self._replica.load(entry.key)

@@ -1,1 +1,1 @@
-"""Listing of the keys in a bucket, one page of one partition at a time."""
+"""Listing of the keys in a bucket."""

@@ -11,7 +11,16 @@ from zdynamo.core.pending import Handler, Operation, answer
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import PREFIX_BYTES, split_storage_key
-from zdynamo.protocol.client import Absent, Found, KeysListed, ListKeys, QuorumNotMet, Refused, digest_of_result
+from zdynamo.protocol.client import (
+    Absent,
+    Found,
+    KeysListed,
+    ListKeys,
+    QuorumNotMet,
+    Refused,
+    SurveyKeys,
+    digest_of_result,
+)
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused
 
@@ -36,6 +45,7 @@ class Listing(Operation):
         self.responses: dict[NodeId, ReplicaListed] = {}  # The lists that may count towards the quorum.
         self.responded = 0  # The number of owners that have responded, including recovering and stale ones.
         self.keys: list[bytes] = []  # The page's storage keys, unsorted.
+        self.absent: list[bytes] = []  # The storage keys of the registers that were read and have no value.
         self.reads: list[Any] = []  # Reads in progress.
         self.last = b""  # The last storage key that the page spans, or b"" if there is none.
         self.more = False
@@ -108,7 +118,7 @@ class Listings(Service, Handler):
         if not bucket or not 0 <= partition < len(placement.readers) or not 1 <= message.limit <= PAGE_KEYS_MAX:
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
         key_range = KeyRange(message.start, min(message.end, range_of(bucket, partition).end))
-        listed = self._list_locally(message.request, key_range, message.limit, placement)
+        listed = self.list_locally(message.request, key_range, message.limit, placement)
         return [Send(sender, listed)]
 
     @abstractmethod
@@ -116,8 +126,12 @@ class Listings(Service, Handler):
         """Request the page from the owners."""
 
     @abstractmethod
-    def _list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
+    def list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
         """Return this node's list of a range."""
+
+    @abstractmethod
+    def is_quorum(self, nodes: set[NodeId], request: SurveyKeys, partition: int, placement: Placement) -> bool:
+        """Return True if settled lists from these nodes suffice for a partition of a survey."""
 
     @abstractmethod
     def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
@@ -132,7 +146,8 @@ class Listings(Service, Handler):
         keys = tuple(key[prefix_bytes:] for key in sorted(listing.keys))
         last = listing.last[prefix_bytes:] if listing.last else listing.request.after
         digests = self._digests(listing) if listing.request.with_digests and keys else ()
-        return self._finish(listing, KeysListed(listing.request.request, keys, last, listing.more, digests))
+        absent = tuple(key[prefix_bytes:] for key in sorted(listing.absent))
+        return self._finish(listing, KeysListed(listing.request.request, keys, last, listing.more, digests, absent))
 
     def _digests(self, listing: Listing) -> tuple[int, ...]:
         """Return the digest of each key's get result, or 0 unless all lists agree with the local record."""

@@ -18,7 +18,7 @@ from zdynamo.core.records.record import EMPTY, Record, decode_record, decode_sto
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
-from zdynamo.protocol.client import Absent, Found, QuorumNotMet
+from zdynamo.protocol.client import Absent, Found, ListKeys, QuorumNotMet, SurveyKeys
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed
 
@@ -80,13 +80,21 @@ class QuorumListings(Listings):
         listing = operation if isinstance(operation, Listing) else operation.listing
         return [] if listing.answered else self._fail(listing)
 
+    def is_quorum(self, nodes: set[NodeId], request: SurveyKeys, partition: int, placement: Placement) -> bool:
+        owners = placement.readers[partition]
+        return len(nodes.intersection(owners)) >= self._needed(request, owners)
+
+    def _needed(self, request: ListKeys | SurveyKeys, owners: Collection[NodeId]) -> int:
+        bucket = self._buckets.of(request.bucket)
+        return min(request.r or max(bucket.r, bucket.pr), len(owners))
+
     def _query(self, listing: Listing, placement: Placement, now: Now) -> list[Effect]:
         """Request the page from every live owner, counting the local copy first."""
         request, key_range = listing.request, listing.range
         number, me = partition_of_storage_key(key_range.start), placement.me
         owners, others = placement.readers[number], placement.readers_up[number]
-        bucket = self._buckets.of(request.bucket)
-        listing.needed, listing.owners = min(request.r or max(bucket.r, bucket.pr), len(owners)), owners
+        listing.needed = self._needed(request, owners)
+        listing.owners = owners
         listing.waiting = {me, *others} if me in owners else set(others)
         available = len(listing.waiting)
         if available < listing.needed:
@@ -96,7 +104,7 @@ class QuorumListings(Listings):
         self._in_progress += 1
         effects: list[Effect] = []
         if me in owners:
-            local = self._list_locally(listing.number, key_range, request.limit, placement)
+            local = self.list_locally(listing.number, key_range, request.limit, placement)
             effects = self._on_listed(me, local, listing, placement, now)
             if listing.answered:
                 return effects
@@ -106,7 +114,7 @@ class QuorumListings(Listings):
         )
         return [*effects, *(Send(owner, message) for owner in others)]
 
-    def _list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
+    def list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
         """List the visible local keys in a range, or none if the partition has a stale copy or is not served here."""
         partition = self._replica.partitions.of(key_range.start)
         if partition.number not in placement.read_here or partition.state not in ("settled", "comparing"):

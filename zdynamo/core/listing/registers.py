@@ -23,7 +23,7 @@ from zdynamo.core.ring.majorities import is_majority, majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import split_storage_key
-from zdynamo.protocol.client import Absent, Found, Get, ListKeys, QuorumNotMet, Refused
+from zdynamo.protocol.client import Absent, Found, Get, ListKeys, QuorumNotMet, Refused, SurveyKeys
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, ListReplica, ReplicaListed, ReplicaRefused
 
@@ -47,6 +47,9 @@ class RegisterListings(Listings):
             return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
         return super().list_replica(sender, message, placement, now)
 
+    def is_quorum(self, nodes: set[NodeId], request: SurveyKeys, partition: int, placement: Placement) -> bool:
+        return not request.r and _is_quorum(nodes, partition, placement)  # `ListKeys` will refuse an `r`.
+
     def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
         return True  # Votes count only under one layout number.
 
@@ -62,13 +65,13 @@ class RegisterListings(Listings):
         listing.waiting = {owner for owners in sets for owner in owners if not placement.is_down(owner)} | {me}
         self._pending.add(listing, self)
         self._in_progress += 1
-        local = self._list_locally(listing.number, key_range, request.limit, placement)
+        local = self.list_locally(listing.number, key_range, request.limit, placement)
         effects = self._on_listed(me, local, listing, placement, now)
         remaining_ms = listing.due_ms - now.monotonic_ms
         message = ListReplica(listing.number, remaining_ms, *key_range, request.limit, placement.layout)
         return effects if listing.answered else [*effects, *(Send(owner, message) for owner in sorted(listing.waiting))]
 
-    def _list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
+    def list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
         """List all local registers in a range, or none if this node does not vote in the partition."""
         partition = self._partitions.of(key_range.start)
         if not self._replica.votes.can_vote(partition.number, placement) or partition.state == "quarantining":
@@ -95,7 +98,7 @@ class RegisterListings(Listings):
         listing.waiting.discard(replica)
         if message.settled:
             listing.responses[replica] = message
-        if not _is_quorum(set(listing.responses), listing, placement):
+        if not _is_quorum(set(listing.responses), listing.request.partition, placement):
             return self._fail_if_impossible(listing, placement)
         listing.waiting.clear()
         unconfirmed = compare(listing)
@@ -105,7 +108,8 @@ class RegisterListings(Listings):
         return self._confirm(listing, unconfirmed, placement, now) if unconfirmed else self._respond(listing)
 
     def _fail_if_impossible(self, listing: Listing, placement: Placement) -> list[Effect]:
-        if listing.answered or _is_quorum(listing.waiting | listing.responses.keys(), listing, placement):
+        possible = listing.waiting | listing.responses.keys()
+        if listing.answered or _is_quorum(possible, listing.request.partition, placement):
             return []
         sets = placement.ring.voting_sets(listing.request.partition)
         absent = placement.names(sorted(set().union(*sets) - listing.responses.keys() - listing.waiting))
@@ -135,8 +139,7 @@ class RegisterListings(Listings):
         if not isinstance(response, Found | Absent):
             return self._refuse(listing, "no owner could confirm a key")
         unconfirmed.remove(key)
-        if isinstance(response, Found):
-            listing.keys.append(key)
+        (listing.keys if isinstance(response, Found) else listing.absent).append(key)
         return [] if unconfirmed else self._respond(listing)
 
     def on_response(
@@ -158,5 +161,5 @@ class RegisterListings(Listings):
         return [] if listing.answered else self._refuse(listing, "the voters did not respond in time")
 
 
-def _is_quorum(nodes: set[NodeId], listing: Listing, placement: Placement) -> bool:
-    return all(is_majority(nodes, each) for each in placement.ring.voting_sets(listing.request.partition))
+def _is_quorum(nodes: set[NodeId], partition: int, placement: Placement) -> bool:
+    return all(is_majority(nodes, each) for each in placement.ring.voting_sets(partition))

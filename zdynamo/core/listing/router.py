@@ -5,13 +5,15 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.dispatch import Route
 from zdynamo.core.events import Effect, Now, Reply, Send
+from zdynamo.core.listing.base import Listings
 from zdynamo.core.listing.quorum import QuorumListings
 from zdynamo.core.listing.registers import RegisterListings
+from zdynamo.core.listing.survey import Surveys
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import PREFIX_BYTES
-from zdynamo.protocol.client import ListKeys, Refused
+from zdynamo.protocol.client import ListKeys, Refused, SurveyKeys
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused
+from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused, ReplicaSurveyed, SurveyReplica
 
 
 class ListingRouter(Service):
@@ -21,16 +23,23 @@ class ListingRouter(Service):
         super().__init__(context)
         self._quorum = QuorumListings(context, admission)
         self._registers = RegisterListings(context, admission, route)
+        self._surveys = Surveys(context, self._listings_of)
 
     def handlers(self) -> Handlers:
-        return {ListKeys: self.begin, ListReplica: self.list_replica, ReplicaListed: self._pending.on_response}
+        return {
+            ListKeys: self.begin,
+            ListReplica: self.list_replica,
+            ReplicaListed: self._pending.on_response,
+            SurveyKeys: self._surveys.begin,
+            SurveyReplica: self._surveys.survey_replica,
+            ReplicaSurveyed: self._pending.on_response,
+        }
 
     def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
-        is_linearizable = self._buckets.kind_of(request.bucket) == "linearizable"
+        listings = self._listings_of(request.bucket)
         reason = self._buckets.unavailable(request.bucket)
-        if reason and (is_linearizable or request.bucket in self._buckets.dropping):
+        if reason and (listings is self._registers or request.bucket in self._buckets.dropping):
             return [Reply(client, Refused(request.request, reason, retry=True))]
-        listings = self._registers if is_linearizable else self._quorum
         return listings.begin(client, request, due_ms, placement, now)
 
     def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
@@ -41,3 +50,6 @@ class ListingRouter(Service):
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         return self._quorum.on_view(placement, before, now) + self._registers.on_view(placement, before, now)
+
+    def _listings_of(self, bucket: str) -> Listings:
+        return self._registers if self._buckets.kind_of(bucket) == "linearizable" else self._quorum

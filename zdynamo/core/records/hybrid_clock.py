@@ -59,6 +59,13 @@ class HybridClock:
         """Return True if a hybrid time is ahead of the wall time by more than the allowed skew."""
         return time >= self._future_from
 
+    def is_since(self, cutoff_ms: int, written_ms: int) -> bool:
+        """Return True if a cutoff is set, and a write was made after it.
+
+        Two coordinators differ by at most twice the skew. A time beyond that stems from a clock that was wrong.
+        """
+        return 0 < cutoff_ms < written_ms <= self.latest_wall_ms + 2 * self.skew_ms
+
     def follow(self, epochs_ms: tuple[int, int] | None, now: Now) -> None:
         """Set the bounds on the offset from monotonic time to wall time. With None, follow the system clock."""
         if epochs_ms and not self._epochs_ms:
@@ -96,3 +103,8 @@ class HybridClock:
 def wall_ms_of(time: int) -> int:
     """Return the wall clock part of a hybrid time."""
     return time >> 16
+
+
+def last_time_at(wall_ms: int) -> int:
+    """Return the greatest hybrid time with this wall clock part."""
+    return wall_ms << 16 | 0xFFFF

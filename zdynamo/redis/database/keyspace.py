@@ -4,12 +4,24 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence, Sized
 from functools import partial
 
+from zdynamo.client.api.bulk_delete import BulkDelete
+from zdynamo.client.api.listing import surveyed_pages
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.completions import complete
 from zdynamo.client.io.connection import ANONYMOUS
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.protocol.client import ANY_VERSION, ClientRequest, DescribeCluster, KeysListed, ListKeys, Mutated, Topology
+from zdynamo.protocol.client import (
+    SURVEY_PARTITIONS,
+    ClientRequest,
+    DescribeCluster,
+    Done,
+    KeysListed,
+    ListKeys,
+    SurveyKeys,
+    Topology,
+)
+from zdynamo.protocol.levels import SURVEY_LEVEL
 from zdynamo.redis.commands import Arguments, type_name
 from zdynamo.redis.commands.patterns import literal_prefix, matches
 from zdynamo.redis.database.buckets import DATABASES, bucket_of
@@ -52,7 +64,7 @@ class Keyspace:
         if name == b"keys":
             return await self._keys(bucket, arguments[1])
         if name == b"dbsize":
-            return sum([len(page) async for page in self._list(bucket, await self._partitions([bucket]))])
+            return sum([len(page) async for page in self._list(bucket, await self.describe([bucket]))])
         if [word.lower() for word in arguments[1:]] not in ([], [b"sync"], [b"async"]):
             raise CommandError(SYNTAX_ERROR)
         return await self.flush([bucket] if name == b"flushdb" else [bucket_of(each) for each in range(DATABASES)])
@@ -60,22 +72,24 @@ class Keyspace:
     async def _keys(self, bucket: str, pattern: bytes) -> Reply:
         prefix = literal_prefix(pattern)
         found: list[Reply] = []
-        async for page in self._list(bucket, await self._partitions([bucket]), prefix):
+        async for page in self._list(bucket, await self.describe([bucket]), prefix):
             found += [key for key in page if matches(pattern, key)]
             check_size(found, "use SCAN")
         return found
 
     async def flush(self, buckets: list[str]) -> Reply:
-        """Delete all keys of the buckets. Raises: CommandError."""
+        """Delete all keys of the buckets, except those written from now on. Raises: CommandError."""
         for bucket in buckets:
             check_write_right(self._client, self._token, bucket)
-        partitions = await self._partitions(buckets)
+        topology = await self.describe(buckets)
+        deletion = BulkDelete(monotonic.now_ms, self.timeout_ms, token=self._token)
+        await self._client.run_steps(deletion.begin(topology))
         try:
             for bucket in buckets:
                 self.pages = PAGES_INITIAL
-                async for page in self._list(bucket, partitions):
+                async for page in self._list(bucket, topology):
                     for start in range(0, len(page), KEYS_IN_FLIGHT):
-                        await self._delete(bucket, page[start : start + KEYS_IN_FLIGHT])
+                        await self._delete(deletion, bucket, page[start : start + KEYS_IN_FLIGHT])
         except CommandError as failure:
             if not self._has_deleted or failure.may_be_applied:
                 raise
@@ -83,9 +97,9 @@ class Keyspace:
             raise unknown(f"only some keys were deleted: {reason}") from None
         return OK
 
-    async def _delete(self, bucket: str, keys: list[bytes]) -> None:
-        outcomes = await self.ask([Target(self._token, bucket, key).write(None, ANY_VERSION) for key in keys])
-        errors = [error_in(outcome) for outcome in outcomes if not isinstance(outcome, Mutated)]
+    async def _delete(self, deletion: BulkDelete, bucket: str, keys: list[bytes]) -> None:
+        outcomes = await self._client.run_steps(deletion.delete_keys(bucket, keys))
+        errors = [error_in(outcome) for outcome in outcomes if not isinstance(outcome, Done)]
         self._has_deleted |= len(errors) < len(outcomes)
         if errors:
             raise failure_of(max(errors, key=lambda error: error.may_be_applied))
@@ -100,9 +114,6 @@ class Keyspace:
                     found.append(target.key)
         return found
 
-    async def _partitions(self, buckets: list[str]) -> range:
-        return range((await self.describe(buckets)).constants.partitions)
-
     async def describe(self, buckets: list[str]) -> Topology:
         """Return the topology, after checking the buckets: nodes would also list an eventually consistent one."""
         (topology,) = await self.ask([DescribeCluster(UNSENT, "", self._token)])
@@ -114,9 +125,22 @@ class Keyspace:
                 raise unusable_bucket(bucket)
         return topology
 
-    async def _list(self, bucket: str, partitions: range, prefix: bytes = b"") -> AsyncIterator[list[bytes]]:
-        """Yield the keys of these partitions that start with the prefix, several pages at a time."""
-        pending = [(partition, b"") for partition in partitions]  # The partition and the last key listed.
+    async def survey(self, bucket: str, topology: Topology, first: int, prefix: bytes) -> dict[int, KeysListed]:
+        """Return the only page of each partition that one request can list, from the partition `first` on."""
+        if topology.level.active < SURVEY_LEVEL:
+            return {}
+        (outcome,) = await self.ask([SurveyKeys(UNSENT, "", 0, bucket, first, prefix, token=self._token)])
+        return surveyed_pages(outcome)
+
+    async def _list(self, bucket: str, topology: Topology, prefix: bytes = b"") -> AsyncIterator[list[bytes]]:
+        """Yield the keys that start with the prefix, several pages at a time."""
+        partitions = range(topology.constants.partitions)
+        surveyed: set[int] = set()
+        for first in partitions[::SURVEY_PARTITIONS]:
+            found = await self.survey(bucket, topology, first, prefix)
+            surveyed.update(found)
+            yield [key for page in found.values() for key in page.keys]
+        pending = [(each, b"") for each in partitions if each not in surveyed]  # The partition and the last key listed.
         while pending:
             started, pending = pending[: self.pages], pending[self.pages :]
             pages = await self.list_pages(bucket, started, prefix)

@@ -4,17 +4,17 @@ A cursor is too short for a key, and a caller that may only read cannot store on
 partition and a hash of its *anchor*, the first key that the scan has not returned. The process that issued it remembers
 the position. Any other process lists the partition until it finds the anchor, over several calls if necessary. A caller
 that deletes the returned keys leaves the anchor in place. If the anchor is gone, the scan repeats the partition, which
-Redis allows.
+Redis allows. Within a run of deleted or expired keys, one of them is the anchor.
 """
 
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Hashable
 from typing import NamedTuple
 
 import xxhash
 
-from zdynamo.protocol.client import KeysListed
-from zdynamo.protocol.levels import SCAN_LEVEL
+from zdynamo.protocol.client import SURVEY_PARTITIONS, KeysListed, Topology
+from zdynamo.protocol.levels import ABSENT_ANCHOR_LEVEL, SCAN_LEVEL
 from zdynamo.redis.commands import Arguments
 from zdynamo.redis.commands.patterns import literal_prefix, matches, parse_cursor, parse_scan_options
 from zdynamo.redis.database.keyspace import ARITIES, PAGE_KEYS, Keyspace, check_size
@@ -23,7 +23,8 @@ from zdynamo.system import monotonic
 
 CURSOR_MAX = 2**53 - 1  # The largest integer that a JavaScript number represents exactly.
 EXAMINED_KEYS_MAX = 10_000  # A call returns after listing this many keys, or after half of the timeout.
-READ_KEYS_MAX = 1_000  # A call returns after reading this many keys for the TYPE option.
+READ_KEYS_MAX = 1_000  # A call returns after this many reads, for the TYPE option or to confirm absent keys.
+SPARSE_KEYS = 4  # With fewer keys per partition so far, a call surveys the following partitions.
 POSITIONS_MAX = 2_048  # Beyond this, the oldest position is forgotten, and its cursor needs a search.
 
 
@@ -72,6 +73,8 @@ class Scan:
         self._partitions = 0
         self._examined = self._read = 0
         self._found: list[bytes] = []
+        self._prefetched: dict[int, KeysListed] = {}  # The first pages of the following partitions.
+        self._unsurveyed = 0  # The first partition that no survey has covered.
 
     async def run(self) -> Reply:
         """Return the next cursor and the keys. Raises: CommandError."""
@@ -82,7 +85,7 @@ class Scan:
             position = await self._search(partition)
         cursor = self._cursor
         if not position.searches:
-            cursor = await self._collect(partition, position.after, may_split=topology.level.active >= SCAN_LEVEL)
+            cursor = await self._collect(partition, position.after, topology)
         return [b"%d" % cursor, [*self._found]]
 
     async def _search(self, partition: int) -> Position:
@@ -90,7 +93,8 @@ class Scan:
         position = self._positions.find(self._bucket, partition, self._cursor)
         while position.searches:
             page = await self._page(partition, position.after)
-            for after, key in zip((position.after, *page.keys), page.keys, strict=False):
+            scanned = sorted(page.keys + page.absent)
+            for after, key in zip((position.after, *scanned), scanned, strict=False):
                 if self._cursor_at(partition, key) == self._cursor:
                     return Position(after)
             position = position._replace(after=page.last) if page.more else Position(b"", position.searches - 1)
@@ -99,22 +103,16 @@ class Scan:
                 break
         return position
 
-    async def _collect(self, first: int, after: bytes, *, may_split: bool) -> int:
+    async def _collect(self, first: int, after: bytes, topology: Topology) -> int:
         """Collect keys from this position on, and return the next cursor."""
-        prefetched: deque[KeysListed] = deque()  # The first pages of the following partitions.
         for partition in range(first, self._partitions):
-            if not prefetched:  # The number of concurrent pages doubles, because most partitions may be empty.
-                end = min(self._partitions, partition + min(partition - first + 1, self._keyspace.pages))
-                prefetched += await self._pages([(each, after) for each in range(partition, end)])
-            page = prefetched.popleft()
+            if partition not in self._prefetched:
+                await self._prefetch(partition, after, topology, finished=partition - first)
+            page = self._prefetched.pop(partition)
             await self._add(page)
             while page.more:
-                if may_split and page.keys and self._is_done():
-                    cursor = self._cursor_at(partition, page.keys[-1])
-                    if cursor != self._cursor:
-                        self._found = [key for key in self._found if key != page.keys[-1]]
-                        self._positions.remember(self._bucket, partition, cursor, Position((after, *page.keys)[-2]))
-                        return cursor
+                if self._is_done() and (cursor := self._stop_in(page, partition, after, topology.level.active)):
+                    return cursor
                 after = page.last
                 page = await self._page(partition, after)
                 await self._add(page)
@@ -122,6 +120,29 @@ class Scan:
                 return (partition + 1) % self._partitions
             after = b""
         return 0
+
+    async def _prefetch(self, partition: int, after: bytes, topology: Topology, *, finished: int) -> None:
+        """Fetch the first page of a partition, and of as many following ones as this call has `finished`."""
+        if partition >= self._unsurveyed and self._examined + self._read < SPARSE_KEYS * finished:
+            self._unsurveyed = partition + SURVEY_PARTITIONS
+            surveyed = await self._keyspace.survey(self._bucket, topology, partition, self._prefix)
+            self._prefetched |= {each: page for each, page in surveyed.items() if len(page.keys) <= PAGE_KEYS}
+            self._examined += sum(len(page.keys) for page in surveyed.values())
+        end = min(self._partitions, partition + min(finished + 1, self._keyspace.pages))
+        missing = [each for each in range(partition, end) if each not in self._prefetched]
+        self._prefetched.update(zip(missing, await self._pages([(each, after) for each in missing]), strict=True))
+
+    def _stop_in(self, page: KeysListed, partition: int, after: bytes, level: int) -> int | None:
+        """Return a cursor that points into the page, or None if the page has no anchor that advances the scan."""
+        anchors = page.keys or (page.absent if level >= ABSENT_ANCHOR_LEVEL else ())
+        if level < SCAN_LEVEL or not anchors:
+            return None
+        cursor = self._cursor_at(partition, anchors[-1])
+        if cursor == self._cursor:
+            return None
+        self._found = [key for key in self._found if key != anchors[-1]]
+        self._positions.remember(self._bucket, partition, cursor, Position((after, *anchors)[-2]))
+        return cursor
 
     async def _add(self, page: KeysListed) -> None:
         keys = [key for key in page.keys if matches(self._options.pattern, key)]
@@ -137,6 +158,7 @@ class Scan:
     async def _pages(self, starts: list[tuple[int, bytes]]) -> list[KeysListed]:
         pages = await self._keyspace.list_pages(self._bucket, starts, self._prefix)
         self._examined += sum(PAGE_KEYS if page.more else len(page.keys) for page in pages)
+        self._read += sum(len(page.absent) for page in pages)
         return pages
 
     def _cursor_at(self, partition: int, anchor: bytes) -> int:

@@ -15,7 +15,7 @@ from zdynamo.core.legacy_retries import has_waited_too_long
 from zdynamo.core.node import Node
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import ClientAnswer, ClientRequest, Found, KeysListed, Overloaded, Refused
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, Found, KeysListed, KeysSurveyed, Overloaded, Refused
 from zdynamo.protocol.pieces import ANNOUNCE_MS, PIECE_BYTES, Piece, PieceReceiver, after_transit, decode_piece, split
 from zdynamo.server.threads.channels import NOW, Socket, send_parts
 
@@ -112,9 +112,10 @@ class ClientLinks:
 
     def _shed_reads(self, answers: list[ClientAnswer]) -> bytes:
         """Encode the responses with `Overloaded` in place of each read result."""
-        shed = [Overloaded(each.request, RETRY_READ_MS) for each in answers if isinstance(each, Found | KeysListed)]
+        reads = Found | KeysListed | KeysSurveyed
+        shed = [Overloaded(each.request, RETRY_READ_MS) for each in answers if isinstance(each, reads)]
         self._counters["requests.overloaded"] += len(shed)
-        return codec.encode([*shed, *(each for each in answers if not isinstance(each, Found | KeysListed))])
+        return codec.encode([*shed, *(each for each in answers if not isinstance(each, reads))])
 
     def _send_tracked(self, client: bytes, frame: bytes) -> None:
         parts = [frame]

@@ -28,7 +28,17 @@ from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.values import encode_value
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Found, KeysListed, ListKeys, Mutated
+from zdynamo.protocol.client import (
+    Absent,
+    ClientRequest,
+    DataRequest,
+    Found,
+    KeysListed,
+    KeysSurveyed,
+    ListKeys,
+    Mutated,
+    SurveyKeys,
+)
 from zdynamo.protocol.levels import REVISIONS_LEVEL
 from zdynamo.protocol.linearizable import version_context, version_in
 from zdynamo.simulation.clients import UnreliableDriver, connect
@@ -100,7 +110,7 @@ class LinearizableWorkload:
 
     def _on_call(self, client: str, request: ClientRequest) -> Callable[[Outcome], None]:
         called = self.recorder.now()
-        name = f"{client}, listing" if isinstance(request, ListKeys) else client
+        name = f"{client}, listing" if isinstance(request, ListKeys | SurveyKeys) else client
 
         def record(outcome: Outcome) -> None:
             returned = self.recorder.now()
@@ -116,10 +126,15 @@ class LinearizableWorkload:
         if isinstance(request, DataRequest) and request.bucket == BUCKET:
             yield request, outcome
         elif isinstance(request, ListKeys) and isinstance(outcome, KeysListed) and not outcome.more:
-            for key in self.plan.keys:
-                if partition_of(BUCKET.encode(), key, self.simulation.partitions) == request.partition:
-                    absent = Absent(UNSENT, version_context(0, key))
-                    yield from () if key in outcome.keys else [(make_get(key, BUCKET), absent)]
+            yield from self._omitted({request.partition: outcome.keys})
+        elif isinstance(outcome, KeysSurveyed):
+            yield from self._omitted(dict(outcome.partitions))
+
+    def _omitted(self, listed: dict[int, tuple[bytes, ...]]) -> Iterator[tuple[DataRequest, Outcome]]:
+        for key in self.plan.keys:
+            partition = partition_of(BUCKET.encode(), key, self.simulation.partitions)
+            if partition in listed and key not in listed[partition]:
+                yield make_get(key, BUCKET), Absent(UNSENT, version_context(0, key))
 
 
 class _Session:
@@ -263,7 +278,9 @@ class _Session:
                 yield from lock.release(lease)
 
     def _list(self) -> Steps:
-        yield self._call(ListKeys(UNSENT, "", 0, BUCKET, self._random.randrange(self._simulation.partitions)))
+        partition = self._random.randrange(self._simulation.partitions)
+        kind = SurveyKeys if self._random.random() < 0.5 else ListKeys
+        yield self._call(kind(UNSENT, "", 0, BUCKET, partition))
 
     def _call(self, request: ClientRequest) -> Call[Any]:
         return call(request, self._random.choice(self._workload.plan.deadlines_ms))

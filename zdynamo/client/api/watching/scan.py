@@ -6,10 +6,21 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from zdynamo.client.api.listing import surveyed_pages
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.api.watching.scope import Scope
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import ClientRequest, KeysListed, ListKeys
+from zdynamo.protocol.client import (
+    SURVEY_PARTITIONS,
+    ClientRequest,
+    KeysListed,
+    KeysSurveyed,
+    ListKeys,
+    Refused,
+    SurveyKeys,
+    Topology,
+)
+from zdynamo.protocol.levels import SURVEY_LEVEL
 
 PAGES_MAX = 32  # Pages requested concurrently.
 
@@ -17,13 +28,17 @@ PAGES_MAX = 32  # Pages requested concurrently.
 class Scan:
     """One pass over all partitions. A failed page can be retried without delaying the others."""
 
-    def __init__(self, scope: Scope, partitions: int, known: Iterable[bytes]) -> None:
+    def __init__(self, scope: Scope, topology: Topology, known: Iterable[bytes]) -> None:
+        self._partitions = partitions = topology.constants.partitions
         r = scope.r and max(scope.r, scope.pr)
-        self.queue = deque(
-            ListKeys(UNSENT, "", 0, scope.bucket, partition, scope.key, r=r, with_digests=True)
-            for partition in range(partitions)
-        )
-        self.failed: list[ListKeys] = []
+        self._first_page = ListKeys(UNSENT, "", 0, scope.bucket, 0, scope.key, r=r, with_digests=True)
+        self.queue: deque[ListKeys | SurveyKeys] = deque()
+        if topology.level.active >= SURVEY_LEVEL:
+            firsts = range(0, partitions, SURVEY_PARTITIONS)
+            self.queue += [SurveyKeys(UNSENT, "", 0, scope.bucket, first, scope.key, r) for first in firsts]
+        else:
+            self.queue += [replace(self._first_page, partition=each) for each in range(partitions)]
+        self.failed: list[ListKeys | SurveyKeys] = []
         self._unlisted: dict[int, dict[bytes, None]] = {}  # The known keys that no page has listed yet, by partition.
         bucket = scope.bucket.encode()
         for key in known:
@@ -40,6 +55,9 @@ class Scan:
 
         A digest of 0 is unknown, so that the key must be read.
         """
+        if isinstance(sent, SurveyKeys):
+            self._on_surveyed(sent, page)
+            return
         request = cast("ListKeys", sent)
         if not isinstance(page, KeysListed) or (page.more and page.last <= request.after):
             self.failed.append(request)
@@ -53,3 +71,12 @@ class Scan:
             self.queue.append(replace(request, after=page.last))
         else:
             yield from ((key, 0) for key in self._unlisted.pop(request.partition, ()))
+
+    def _on_surveyed(self, request: SurveyKeys, outcome: object) -> None:
+        """Queue the partitions of a survey, except those that are empty and have no known key."""
+        if not isinstance(outcome, KeysSurveyed | Refused):
+            self.failed.append(request)
+            return
+        empty = {number for number, page in surveyed_pages(outcome).items() if not page.keys} - self._unlisted.keys()
+        partitions = range(request.partition, self._partitions)[:SURVEY_PARTITIONS]
+        self.queue += [replace(self._first_page, partition=each) for each in partitions if each not in empty]

@@ -32,10 +32,14 @@ from zdynamo.protocol.client import (
     Found,
     Get,
     KeysListed,
+    KeysSurveyed,
     Refused,
+    SurveyKeys,
     Topology,
     digest_of_result,
 )
+from zdynamo.protocol.levels import OLDEST_LEVEL
+from zdynamo.protocol.request_types import REQUEST_TYPES
 
 READ_AHEAD_MAX = 64  # Reads in flight plus undelivered events. Further keys wait for the consumer.
 READ_AHEAD_BYTES = 4 * 2**20  # Fewer keys are read ahead if values of the latest size would exceed this.
@@ -136,9 +140,9 @@ class Watcher:
             self._on_polled(submission, outcome, now_ms)
         elif handler := self._handlers.pop(submission, None):
             for each in outcome if isinstance(outcome, list) else [outcome]:
-                if not isinstance(each, Found | Absent | KeysListed | Topology):
+                if not isinstance(each, Found | Absent | KeysListed | KeysSurveyed | Topology):
                     self._last_failure = each
-                if isinstance(each, DriverEnded) or (isinstance(each, Refused) and not each.retry):
+                if isinstance(each, DriverEnded) or _is_final_refusal(each):
                     self._fail(each)
             handler(outcome, now_ms)
 
@@ -217,7 +221,7 @@ class Watcher:
         self._resyncs_begun += 1
         if self._scope.is_prefix:
             self._reads.repeat_in_flight()
-            self._scan = Scan(self._scope, topology.constants.partitions, self._versions)
+            self._scan = Scan(self._scope, topology, self._versions)
         else:
             self._reads.add(self._scope.key, is_required=True)
             self._resyncs_ended = self._resyncs_begun
@@ -389,3 +393,10 @@ class Expiries:
             due.append(heappop(self._heap)[1])
             del self._by_key[due[-1]]
         return due
+
+
+def _is_final_refusal(outcome: Outcome) -> bool:
+    """Return True if a refusal ends the watch. While an upgrade is being finalized, a node may still refuse surveys."""
+    if not isinstance(outcome, Refused) or outcome.retry:
+        return False
+    return outcome.reason != REQUEST_TYPES[SurveyKeys].level_error(OLDEST_LEVEL)

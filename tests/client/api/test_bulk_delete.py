@@ -1,0 +1,162 @@
+"""Deleting all keys with a prefix or in a bucket."""
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+from support.scripted_node import ScriptedCluster, ScriptedNode
+
+from zdynamo import AsyncClient, Client, errors
+from zdynamo.client.api.bulk_delete import BulkDelete
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, Delete, Done, Refused
+from zdynamo.protocol.levels import CUTOFF_LEVEL, FeatureLevel
+from zdynamo.testkit import simulate
+from zdynamo.testkit.cluster import InProcessCluster
+from zdynamo.testkit.simulated import SimulatedCluster
+
+
+@pytest.mark.slow
+def test_only_keys_with_the_prefix_are_deleted(zdynamo_simulation: SimulatedCluster) -> None:
+    db = zdynamo_simulation.client()
+    db.put_many({f"old/{number}": number for number in range(1_500)} | {"new/1": 1, "old": 1})
+    db.put("old/1", 1, bucket="other")
+    progress: list[int] = []
+
+    gone = db.delete_prefix("old/", progress=progress.append)
+
+    assert (gone, progress) == (1_500, [1_000, 1_500])
+    assert sorted(db.keys()) == [b"new/1", b"old"]
+    assert db.clear(bucket="default") == 2
+    assert list(db.keys()) == []
+    assert list(db.keys(bucket="other")) == [b"old/1"]
+
+
+def test_an_empty_prefix_is_rejected(zdynamo_simulation: SimulatedCluster) -> None:
+    with pytest.raises(errors.Refused, match="the prefix has 0 bytes"):
+        zdynamo_simulation.client().delete_prefix("")
+
+
+def test_after_an_error_the_same_call_deletes_the_rest() -> None:
+    cluster = ScriptedCluster()
+    refused = {b"k/3"}
+
+    def answer(request: ClientRequest) -> ClientAnswer | None:
+        if isinstance(request, Delete) and request.key in refused:
+            return Refused(request.request, "not now")
+        return cluster.answer(request)
+
+    with ScriptedNode(cluster, answer) as node, Client(node.address) as client:
+        client.put_many({f"k/{number}": number for number in range(5)})
+        with pytest.raises(errors.Refused, match="not now"):
+            client.delete_prefix("k/")
+        refused.clear()
+        assert client.delete_prefix("k/") == 1
+
+
+def test_the_async_client_can_clear_a_bucket(zdynamo_cluster: InProcessCluster) -> None:
+    async def clears() -> int:
+        async with AsyncClient(*zdynamo_cluster.addresses, context=zdynamo_cluster.context) as client:
+            await client.put_many({"a": 1, "b": 2})
+            return int(await client.clear(bucket="default"))
+
+    assert asyncio.run(clears()) == 2
+
+
+def test_a_non_callable_progress_argument_is_rejected_before_deleting(
+    zdynamo_simulation: SimulatedCluster,
+) -> None:
+    db = zdynamo_simulation.client()
+    db.put("k", 1)
+
+    with pytest.raises(TypeError, match="progress must be a function"):
+        db.clear(bucket="default", progress=5)
+
+    assert db.get("k").exists
+
+
+KINDS = ["siblings", "lww", "linearizable", "counter", "set", "map"]
+
+
+def bucket_of(kind, *, nodes=3):
+    """Return a cluster with the bucket "b", and a client of its first node."""
+    cluster = simulate(nodes=nodes, partitions=2)
+    db = cluster.client(via="a")
+    db.create_bucket("b", **{"consistency" if kind == "linearizable" else "conflict": kind})
+    return cluster, db
+
+
+def write(db, kind, key, number):
+    if kind == "counter":
+        db.counter_add(key, number, bucket="b")
+    elif kind == "set":
+        db.set_update(key, add=[number], bucket="b")
+    elif kind == "map":
+        db.map_update(key, {"field": number}, bucket="b")
+    else:
+        db.put(key, number, bucket="b", w=1 if kind == "lww" else None)  # With W=2, it would rewrite itself.
+
+
+def begin(cluster, db, level=CUTOFF_LEVEL):
+    deletion = BulkDelete(db._now_ms, 5_000)
+    db._run(deletion.begin(replace(db.topology(), level=FeatureLevel(level, level))))
+    cluster.run(10)
+    return deletion
+
+
+@pytest.mark.parametrize("level", [CUTOFF_LEVEL - 1, CUTOFF_LEVEL])
+@pytest.mark.parametrize("kind", KINDS)
+def test_keys_that_are_created_or_changed_after_the_start_are_spared(kind, level):
+    cluster, db = bucket_of(kind, nodes=1)
+    for key in ("old", "changed"):
+        write(db, kind, key, 1)
+    deletion = begin(cluster, db, level)
+    for key in ("changed", "new"):
+        write(db, kind, key, 2)
+    expected = db.get("changed", bucket="b").value
+
+    assert db._run(deletion.delete_prefix("b", b"", progress=None)) == 1
+    assert sorted(db.keys(bucket="b")) == [b"changed", b"new"]
+    assert db.get("changed", bucket="b").value == expected
+
+
+@pytest.mark.parametrize(
+    "kind", [each if each == "lww" else pytest.param(each, marks=pytest.mark.slow) for each in KINDS]
+)
+def test_a_write_that_races_with_the_delete_of_its_key_survives(kind):
+    cluster, db = bucket_of(kind)
+    writer = cluster.client(via="c")
+    write(writer, kind, "k", 1)
+    cluster.run(20)
+    deletion = begin(cluster, db)
+    cluster.delay("a", "b", 10)  # The delete's read ends after the write has begun, and before it has spread.
+    for peer in "ab":
+        cluster.delay("c", peer, 50)
+
+    deleting = db._submit(next(deletion.delete_keys("b", [b"k"])))
+    write(writer, kind, "k", 2)
+    cluster.run(300)
+
+    assert isinstance(deleting.result()[0], Done)
+    assert db.get("k", bucket="b").exists
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_a_key_written_just_before_by_a_fast_clock_is_deleted(is_reachable):
+    cluster = simulate(partitions=2)
+    cluster.skew_clock("c", 400)
+    cluster.run(0 if is_reachable else 2_000)
+    cluster.client(via="c").put("k", 1)
+    if not is_reachable:
+        cluster.pause("c")
+
+    assert cluster.client(via="a").clear(bucket="default") == 1
+
+
+@pytest.mark.parametrize("level", [CUTOFF_LEVEL - 1, CUTOFF_LEVEL])
+def test_a_key_written_before_the_clock_was_set_back_is_deleted(level):
+    cluster, db = bucket_of("lww", nodes=1)
+    write(db, "lww", "k", 1)
+    cluster.skew_clock("a", -3_600_000)
+
+    assert db._run(begin(cluster, db, level).delete_prefix("b", b"", progress=None)) == 1
+    assert not db.get("k", bucket="b").exists

@@ -1,0 +1,85 @@
+"""A survey lists a small bucket with one request, and omits every partition that it cannot vouch for."""
+
+import pytest
+
+from zdynamo import errors
+from zdynamo.client.api.validation import UNSENT
+from zdynamo.client.engine.calls import Call
+from zdynamo.core.listing.pages import SCAN_BYTES
+from zdynamo.protocol.client import SurveyKeys
+from zdynamo.testkit import simulate
+
+PARTITIONS = 4
+
+
+def omitted_partitions(client, bucket="default"):
+    request = SurveyKeys(UNSENT, "", 0, bucket, 0)
+    surveyed = client._wait(Call(request, read=lambda response: dict(response.partitions), deadline_ms=5_000))
+    return set(range(PARTITIONS)) - surveyed.keys()
+
+
+def listings(cluster):
+    return sum(cluster.client().node_status(name).counters.get("listings", 0) for name in cluster.names)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("consistency", ["eventual", "linearizable"])
+def test_a_small_bucket_needs_one_request_per_128_partitions(consistency):
+    cluster = simulate(nodes=5, partitions=256)
+    db = cluster.client()
+    db.create_bucket("small", consistency=consistency)
+    keys = [b"%02d" % number for number in range(40)]
+    db.put_many(dict.fromkeys(keys, 1), bucket="small")
+    cluster.run(500)
+    before = listings(cluster)
+
+    assert sorted(db.keys(bucket="small")) == keys
+    assert listings(cluster) - before == 2
+    with db.watch(prefix="07", bucket="small") as watch:
+        assert next(iter(watch)).key == b"07"
+    assert listings(cluster) - before == 2 + 2 + 1
+
+
+def test_a_partition_whose_owners_differ_is_listed_separately():
+    cluster = simulate(partitions=PARTITIONS, without=["hinted_handoff", "anti_entropy"])
+    cluster.kill("a")
+    cluster.client(via="b").put("missed", 1)
+    cluster.run(6_000)
+    cluster.start("a")
+    cluster.wait_until_ready()
+    db = cluster.client(via="a")
+
+    assert omitted_partitions(db) == {cluster.partition("missed")}
+    assert list(db.keys()) == [b"missed"]
+
+
+def test_a_survey_needs_a_quorum_but_no_other_owner():
+    cluster = simulate(partitions=PARTITIONS)
+    db = cluster.client(via="a")
+
+    cluster.pause("b")
+    assert omitted_partitions(db) == set()
+    cluster.pause("c")
+    assert omitted_partitions(db) == set(range(PARTITIONS))
+
+
+def test_a_deleted_register_and_a_read_quorum_are_left_to_the_listing():
+    cluster = simulate(nodes=1, partitions=PARTITIONS)
+    db = cluster.client()
+    db.create_bucket("exact", consistency="linearizable")
+    with pytest.raises(errors.Refused, match="majority"):
+        list(db.keys(bucket="exact", r=1))
+
+    db.put("gone", 1, bucket="exact")
+    db.delete("gone", bucket="exact")
+
+    assert omitted_partitions(db, "exact") == {cluster.partition("gone", bucket="exact")}
+
+
+def test_a_survey_scans_no_more_than_one_page():
+    cluster = simulate(nodes=1, partitions=PARTITIONS)
+    db = cluster.client()
+    db.put("large", bytes(SCAN_BYTES))
+
+    assert omitted_partitions(db) == set(range(cluster.partition("large"), PARTITIONS))
+    assert list(db.keys()) == [b"large"]

@@ -1,0 +1,119 @@
+"""Bulk deletion, for `delete_prefix`, `clear` and the Redis flushes. It spares the keys written after it began.
+
+A deletion first fixes its *cutoff*: the time by the fastest member's clock. No earlier write has a later timestamp,
+whichever node coordinated it. Each delete carries the cutoff, which its coordinator compares with the key's values.
+"""
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from zdynamo.client.api.listing import Listing
+from zdynamo.client.api.update import StepsTo
+from zdynamo.client.api.validation import UNSENT
+from zdynamo.client.engine.calls import Batch, Call
+from zdynamo.client.engine.outcomes import Outcome, answer_of, changed_by, raw_outcome
+from zdynamo.protocol.client import (
+    Absent,
+    ClientRequest,
+    ConditionFailed,
+    Delete,
+    DescribeCluster,
+    DescribeNode,
+    Found,
+    Get,
+    NodeDescription,
+    Topology,
+)
+from zdynamo.protocol.levels import CUTOFF_LEVEL
+
+DELETES_PER_BATCH = 1_000
+READS_PER_BATCH = 64  # Below `CUTOFF_LEVEL`. The client holds their values in memory.
+CLOCK_WAIT_MS = 250  # If a member does not report its time by then, another node's estimate replaces it.
+ROUNDING_MS = 1  # A cutoff is computed from two clocks that are each truncated to milliseconds.
+FUTURE_MS = 60_000  # A timestamp that is further ahead stems from a wrong clock, and does not spare its key.
+
+Progress = Callable[[int], None]  # Receives the number of keys deleted so far.
+
+
+class BulkDelete:
+    """One bulk deletion. Run the steps of `begin` before any others."""
+
+    def __init__(self, now_ms: Callable[[], int], deadline_ms: int, *, token: bytes = b"") -> None:
+        """Prepare a deletion with a monotonic clock, and with `deadline_ms` for each batch."""
+        self._now_ms = now_ms
+        self._deadline_ms = deadline_ms
+        self._token = token
+        self._began_at_ms = 0
+        self._cutoff_ms = 0  # Stays zero, which spares no key, if no node reports its time.
+        self._level = 0
+
+    def run(self, bucket: str, prefix: str | bytes, progress: Progress | None) -> StepsTo[int]:
+        """Begin, delete the keys with a prefix, and return their count. Raises: TypeError, RequestError."""
+        if progress is not None and not callable(progress):
+            raise TypeError(f"progress must be a function that accepts a count, not {type(progress).__name__}")
+        read = partial(answer_of, expected=Topology)
+        topology = yield Call(DescribeCluster(UNSENT, ""), read=read, deadline_ms=self._deadline_ms)
+        yield from self.begin(topology)
+        return (yield from self.delete_prefix(bucket, prefix, progress))
+
+    def begin(self, topology: Topology) -> StepsTo[None]:
+        """Fix the cutoff at the present time. The topology must have just been fetched."""
+        self._began_at_ms = self._now_ms()
+        self._level = topology.level.active
+        for member in topology.members:
+            time_ms = (yield from self._start_time_at(member.record.addresses.client)) if member.state != "down" else 0
+            self._cutoff_ms = max(self._cutoff_ms, time_ms or topology.wall_ms or 0)
+
+    def delete_prefix(self, bucket: str, prefix: str | bytes, progress: Progress | None) -> StepsTo[int]:
+        """Delete the keys with a prefix, and return their count. Raises: RequestError. Deleted keys stay deleted."""
+        listing = Listing(bucket, prefix, None, None, self._deadline_ms)
+        deleted = 0
+        more = True
+        while more:
+            keys: list[bytes] = []
+            while more and len(keys) < DELETES_PER_BATCH:
+                if (fetch := listing.fetch()) is not None:
+                    yield fetch
+                elif (key := listing.next_key()) is not None:
+                    keys.append(key)
+                else:
+                    more = False
+            outcomes = yield from self.delete_keys(bucket, keys)
+            deleted += sum(map(changed_by, outcomes))
+            if progress is not None:
+                progress(deleted)
+        return deleted
+
+    def delete_keys(self, bucket: str, keys: list[bytes]) -> StepsTo[list[Outcome]]:
+        """Delete the keys that have not been written since the cutoff. Every outcome except `Done` is a failure."""
+        deletes = [Delete(UNSENT, "", 0, bucket, key, token=self._token, cutoff_ms=self._cutoff_ms) for key in keys]
+        if self._level >= CUTOFF_LEVEL or not self._cutoff_ms:
+            return (yield from self._send([*deletes]))
+        conditional: list[ClientRequest] = []  # Older nodes ignore a cutoff, so the client reads the timestamps.
+        for start in range(0, len(deletes), READS_PER_BATCH):
+            part = deletes[start : start + READS_PER_BATCH]
+            reads = yield from self._send([Get(UNSENT, "", 0, bucket, each.key, token=self._token) for each in part])
+            for delete, read in zip(part, reads, strict=True):
+                if not isinstance(read, Found | Absent):
+                    return [read]
+                if isinstance(read, Found) and not self._is_spared(read):
+                    conditional.append(delete if read.kind else replace(delete, context=read.context, cutoff_ms=0))
+        outcomes = yield from self._send(conditional)
+        return [each for each in outcomes if not isinstance(each, ConditionFailed)]
+
+    def _start_time_at(self, address: str) -> StepsTo[int]:
+        """Return when the deletion began by a node's clock, or 0 if unknown. A delay only makes the result later."""
+        elapsed_ms = self._now_ms() - self._began_at_ms
+        request = DescribeNode(UNSENT, "", self._token)
+        node = yield Call(request, only_at=address, read=raw_outcome, deadline_ms=CLOCK_WAIT_MS)
+        return node.wall_ms - elapsed_ms + ROUNDING_MS if isinstance(node, NodeDescription) and node.wall_ms else 0
+
+    def _is_spared(self, found: Found) -> bool:
+        elapsed_ms = self._now_ms() - self._began_at_ms
+        return any(0 < each.written_ms - self._cutoff_ms <= elapsed_ms + FUTURE_MS for each in found.siblings)
+
+    def _send(self, requests: list[ClientRequest]) -> StepsTo[list[Outcome]]:
+        outcomes: list[Outcome] = yield Batch(requests, read=list, deadline_ms=self._deadline_ms)
+        return outcomes

@@ -1,0 +1,132 @@
+"""A *survey* lists many partitions of a small bucket with one message to each member.
+
+It is only a shortcut. It reports a partition if a quorum of the owners return the same complete list, which is when a
+listing of that partition would need no reads. The client lists all other partitions one by one.
+"""
+
+from collections.abc import Callable
+
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.events import Effect, Now, Reply, Send
+from zdynamo.core.listing.base import Listings
+from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, is_valid_page, range_of
+from zdynamo.core.listing.registers import NOT_LIVE
+from zdynamo.core.pending import Handler, Operation
+from zdynamo.core.ring.placement import Placement
+from zdynamo.keyspace import BUCKET_BYTES_MAX, split_storage_key
+from zdynamo.protocol.client import SURVEY_PARTITIONS, KeysSurveyed, SurveyKeys
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import ReplicaListed, ReplicaSurveyed, SurveyReplica
+
+SURVEYS_MAX = 32  # Concurrent surveys per node. Further ones report no partition.
+WAIT_MS = 500  # After this long, a survey reports the partitions that have a quorum so far.
+
+
+class Survey(Operation):
+    """A survey in progress."""
+
+    answer_type = ReplicaSurveyed
+
+    def __init__(self, client: bytes, request: SurveyKeys, layout: int) -> None:
+        super().__init__()
+        self.client = client
+        self.request = request
+        self.layout = layout
+        self.responses: dict[NodeId, dict[int, ReplicaListed]] = {}
+
+
+class Surveys(Service, Handler):
+    """Coordinates surveys, and serves those of peers. `listings_of` returns the rules for a bucket's kind."""
+
+    def __init__(self, context: NodeContext, listings_of: Callable[[str], Listings]) -> None:
+        super().__init__(context)
+        self._listings_of = listings_of
+        self._in_progress = 0
+
+    def begin(self, client: bytes, request: SurveyKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        """Request the lists of all live owners."""
+        if placement.forming or self._in_progress >= SURVEYS_MAX:
+            return [Reply(client, KeysSurveyed(request.request, ()))]
+        self._counters["listings"] += 1
+        self._in_progress += 1
+        survey = Survey(client, request, placement.layout)
+        survey.due_ms = min(due_ms, now.monotonic_ms + WAIT_MS)
+        peers = [node for node in placement.layout_members if node != placement.me and not placement.is_down(node)]
+        survey.waiting = {placement.me, *peers}
+        self._pending.add(survey, self)
+        message = SurveyReplica(survey.number, placement.layout, request.bucket, request.partition, request.prefix)
+        local = ReplicaSurveyed(survey.number, self._list_locally(message, placement))
+        effects = self.on_response(placement.me, local, survey, placement, now)
+        return effects or [Send(peer, message) for peer in peers]
+
+    def survey_replica(self, sender: NodeId, message: SurveyReplica, placement: Placement, now: Now) -> list[Effect]:
+        return [Send(sender, ReplicaSurveyed(message.request, self._list_locally(message, placement)))]
+
+    def on_response(
+        self, replica: NodeId, message: ReplicaSurveyed, survey: Survey, placement: Placement, now: Now
+    ) -> list[Effect]:
+        """Record a member's lists, and respond once a quorum of every partition has responded."""
+        if not self._pending.stop_waiting(survey, replica):
+            return []
+        survey.responses[replica] = dict(message.lists)
+        request = survey.request
+        listings = self._listings_of(request.bucket)
+        responded = set(survey.responses)
+        partitions = _partitions_from(request.partition, placement)
+        if survey.waiting and not all(listings.is_quorum(responded, request, each, placement) for each in partitions):
+            return []
+        return self._respond(survey, placement)
+
+    def on_failure(
+        self, replica: NodeId, survey: Survey, placement: Placement, now: Now, *, unavailable: bool = False
+    ) -> list[Effect]:
+        is_last = self._pending.stop_waiting(survey, replica) and not survey.waiting
+        return self._respond(survey, placement) if is_last else []
+
+    def on_timeout(self, survey: Survey, placement: Placement, now: Now) -> list[Effect]:
+        return self._respond(survey, placement)
+
+    def _list_locally(self, message: SurveyReplica, placement: Placement) -> tuple[tuple[int, ReplicaListed], ...]:
+        """Return this node's lists, up to the partition in which their records exceed the limits of one page."""
+        bucket = message.bucket.encode()
+        is_valid = 0 < len(bucket) <= BUCKET_BYTES_MAX and message.partition >= 0
+        if not is_valid or message.layout != placement.layout or self._buckets.unavailable(message.bucket):
+            return ()
+        listings = self._listings_of(message.bucket)
+        lists: list[tuple[int, ReplicaListed]] = []
+        records = size = 0
+        for partition in filter(placement.read_here.__contains__, _partitions_from(message.partition, placement)):
+            key_range = range_of(bucket, partition, prefix=message.prefix)
+            for key, stored in self._store.scan(*key_range):
+                records += 1
+                size += len(key) + len(stored)
+                if records > SCAN_RECORDS or size > SCAN_BYTES:
+                    return tuple(lists)
+            lists.append((partition, listings.list_locally(message.request, key_range, SCAN_RECORDS, placement)))
+        return tuple(lists)
+
+    def _respond(self, survey: Survey, placement: Placement) -> list[Effect]:
+        self._in_progress -= 1
+        self._pending.drop(survey)
+        partitions = _partitions_from(survey.request.partition, placement) if survey.layout == placement.layout else ()
+        agreed = [(each, keys) for each in partitions if (keys := self._agreed(survey, each, placement)) is not None]
+        return [Reply(survey.client, KeysSurveyed(survey.request.request, tuple(agreed)))]
+
+    def _agreed(self, survey: Survey, partition: int, placement: Placement) -> tuple[bytes, ...] | None:
+        """Return all keys of a partition, or None unless a quorum agrees on them and on the reaping round."""
+        request = survey.request
+        listings = self._listings_of(request.bucket)
+        lists = {node: each[partition] for node, each in survey.responses.items() if partition in each}
+        if not listings.is_quorum(set(lists), request, partition, placement) or len(set(lists.values())) != 1:
+            return None
+        listed = next(iter(lists.values()))
+        key_range = range_of(request.bucket.encode(), partition, prefix=request.prefix)
+        if not (listed.settled and listed.last and is_valid_page(listed, key_range, SCAN_RECORDS)):
+            return None
+        if any(digest == NOT_LIVE for _, digest in listed.entries):
+            return None
+        return tuple(split_storage_key(key)[2] for key, _ in listed.entries)
+
+
+def _partitions_from(first: int, placement: Placement) -> range:
+    return range(first, min(first + SURVEY_PARTITIONS, placement.partitions))
