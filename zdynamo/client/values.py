@@ -8,8 +8,8 @@ import json
 import math
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from itertools import chain
-from operator import itemgetter
+from itertools import chain, pairwise, starmap
+from operator import lt
 from typing import Any, NoReturn
 
 import msgpack
@@ -181,7 +181,8 @@ def _unpack_set(packed: bytes) -> set[bytes]:
 def _unpack_sorted_set(packed: bytes) -> dict[bytes, float]:
     pairs = msgspec.msgpack.decode(packed, type=list[tuple[bytes, float]])
     scores = dict(pairs)
-    if any(map(math.isnan, scores.values())) or pairs != sorted(scores.items(), key=itemgetter(1, 0)):
+    is_ordered = all(starmap(lt, pairwise(zip(scores.values(), scores, strict=True))))
+    if len(scores) < len(pairs) or not is_ordered or any(map(math.isnan, scores.values())):
         raise ValueError("expected distinct members, ordered by score and then member")
     return scores
 

@@ -16,6 +16,13 @@ from zdynamo.system.monotonic import now_ms
 TIMEOUT_MS = 10_000_000
 
 
+@pytest.fixture(scope="module")
+def roomy_node():
+    """A node with the default limit on the size of values."""
+    with running(1, buckets={"redis0": {"consistency": "linearizable"}}) as cluster:
+        yield cluster
+
+
 def job(command: str, time_left: float) -> Job:
     """Return a job that has waited until this fraction of its timeout is left."""
     (operation,) = operations(command)
@@ -37,22 +44,46 @@ async def test_a_write_never_starts_near_its_deadline_or_with_a_much_older_job(r
         assert relay.steps() == ["get", "increment"]
 
 
-@in_event_loop
-async def test_few_commands_on_a_large_collection_share_a_batch() -> None:
-    element, pushes = "x" * (BATCH_WORK_BYTES_MAX // 100), ["RPUSH k a"] * 240
+def fill(command: str, element: str) -> str:
+    """Return a command that adds 100 elements, whose total size is just over a hundredth of the work limit."""
+    return command + "".join(element.format(str(n).zfill(BATCH_WORK_BYTES_MAX // 100**2)) for n in range(100))
 
-    with running(1, buckets={"redis0": {"consistency": "linearizable"}}) as cluster, Relay(cluster) as relay:
+
+ZSET, HASH, LIST, SET = fill("ZADD k", " 1 {}"), fill("HSET k", " {} v"), fill("RPUSH k", " {}"), fill("SADD k", " {}")
+
+
+@pytest.mark.parametrize(
+    ("setup", "commands", "steps"),
+    [
+        (ZSET, ["ZADD k 2 a", "ZSCORE k a", "ZRANK k a", "ZREVRANGE k 0 2", "ZREM k a"], ["get", "put?"]),
+        (HASH, ["HSET k a 1", "HINCRBY k a 1", "HGET k a", "HDEL k a"], ["get", "put?"]),
+        (LIST, ["LPUSH k a b", "LTRIM k 0 200", "LRANGE k 0 2", "LREM k 1 a", "LPOP k"], ["get", "put?"]),
+        (SET, ["SADD k a", "SISMEMBER k a", "SREM k a"], ["get", "put?"]),
+        (ZSET, ["ZRANGE k 0 -1"], ["get"] * 2),
+        (HASH, ["HGETALL k"], ["get"] * 2),
+        (LIST, ["LRANGE k 0 -1", "LREM k 1 absent"], ["get"] * 2),
+    ],
+    ids=lambda value: value[:4] if isinstance(value, str) else value[0],
+)
+@in_event_loop
+async def test_commands_share_a_batch_unless_they_traverse_a_large_collection(roomy_node, setup, commands, steps):
+    commands = commands * (120 // len(commands))
+
+    with Relay(roomy_node) as relay:
         async with caller_of(relay) as caller:
-            assert await caller.pipeline("LLEN k", f"RPUSH k {element}", *pushes) == list(range(242))
+            first = caller.submit("DEL k", setup)
+            replies = await caller.pipeline(*commands)
+            await first
 
-    assert relay.steps() == ["get", *["get", "put?"] * 3]
+    assert relay.steps() == ["get", "put?", *steps]
+    assert replies == apply_all(None, operations(setup, *commands), 0)[1][1:]
 
 
 @in_event_loop
-async def test_reads_of_a_large_string_share_a_batch_but_appends_do_not() -> None:
+async def test_reads_of_a_large_string_share_a_batch_but_appends_do_not(roomy_node) -> None:
     size = BATCH_WORK_BYTES_MAX // 100
 
-    with running(1, buckets={"redis0": {"consistency": "linearizable"}}) as cluster, Relay(cluster) as relay:
+    with Relay(roomy_node) as relay:
         async with caller_of(relay) as caller:
             await caller.call("SET k " + "x" * size)
             assert await caller.pipeline(*["STRLEN k"] * 240) == [size] * 240

@@ -1,7 +1,8 @@
 """The data commands of Redis 7.0, as pure functions of one key."""
 
-from zdynamo.redis.commands.entry import DELETED, Arguments, Entry, SortedSet, State, type_name
-from zdynamo.redis.commands.operations import Operation, Plan, apply, plan
+from zdynamo.redis.commands.drafts import SortedSet
+from zdynamo.redis.commands.entry import DELETED, Arguments, Entry, State, type_name
+from zdynamo.redis.commands.operations import Operation, Plan, Workspace, apply, plan
 from zdynamo.redis.commands.table import COMMANDS, Command
 
 __all__ = [
@@ -14,6 +15,7 @@ __all__ = [
     "Plan",
     "SortedSet",
     "State",
+    "Workspace",
     "apply",
     "plan",
     "type_name",

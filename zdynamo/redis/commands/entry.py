@@ -1,38 +1,33 @@
 """The state of a key, on which every data command operates."""
 
-from collections.abc import Callable, Mapping, Sequence
-from operator import itemgetter
+from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import Raw, Struct
 
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
-from zdynamo.redis.replies import CommandError, Refusal, Reply
+from zdynamo.redis.commands.drafts import COLLECTION_BYTES_MAX as COLLECTION_BYTES_MAX
+from zdynamo.redis.commands.drafts import (
+    Collection,
+    Draft,
+    HashDraft,
+    ListDraft,
+    SetDraft,
+    SortedSet,
+    SortedSetDraft,
+    too_large,
+)
+from zdynamo.redis.replies import CommandError, Reply
 
-COLLECTION_BYTES_MAX = 2**20  # Each change decodes and encodes the whole collection. Growth beyond this is refused.
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
-
-class SortedSet(tuple[tuple[bytes, float], ...]):
-    """Pairs of a member and its score, ordered by score and then member. No score is NaN."""
-
-    __slots__ = ()
-
-    @classmethod
-    def from_scores(cls, scores: Mapping[bytes, float]) -> "SortedSet":
-        return cls(sorted(scores.items(), key=itemgetter(1, 0)))
-
-
-Hash: TypeAlias = dict[bytes, bytes]
-List: TypeAlias = tuple[bytes, ...]
-Set: TypeAlias = frozenset[bytes]
-Value: TypeAlias = bytes | int | Hash | List | Set | SortedSet
-Collection = TypeVar("Collection", Hash, List, Set, SortedSet)
+Value: TypeAlias = bytes | int | Collection | Draft[Any]
+SomeDraft = TypeVar("SomeDraft", HashDraft, ListDraft, SetDraft, SortedSetDraft)
 
 
 class Entry(Struct, frozen=True):
-    """The value of a key. Neither an entry nor its hash is ever modified, and a collection is never empty."""
+    """The value of a key. A collection is never empty. Only a draft is modified, and it never leaves a `Workspace`."""
 
     value: Value  # An int is a string that is stored as a MessagePack integer.
     expires_ms: int = 0  # Unix time. If zero, the key never expires.
@@ -48,7 +43,15 @@ State: TypeAlias = Entry | None
 Arguments: TypeAlias = Sequence[bytes]  # A whole request, starting with the name of the command.
 Result: TypeAlias = tuple[State, Reply]
 
-_TYPE_NAMES = {bytes: b"string", int: b"string", dict: b"hash", tuple: b"list", frozenset: b"set", SortedSet: b"zset"}
+_DRAFTS: dict[type, type[Draft[Any]]] = {
+    dict: HashDraft,
+    tuple: ListDraft,
+    frozenset: SetDraft,
+    SortedSet: SortedSetDraft,
+}
+_TYPE_NAMES = {bytes: b"string", int: b"string"} | {
+    kind: draft.TYPE_NAME for frozen, draft in _DRAFTS.items() for kind in (frozen, draft)
+}
 
 
 def type_name(state: State) -> bytes:
@@ -68,7 +71,19 @@ def string_in(state: State) -> bytes | None:
     raise CommandError(WRONG_TYPE)
 
 
-def collection_in(state: State, kind: type[Collection]) -> Collection:
+def thaw(state: State) -> State:
+    """Return the state with a draft in place of its collection. Any other state is returned unchanged."""
+    if state is None or type(state.value) not in _DRAFTS:
+        return state
+    return Entry(_DRAFTS[type(state.value)](state.value), state.expires_ms)
+
+
+def freeze(entry: Entry) -> Entry:
+    """Return the entry with a collection in place of its draft. Any other entry is returned unchanged."""
+    return Entry(entry.value.freeze(), entry.expires_ms) if isinstance(entry.value, Draft) else entry
+
+
+def collection_in(state: State, kind: type[SomeDraft]) -> SomeDraft:
     """Return the key's collection, which is empty if the key is absent. Raises: CommandError for another type."""
     if state is None:
         return kind()
@@ -77,24 +92,17 @@ def collection_in(state: State, kind: type[Collection]) -> Collection:
     return state.value
 
 
-def with_collection(state: State, collection: Collection) -> State:
-    """Replace the value and keep the expiry. An empty collection deletes the key."""
+def with_collection(state: State, collection: Draft[Any]) -> State:
+    """Return a new entry, which marks a write, with the same expiry. An empty collection deletes the key."""
     return Entry(collection, state.expires_ms if state else 0) if collection else None
 
 
-def check_size(value: Value, before: State = None) -> None:
-    """Raise CommandError if a value grows beyond the limit of its type. Other clients can store larger collections."""
-    size = _stored_size(value)
+def check_size(value: Value) -> None:
+    """Raise Refusal if a value exceeds the limit of its type. The value is not a draft, which checks its own size."""
+    size = len(value if isinstance(value, bytes) else _encode(value))
     limit = VALUE_BYTES_MAX if isinstance(value, bytes) else COLLECTION_BYTES_MAX
-    if size > limit and (before is None or size > _stored_size(before.value)):
-        raise Refusal(
-            f"ERR the {_TYPE_NAMES[type(value)].decode()} would have {size} bytes, but the limit is {limit}: "
-            "split it across several keys"
-        )
-
-
-def _stored_size(value: Value) -> int:
-    return len(value if isinstance(value, bytes) else msgspec.msgpack.encode(value))
+    if size > limit:
+        raise too_large(_TYPE_NAMES[type(value)], size, limit)
 
 
 class _EncodedEntry(Struct, array_like=True):

@@ -1,22 +1,23 @@
 """The commands for hashes. Fields keep their insertion order, as in Redis's small hashes."""
 
-from zdynamo.redis.commands.entry import Arguments, Hash, Result, State, collection_in, with_collection
+from zdynamo.redis.commands.drafts import HashDraft
+from zdynamo.redis.commands.entry import Arguments, Result, State, collection_in, with_collection
 from zdynamo.redis.commands.floats import add_floats, parse_float
 from zdynamo.redis.commands.integers import add_integers, parse_integer
 from zdynamo.redis.commands.patterns import matches, parse_cursor, parse_scan_options
 from zdynamo.redis.replies import OK, CommandError, arity_error
 
 
-def _hash_in(state: State) -> Hash:
-    return collection_in(state, dict)
+def _hash_in(state: State) -> HashDraft:
+    return collection_in(state, HashDraft)
 
 
 def hset(state: State, arguments: Arguments, now_ms: int) -> Result:
     if len(arguments) % 2:
         raise arity_error(arguments[0].lower().decode())
-    before = _hash_in(state)
-    after = before | dict(zip(arguments[2::2], arguments[3::2], strict=True))
-    return with_collection(state, after), len(after) - len(before)
+    fields = _hash_in(state)
+    added = fields.update(dict(zip(arguments[2::2], arguments[3::2], strict=True)))
+    return with_collection(state, fields), added
 
 
 def hmset(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -24,23 +25,21 @@ def hmset(state: State, arguments: Arguments, now_ms: int) -> Result:
 
 
 def hsetnx(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return (state, 0) if arguments[2] in _hash_in(state) else hset(state, arguments, now_ms)
+    return (state, 0) if arguments[2] in _hash_in(state).elements else hset(state, arguments, now_ms)
 
 
 def hdel(state: State, arguments: Arguments, now_ms: int) -> Result:
-    before = _hash_in(state)
-    after = before.copy()
-    for field in arguments[2:]:
-        after.pop(field, None)
-    removed = len(before) - len(after)
-    return with_collection(state, after) if removed else state, removed
+    fields = _hash_in(state)
+    removed = fields.remove(arguments[2:])
+    return with_collection(state, fields) if removed else state, removed
 
 
 def hincrby(state: State, arguments: Arguments, now_ms: int) -> Result:
     field, increment = arguments[2], parse_integer(arguments[3])
     fields = _hash_in(state)
-    total = add_integers(parse_integer(fields.get(field, b"0"), "ERR hash value is not an integer"), increment)
-    return with_collection(state, fields | {field: b"%d" % total}), total
+    total = add_integers(parse_integer(fields.elements.get(field, b"0"), "ERR hash value is not an integer"), increment)
+    fields.update({field: b"%d" % total})
+    return with_collection(state, fields), total
 
 
 def hincrbyfloat(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -48,24 +47,25 @@ def hincrbyfloat(state: State, arguments: Arguments, now_ms: int) -> Result:
     if increment is None:
         raise CommandError("ERR value is NaN or Infinity")
     fields = _hash_in(state)
-    total = add_floats(parse_float(fields.get(field, b"0"), "ERR hash value is not a float"), increment)
-    return with_collection(state, fields | {field: total}), total
+    total = add_floats(parse_float(fields.elements.get(field, b"0"), "ERR hash value is not a float"), increment)
+    fields.update({field: total})
+    return with_collection(state, fields), total
 
 
 def hget(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, _hash_in(state).get(arguments[2])
+    return state, _hash_in(state).elements.get(arguments[2])
 
 
 def hmget(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, list(map(_hash_in(state).get, arguments[2:]))
+    return state, list(map(_hash_in(state).elements.get, arguments[2:]))
 
 
 def hgetall(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, {**_hash_in(state)}
+    return state, {**_hash_in(state).visit_all()}
 
 
 def hexists(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, int(arguments[2] in _hash_in(state))
+    return state, int(arguments[2] in _hash_in(state).elements)
 
 
 def hlen(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -73,16 +73,16 @@ def hlen(state: State, arguments: Arguments, now_ms: int) -> Result:
 
 
 def hkeys(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, list(_hash_in(state))
+    return state, list(_hash_in(state).visit_all())
 
 
 def hvals(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, list(_hash_in(state).values())
+    return state, list(_hash_in(state).visit_all().values())
 
 
 def hscan(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Return all matching fields in one call, regardless of the cursor and COUNT."""
     parse_cursor(arguments[2])
-    fields = _hash_in(state)
+    fields = _hash_in(state).visit_all()
     pattern = parse_scan_options(arguments[3:]).pattern if fields else b"*"
     return state, [b"0", [part for pair in fields.items() if matches(pattern, pair[0]) for part in pair]]

@@ -1,21 +1,26 @@
 """The commands for lists. A negative index counts from the end."""
 
-from zdynamo.redis.commands.entry import Arguments, List, Result, State, collection_in, with_collection
+from itertools import islice
+
+from zdynamo.redis.commands.drafts import ListDraft
+from zdynamo.redis.commands.entry import Arguments, Result, State, collection_in, with_collection
 from zdynamo.redis.commands.integers import parse_count, parse_integer
 from zdynamo.redis.replies import NULL_ARRAY, OK, arity_error
 
 
-def _list_in(state: State) -> List:
-    return collection_in(state, tuple)
+def _list_in(state: State) -> ListDraft:
+    return collection_in(state, ListDraft)
 
 
 def lpush(state: State, arguments: Arguments, now_ms: int) -> Result:
-    items = tuple(reversed(arguments[2:])) + _list_in(state)
+    items = _list_in(state)
+    items.splice(start=0, stop=0, added=arguments[2:][::-1])
     return with_collection(state, items), len(items)
 
 
 def rpush(state: State, arguments: Arguments, now_ms: int) -> Result:
-    items = _list_in(state) + tuple(arguments[2:])
+    items = _list_in(state)
+    items.splice(start=len(items), stop=len(items), added=arguments[2:])
     return with_collection(state, items), len(items)
 
 
@@ -37,8 +42,8 @@ def _pop(state: State, arguments: Arguments, *, from_end: bool) -> Result:
         return state, NULL_ARRAY if has_count else None
     if not count:
         return state, []
-    popped, kept = (items[-count:][::-1], items[:-count]) if from_end else (items[:count], items[count:])
-    return with_collection(state, kept), list(popped) if has_count else popped[0]
+    popped = items.splice(-count, len(items))[::-1] if from_end else items.splice(0, count)
+    return with_collection(state, items), list(popped) if has_count else popped[0]
 
 
 def llen(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -50,28 +55,48 @@ def lindex(state: State, arguments: Arguments, now_ms: int) -> Result:
     if not items:
         return state, None
     index = parse_integer(arguments[2])
-    return state, items[index] if -len(items) <= index < len(items) else None
+    return state, items.elements[index] if -len(items) <= index < len(items) else None
 
 
 def lrange(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, list(_range(state, arguments))
+    items, wanted = _range(state, arguments)
+    items.visited += len(wanted)
+    return state, list(items.elements[wanted.start : wanted.stop])
 
 
 def ltrim(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return with_collection(state, _range(state, arguments)), OK
+    items, kept = _range(state, arguments)
+    items.splice(kept.stop, len(items))
+    items.splice(0, kept.start)
+    return with_collection(state, items), OK
 
 
-def _range(state: State, arguments: Arguments) -> List:
+def _range(state: State, arguments: Arguments) -> tuple[ListDraft, range]:
+    """Return the list, and the indexes that the arguments select."""
     first, last = parse_integer(arguments[2]), parse_integer(arguments[3])
-    return _list_in(state)[first : None if last == -1 else last + 1]
+    items = _list_in(state)
+    return items, range(len(items))[first : None if last == -1 else last + 1]
 
 
 def lrem(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Remove the first `count` equal items, the last ones if `count` is negative, or all if it is zero."""
     count = parse_integer(arguments[2])
-    items, unwanted = _list_in(state), arguments[3]
-    found = [index for index, item in enumerate(items) if item == unwanted]
-    removed = set(found[:count] if count > 0 else found[count:])
-    if not removed:
+    items = _list_in(state)
+    unwanted = arguments[3]
+    found = _find(items, unwanted, count)
+    if not found:
         return state, 0
-    return with_collection(state, tuple(item for index, item in enumerate(items) if index not in removed)), len(removed)
+    start = min(found)
+    stop = max(found) + 1
+    items.splice(start, stop, added=[item for item in items.elements[start:stop] if item != unwanted])
+    return with_collection(state, items), len(found)
+
+
+def _find(items: ListDraft, wanted: bytes, count: int) -> list[int]:
+    """Return the indexes of the items that LREM removes, without searching beyond the last of them."""
+    elements = items.elements
+    indexes = range(len(items))[:: -1 if count < 0 else 1]
+    limit = min(abs(count), len(items)) or None
+    found = list(islice((index for index in indexes if elements[index] == wanted), limit))
+    items.visited += indexes.index(found[-1]) + 1 if len(found) == limit else len(items)
+    return found

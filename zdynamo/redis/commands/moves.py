@@ -1,6 +1,6 @@
 """The single-key steps of RENAME, which `session/rename.py` combines. Clients cannot send them."""
 
-from zdynamo.redis.commands.entry import Arguments, Result, State, check_size, decode_state, encode_state
+from zdynamo.redis.commands.entry import Arguments, Result, State, check_size, decode_state, encode_state, freeze
 
 PEEK, TAKE, OVERWRITE, CREATE = b"(peek)", b"(take)", b"(overwrite)", b"(create)"
 
@@ -9,8 +9,9 @@ def _peek(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Reply with the key's encoded state, or None if it is absent."""
     if state is None:
         return state, None
-    check_size(state.value)  # Another kind of client can store a collection that the last step would refuse.
-    return state, encode_state(state)
+    entry = freeze(state)
+    check_size(entry.value)  # Another kind of client can store a collection that the last step would refuse.
+    return state, encode_state(entry)
 
 
 def _take(state: State, arguments: Arguments, now_ms: int) -> Result:

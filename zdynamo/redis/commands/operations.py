@@ -1,4 +1,4 @@
-"""Splits a request into operations on single keys, and applies an operation to the state of its key."""
+"""Splits a request into operations on single keys, and applies operations to the state of their key."""
 
 from collections.abc import Callable, Sequence
 from operator import itemgetter
@@ -6,7 +6,8 @@ from operator import itemgetter
 from msgspec import Struct
 
 from zdynamo.redis.commands import moves
-from zdynamo.redis.commands.entry import DELETED, Arguments, Result, State, check_size
+from zdynamo.redis.commands.drafts import Draft
+from zdynamo.redis.commands.entry import DELETED, Arguments, Result, State, check_size, freeze, thaw
 from zdynamo.redis.commands.table import COMMANDS, Command
 from zdynamo.redis.replies import CommandError, Error, Refusal, Reply, check_arity
 
@@ -60,23 +61,63 @@ def _operation(command: Command, arguments: Arguments) -> Operation:
     return Operation(arguments[1], arguments, command.writes)
 
 
-def apply(operation: Operation, state: State, now_ms: int) -> Result:
-    """Return the new state and the reply. The state is the same object if and only if the command wrote nothing.
+class Workspace:
+    """Applies a sequence of operations to one key. It copies a collection once, and never modifies the initial state.
 
-    An entry that has expired by `now_ms` counts as absent, and a deletion results in `DELETED`. A command that fails
-    writes nothing and returns an `Error`.
+    An entry that has expired by `now_ms` counts as absent, and a deletion results in `DELETED`.
     """
-    arguments = operation.arguments
-    before = _unless_expired(state, now_ms)
-    try:
-        after, reply = _RUNS[arguments[0].lower()](before, arguments, now_ms)
-        if after is before:
-            return state, reply
-        if after is not None and (before is None or after.value is not before.value):
-            check_size(after.value, before)
-    except CommandError as error:
-        return state, error.reply
-    return _unless_expired(after, now_ms) or DELETED, reply
+
+    __slots__ = ("_copied_bytes", "_current", "_has_written", "_initial", "_now_ms", "_operations")
+
+    def __init__(self, state: State, now_ms: int) -> None:
+        self._initial = state
+        self._current = _unless_expired(state, now_ms)
+        self._now_ms = now_ms
+        self._has_written = False
+        self._operations = 0
+        self._copied_bytes = 0
+
+    @property
+    def work_bytes(self) -> int:
+        """An estimate of the bytes searched, listed or copied. Each operation also counts as one element."""
+        if self._current is None or not isinstance(draft := self._current.value, Draft):
+            return self._copied_bytes
+        return self._copied_bytes + (self._operations + draft.visited) * draft.size_bytes // len(draft)
+
+    def apply(self, operation: Operation) -> Reply:
+        """Return the reply. A command that fails writes nothing and returns an `Error`."""
+        name = operation.arguments[0].lower()
+        before = self._current = thaw(self._current)
+        self._operations += 1
+        if name == b"append" and before and isinstance(before.value, bytes):  # No other command copies a string.
+            self._copied_bytes += len(before.value)
+        try:
+            after, reply = _RUNS[name](before, operation.arguments, self._now_ms)
+            if after is not before:
+                self._write(after)
+        except CommandError as error:
+            return error.reply
+        return reply
+
+    def result(self) -> State:
+        """Return the final state, which is the initial object if and only if no operation has written."""
+        if not self._has_written:
+            return self._initial
+        return DELETED if self._current is None else freeze(self._current)
+
+    def _write(self, state: State) -> None:
+        old_value = self._current.value if self._current else None
+        if state is not None and state.value is not old_value and not isinstance(state.value, Draft):
+            check_size(state.value)
+        self._current = _unless_expired(state, self._now_ms)
+        self._has_written = True
+
+
+def apply(operation: Operation, state: State, now_ms: int) -> Result:
+    """Apply one operation in a new `Workspace`. Return the final state and the reply."""
+    workspace = Workspace(state, now_ms)
+    reply = workspace.apply(operation)
+    return workspace.result(), reply
 
 
 def _unless_expired(state: State, now_ms: int) -> State:

@@ -1,7 +1,7 @@
 """Ranges of a sorted set, by rank, score or member, and the options of ZRANGE."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from functools import partial
 from operator import itemgetter
@@ -9,7 +9,8 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from zdynamo.redis.commands.entry import Arguments, SortedSet
+from zdynamo.redis.commands.drafts import Pair
+from zdynamo.redis.commands.entry import Arguments
 from zdynamo.redis.commands.floats import parse_double_leniently
 from zdynamo.redis.commands.integers import parse_integer
 from zdynamo.redis.replies import SYNTAX_ERROR, CommandError
@@ -23,8 +24,8 @@ class Order(Enum):
     LEX = auto()  # Members. As in Redis, the result is unspecified unless all scores are equal.
 
 
-Range: TypeAlias = Callable[[SortedSet], range]  # Returns the ranks of the members in the range.
-Bound: TypeAlias = Callable[[SortedSet], int]  # Returns the number of members that precede the bound.
+Range: TypeAlias = Callable[[Sequence[Pair]], range]  # Returns the ranks of the members in the range.
+Bound: TypeAlias = Callable[[Sequence[Pair]], int]  # Returns the number of members that precede the bound.
 
 _ORDER_OPTIONS = {b"byscore": Order.SCORE, b"bylex": Order.LEX}
 _NO_LIMIT = -1
@@ -67,15 +68,14 @@ class Query(Struct):
     offset: int
     limit: int  # If negative, there is no limit.
 
-    def select(self, pairs: SortedSet) -> tuple[tuple[bytes, float], ...]:
-        """Return the pairs in the order of the reply."""
+    def select(self, pairs: Sequence[Pair]) -> range:
+        """Return the ranks of the selected pairs, in the order of the reply."""
         ranks = self.wanted(pairs)
         if self.order is Order.RANK:  # In a reversed query, rank 0 is the highest score.
-            return (pairs[::-1] if self.is_reversed else pairs)[ranks.start : ranks.stop]
+            return range(len(pairs))[::-1][ranks.start : ranks.stop] if self.is_reversed else ranks
         if self.offset < 0:
-            return ()
-        found = pairs[ranks.start : ranks.stop]
-        remaining = (found[::-1] if self.is_reversed else found)[self.offset :]
+            return range(0)
+        remaining = (ranks[::-1] if self.is_reversed else ranks)[self.offset :]
         return remaining if self.limit < 0 else remaining[: self.limit]
 
 

@@ -5,7 +5,8 @@ import random
 from collections.abc import Sequence
 from itertools import takewhile
 
-from zdynamo.redis.commands.entry import Arguments, Result, SortedSet, State, collection_in, with_collection
+from zdynamo.redis.commands.drafts import SortedSetDraft
+from zdynamo.redis.commands.entry import Arguments, Result, State, collection_in, with_collection
 from zdynamo.redis.commands.floats import parse_double
 from zdynamo.redis.commands.integers import INTEGER_MAX, parse_count, parse_integer
 from zdynamo.redis.commands.patterns import matches, parse_cursor, parse_scan_options
@@ -17,15 +18,13 @@ REPEATED_MEMBERS_MAX = 100_000  # ZRANDMEMBER refuses a negative count that asks
 _ADD_FLAGS = {b"nx", b"xx", b"gt", b"lt", b"ch", b"incr"}
 
 
-def _sorted_set_in(state: State) -> SortedSet:
-    return collection_in(state, SortedSet)
+def _sorted_set_in(state: State) -> SortedSetDraft:
+    return collection_in(state, SortedSetDraft)
 
 
-def _scores_in(state: State) -> dict[bytes, float]:
-    return dict(_sorted_set_in(state))
-
-
-def _listed(pairs: Sequence[tuple[bytes, float]], *, with_scores: bool) -> Reply:
+def _list_ranks(members: SortedSetDraft, ranks: Sequence[int], *, with_scores: bool) -> Reply:
+    members.visited += len(ranks)
+    pairs = [members.elements[rank] for rank in ranks]
     return Scored(pairs) if with_scores else [member for member, _ in pairs]
 
 
@@ -53,17 +52,21 @@ def _parse_add(words: Arguments, implied: set[bytes]) -> tuple[set[bytes], list[
 
 
 def _add(state: State, flags: set[bytes], pairs: list[tuple[bytes, float]]) -> Result:
-    scores = _scores_in(state)
-    size_before, changes, score = len(scores), 0, None
+    members = _sorted_set_in(state)
+    changed: dict[bytes, float] = {}
+    changes = 0  # A member that is given twice can change twice.
+    score = None
     for member, given in pairs:
-        score = _new_score(scores.get(member), given, flags)
-        if score is not None and score != scores.get(member):
-            scores[member] = score + 0.0  # As in a small set of Redis, negative zero becomes zero.
+        current = changed.get(member, members.scores.get(member))
+        score = _new_score(current, given, flags)
+        if score is not None and score != current:
+            changed[member] = score + 0.0  # As in a small set of Redis, negative zero becomes zero.
             changes += 1
-    after = with_collection(state, SortedSet.from_scores(scores)) if changes else state
+    added = members.update(changed)
+    after = with_collection(state, members) if changes else state
     if b"incr" in flags:
         return after, score
-    return after, changes if b"ch" in flags else len(scores) - size_before
+    return after, changes if b"ch" in flags else added
 
 
 def _new_score(current: float | None, given: float, flags: set[bytes]) -> float | None:
@@ -79,18 +82,17 @@ def _new_score(current: float | None, given: float, flags: set[bytes]) -> float 
 
 
 def zrem(state: State, arguments: Arguments, now_ms: int) -> Result:
-    pairs, unwanted = _sorted_set_in(state), set(arguments[2:])
-    kept = SortedSet(pair for pair in pairs if pair[0] not in unwanted)
-    removed = len(pairs) - len(kept)
-    return with_collection(state, kept) if removed else state, removed
+    members = _sorted_set_in(state)
+    removed = members.remove(arguments[2:])
+    return with_collection(state, members) if removed else state, removed
 
 
 def zremrange(order: Order, state: State, arguments: Arguments, now_ms: int) -> Result:
     wanted = parse_range(order, arguments[2], arguments[3])
-    pairs = _sorted_set_in(state)
-    ranks = wanted(pairs)
-    kept = SortedSet(pairs[: ranks.start] + pairs[ranks.stop :])
-    return with_collection(state, kept) if ranks else state, len(ranks)
+    members = _sorted_set_in(state)
+    ranks = wanted(members.elements)
+    members.remove_ranks(ranks.start, ranks.stop)
+    return with_collection(state, members) if ranks else state, len(ranks)
 
 
 def zpop(state: State, arguments: Arguments, now_ms: int, *, is_reversed: bool = False) -> Result:
@@ -98,11 +100,11 @@ def zpop(state: State, arguments: Arguments, now_ms: int, *, is_reversed: bool =
         raise CommandError(SYNTAX_ERROR)
     has_count = len(arguments) == 3
     count = parse_count(arguments[2]) if has_count else 1
-    pairs = _sorted_set_in(state)
-    if not pairs or not count:
+    members = _sorted_set_in(state)
+    if not members or not count:
         return state, []
-    popped, kept = (pairs[-count:][::-1], pairs[:-count]) if is_reversed else (pairs[:count], pairs[count:])
-    return with_collection(state, SortedSet(kept)), Scored(popped) if has_count else [*popped[0]]
+    popped = members.remove_ranks(-count, len(members))[::-1] if is_reversed else members.remove_ranks(0, count)
+    return with_collection(state, members), Scored(popped) if has_count else [*popped[0]]
 
 
 def zcard(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -110,22 +112,25 @@ def zcard(state: State, arguments: Arguments, now_ms: int) -> Result:
 
 
 def zscore(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, _scores_in(state).get(arguments[2])
+    return state, _sorted_set_in(state).scores.get(arguments[2])
 
 
 def zmscore(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, list(map(_scores_in(state).get, arguments[2:]))
+    return state, list(map(_sorted_set_in(state).scores.get, arguments[2:]))
 
 
 def zrank(state: State, arguments: Arguments, now_ms: int, *, is_reversed: bool = False) -> Result:
-    pairs = _sorted_set_in(state)
-    ranked = enumerate(pairs[::-1] if is_reversed else pairs)
-    return state, next((rank for rank, (member, _) in ranked if member == arguments[2]), None)
+    members = _sorted_set_in(state)
+    score = members.scores.get(arguments[2])
+    if score is None:
+        return state, None
+    rank = members.rank((arguments[2], score))
+    return state, len(members) - 1 - rank if is_reversed else rank
 
 
 def zcount(order: Order, state: State, arguments: Arguments, now_ms: int) -> Result:
     wanted = parse_range(order, arguments[2], arguments[3])
-    return state, len(wanted(_sorted_set_in(state)))
+    return state, len(wanted(_sorted_set_in(state).elements))
 
 
 def zrange(
@@ -133,13 +138,14 @@ def zrange(
 ) -> Result:
     """Run ZRANGE if `order` is None, and otherwise one of the older commands whose names fix the order."""
     query = parse_query(arguments[2:], order, is_reversed=is_reversed)
-    return state, _listed(query.select(_sorted_set_in(state)), with_scores=query.with_scores)
+    members = _sorted_set_in(state)
+    return state, _list_ranks(members, query.select(members.elements), with_scores=query.with_scores)
 
 
 def zrandmember(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Return one random member, `count` distinct ones, or `-count` that may repeat if `count` is negative."""
     if len(arguments) == 2:
-        pairs = _sorted_set_in(state)
+        pairs = _sorted_set_in(state).elements
         return state, random.choice(pairs)[0] if pairs else None
     count, options = parse_integer(arguments[2]), [word.lower() for word in arguments[3:]]
     if count < -INTEGER_MAX:
@@ -148,18 +154,19 @@ def zrandmember(state: State, arguments: Arguments, now_ms: int) -> Result:
         raise CommandError(SYNTAX_ERROR)
     if options and abs(count) > INTEGER_MAX // 2:
         raise CommandError("ERR value is out of range")
-    pairs = _sorted_set_in(state)
-    if count >= 0 or not pairs:
-        return state, _listed(random.sample(pairs, min(abs(count), len(pairs))), with_scores=bool(options))
+    members = _sorted_set_in(state)
+    ranks = range(len(members))
+    if count >= 0 or not members:
+        return state, _list_ranks(members, random.sample(ranks, min(abs(count), len(ranks))), with_scores=bool(options))
     if -count > REPEATED_MEMBERS_MAX:
         raise Refusal(f"ERR the reply would have {-count} members: ask for at most {REPEATED_MEMBERS_MAX}")
-    return state, _listed(random.choices(pairs, k=-count), with_scores=bool(options))
+    return state, _list_ranks(members, random.choices(ranks, k=-count), with_scores=bool(options))
 
 
 def zscan(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Return all matching members in one call, regardless of the cursor and COUNT. The scores are always strings."""
     parse_cursor(arguments[2])
-    pairs = _sorted_set_in(state)
+    pairs = _sorted_set_in(state).visit_all()
     pattern = parse_scan_options(arguments[3:]).pattern if pairs else b"*"
     found = [(member, _scan_text(score)) for member, score in pairs if matches(pattern, member)]
     return state, [b"0", [part for pair in found for part in pair]]

@@ -18,8 +18,8 @@ class Command(Struct, frozen=True):
     """A data command.
 
     `run` takes the state of one key, a request of the right arity and the Unix time in milliseconds. It returns the
-    same state object unless it wrote, and raises CommandError. Its checks follow the order of Redis's, which decides
-    the error for a request that has several faults.
+    same state object unless it wrote. It changes a draft in place, and raises CommandError only before any change. Its
+    checks follow the order of Redis's, which decides the error for a request that has several faults.
     """
 
     name: str

@@ -20,9 +20,8 @@ from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.protocol.client import ConditionFailed, Get, Mutate, Mutated, WrongType
-from zdynamo.redis.commands import Operation, State, type_name
+from zdynamo.redis.commands import Operation, State, Workspace
 from zdynamo.redis.commands.expiry import uses_clock
-from zdynamo.redis.database.batches import apply_all
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, report_bug
 from zdynamo.redis.database.hot_keys import HotKeys
@@ -33,7 +32,7 @@ from zdynamo.system import monotonic
 
 BATCH_OPERATIONS_MAX = 256  # Further jobs wait for the next batch. A job is never divided.
 BATCH_SCRIPTS_MAX = 32  # Scripts are slow, and a slow batch is likely to have a conflict.
-BATCH_WORK_BYTES_MAX = 4 * 2**20  # Each operation may copy the whole value, which blocks the event loop.
+BATCH_WORK_BYTES_MAX = 4 * 2**20  # A batch ends after this much `Workspace.work_bytes`, which blocks the event loop.
 JOB_OPERATIONS_MAX = 16  # A longer job is applied by `RunBatch`, which does not block the event loop.
 BACKOFF_MS_MAX = 100
 WRITE_RESERVE = 0.1  # With less than this fraction of its time left, a write fails rather than risk an unknown outcome.
@@ -182,18 +181,20 @@ class KeyQueue:
         outcome = yield self._target.read()
         current, state = self._target.condition_in(outcome), state_in(outcome)
         now_ms = time_for(state, self._context.clock)
-        copied_bytes = len(outcome.siblings[0].value) if _copies_value(self._batch, state) else 0
-        jobs = _finish_reads(_limit_work(self._batch, copied_bytes), state, current, now_ms)
+        workspace = Workspace(state, now_ms)
+        jobs = _finish_reads(self._batch, workspace, current)
         if not jobs:
             return
-        if any(job.is_slow for job in jobs):
+        if slow_batch := _select_slow_batch(jobs, value_bytes=len(outcome.siblings[0].value) if state else 0):
+            jobs = slow_batch
             task = yield self._context.run_batch(state, _operations_of(jobs), now_ms)
             try:
                 after, replies = _result_of(task)
             except CommandError as failure:
                 return _fail_slow_jobs(jobs, failure)
         else:
-            after, replies = apply_all(state, _operations_of(jobs), now_ms)
+            jobs, replies = _apply_quick_jobs(jobs, workspace)
+            after = workspace.result()
         if after is not state:
             if self._is_overdue(jobs[0], monotonic.now_ms()):  # The job fails when it returns to the queue.
                 return
@@ -250,31 +251,31 @@ def _result_of(task: "asyncio.Future[Any]") -> Any:
     return task.result()
 
 
-def _copies_value(batch: list[Job], state: State) -> bool:
-    """Return True if the operations may copy the stored value. Only APPEND copies a string."""
-    if state is None:
-        return False
-    return type_name(state) != b"string" or any(
-        each.arguments[0].lower() == b"append" for each in _operations_of(batch)
-    )
+def _select_slow_batch(jobs: list[Job], value_bytes: int) -> list[Job]:
+    """Return the leading jobs for `RunBatch`, or none if they are all quick.
+
+    `RunBatch` cannot stop at the work limit, so each job counts as one pass over the value.
+    """
+    leading = jobs[: 1 + BATCH_WORK_BYTES_MAX // max(value_bytes, 1)]
+    return leading if any(job.is_slow for job in leading) else []
 
 
-def _limit_work(batch: list[Job], value_bytes: int) -> list[Job]:
-    """Return the leading jobs that fit in the work limit, but at least one. Any write may enlarge the value."""
-    work_bytes = 0
-    for position, job in enumerate(batch[:-1], 1):
-        for operation in job.operations:
-            value_bytes += sum(map(len, operation.arguments)) if operation.writes else 0
-            work_bytes += value_bytes
-        if work_bytes >= BATCH_WORK_BYTES_MAX:
-            return batch[:position]
-    return batch
+def _apply_quick_jobs(jobs: list[Job], workspace: Workspace) -> tuple[list[Job], list[Reply]]:
+    """Apply the leading quick jobs until the work limit is reached. Return those jobs and their replies."""
+    replies: list[Reply] = []
+    for position, job in enumerate(jobs):
+        if job.is_slow or workspace.work_bytes >= BATCH_WORK_BYTES_MAX:
+            return jobs[:position], replies
+        replies += map(workspace.apply, job.operations)
+    return jobs, replies
 
 
-def _finish_reads(batch: list[Job], state: State, current: Condition, now_ms: int) -> list[Job]:
+def _finish_reads(batch: list[Job], workspace: Workspace, current: Condition) -> list[Job]:
     """Finish the leading quick jobs that need no write. Return the following jobs that can share one write."""
     jobs: list[Job] = []
     for job in batch:
+        if workspace.work_bytes >= BATCH_WORK_BYTES_MAX:
+            break
         if jobs and job.condition is not None:  # Its condition depends on whether the earlier jobs write.
             break
         if job.condition not in (None, current):
@@ -282,7 +283,7 @@ def _finish_reads(batch: list[Job], state: State, current: Condition, now_ms: in
         elif jobs or job.writes or job.is_slow:
             jobs.append(job)
         else:
-            job.finish(apply_all(state, job.operations, now_ms)[1])
+            job.finish(list(map(workspace.apply, job.operations)))
     return jobs
 
 

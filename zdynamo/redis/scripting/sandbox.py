@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 
-from zdynamo.redis.commands import COMMANDS, State, apply, plan
+from zdynamo.redis.commands import COMMANDS, State, Workspace, plan
 from zdynamo.redis.replies import PONG, CommandError, Error, Refusal, Reply, arity_error, check_arity, time_reply
 from zdynamo.redis.scripting.conversion import ReplyBuilder, error_of, lua_form
 from zdynamo.redis.scripting.messages import Call, Restriction
@@ -40,7 +40,7 @@ def run_script(call: Call, state: State, now_ms: int) -> tuple[State, Reply, lis
     execution = _Execution(call, state, now_ms)
     try:
         reply = execution.run()
-        return execution.state, reply, execution.restrictions
+        return execution.workspace.result(), reply, execution.restrictions
     except CommandError as error:
         failure = error.reply
     except LuaMemoryError:  # The memory was too full even to lift the limit.
@@ -78,10 +78,9 @@ class _Execution:
 
     def __init__(self, call: Call, state: State, now_ms: int) -> None:
         self.lua = _new_runtime()
-        self.state = state
+        self.workspace = Workspace(state, now_ms)
         self.restrictions: list[Restriction] = []
         self._call = call
-        self._now_ms = now_ms
         self._fatal = ""  # An error that ends the script even if the script catches it.
 
     def run(self) -> Reply:
@@ -137,11 +136,7 @@ class _Execution:
         planned = plan(arguments)
         if any(operation.key != arguments[1] for operation in planned.operations):
             self._abort(UNDECLARED_KEY)
-        replies = []
-        for operation in planned.operations:
-            self.state, reply = apply(operation, self.state, self._now_ms)
-            replies.append(reply)
-        return planned.combine(replies)
+        return planned.combine([self.workspace.apply(operation) for operation in planned.operations])
 
     def _execute_keyless(self, name: bytes, words: tuple[bytes, ...]) -> Reply:
         if (name == b"time" and words) or (name == b"echo" and len(words) != 1):
