@@ -182,8 +182,51 @@ async def test_a_switch_after_an_outage_of_all_gateways_is_announced(node):
 
         for index, problem in [(2, "closed"), (1, "closed"), (0, "closed"), (1, "")]:
             record(server, index, problem)
+        await server.gateway.isolation.check()
 
         assert await peer.replies() == [[b"message", b"+switch-master", SWITCH]]
+
+
+@in_event_loop
+async def test_the_last_healthy_gateway_is_announced_only_after_the_process_has_reached_a_majority(node):
+    async with healthy_server(node) as server:
+        peer = Peer(server)
+        await call(peer, ASK, "SUBSCRIBE +switch-master")
+        record(server, 2, "no reply")
+        record(server, 0, "no reply")
+        server.gateway.isolation.end_interval()
+        assert await peer.replies() == []
+
+        await server.gateway.isolation.check()
+
+        assert await peer.replies() == [[b"message", b"+switch-master", SWITCH]]
+
+
+@in_event_loop
+async def test_reminders_last_as_long_as_a_failure_and_reach_only_subscribers_that_have_asked(node):
+    async with healthy_server(node) as server:
+        asker, other = Peer(server), Peer(server)
+        await call(asker, ASK, "SUBSCRIBE +switch-master +sdown")
+        await call(other, "SUBSCRIBE +switch-master")
+
+        for problem in ("", "closed", "closed", ""):
+            record(server, 2, problem)
+            await server.gateway.isolation.check()
+
+        assert await asker.replies() == [[b"message", b"+switch-master", b"mymaster c 3 a 1"]] * 2
+        assert await other.replies() == []
+
+
+@in_event_loop
+async def test_the_subscriptions_of_lettuce_are_accepted(node):
+    async with healthy_server(node) as server:
+        peer = Peer(server)
+        replies = await call(peer, "PSUBSCRIBE *", "SUBSCRIBE failover-end failover-end-for-timeout fix-slave-config")
+
+        record(server, 0, "closed")
+
+        assert [count for _, _, count in replies] == [1, 2, 3, 4]
+        assert (await peer.replies())[0] == [b"pmessage", b"*", b"+switch-master", SWITCH]
 
 
 @in_event_loop
@@ -208,7 +251,7 @@ async def test_a_subscribed_connection_runs_data_commands_only_in_resp3(node):
     [
         ("SUBSCRIBE +sdown news", b"publish/subscribe is not supported"),
         ("SUBSCRIBE +15550100", b"publish/subscribe is not supported"),
-        ("PSUBSCRIBE *", b"publish/subscribe is not supported"),
+        ("PSUBSCRIBE news*", b"publish/subscribe is not supported"),
         ("SUBSCRIBE " + " ".join(f"+e{n}" for n in range(SUBSCRIPTIONS_MAX + 1)), b"64 subscriptions"),
     ],
     ids=["channel", "number", "pattern", "limit"],

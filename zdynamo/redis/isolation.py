@@ -31,6 +31,7 @@ class IsolationMonitor:
         self.is_serving = True  # False while the gateway is isolated, and from the start of `watch` until a success.
         self.has_served_command = False  # Set after each successful command that involved the cluster.
         self.on_change: Callable[[], None] = lambda: None  # Called whenever isolation begins or ends.
+        self.on_verdict: Callable[[], None] = lambda: None  # Called after each success, and each interval of isolation.
         self._client = client
         self._timeout_ms = timeout_ms
         self._missed = 0
@@ -85,7 +86,9 @@ class IsolationMonitor:
             self._on_success()
         self.has_served_command = False
         self._missed += 1
-        if self._missed > MISSED_CHECKS_MAX and not self.problem:
+        if self.problem:
+            self.on_verdict()
+        elif self._missed > MISSED_CHECKS_MAX:
             self.problem, self.is_serving = self._reported or NO_MAJORITY, False
             self.on_change()
 
@@ -94,6 +97,7 @@ class IsolationMonitor:
         self.problem, self.is_serving, self._missed = "", True, 0
         if was_isolated:
             self.on_change()
+        self.on_verdict()
 
 
 def _problem_in(view: NodeView) -> str:

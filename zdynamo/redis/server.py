@@ -29,7 +29,9 @@ class Server(GatewayServer[Connection]):
         super().__init__(finish_s=FINISH_S)
         self.gateway = gateway
         gateway.isolation.on_change = self._on_isolation_changed
+        gateway.isolation.on_verdict = gateway.sentinel.confirm_choice
         gateway.sentinel.on_switch = self._on_switch
+        gateway.sentinel.on_reminder = self._on_reminder
         self._uses_tls = False
         self._checks = 0  # Counting checks instead of reading a clock keeps a pause from closing connections.
 
@@ -51,6 +53,11 @@ class Server(GatewayServer[Connection]):
         events = switch_events(self.gateway.settings.sentinel_name, old_address, new_address)
         for connection in self.connections:
             connection.publish(events)
+
+    def _on_reminder(self, failing_address: str, preferred_address: str) -> None:
+        switch, _ = switch_events(self.gateway.settings.sentinel_name, failing_address, preferred_address)
+        for connection in self.connections:
+            connection.remind(switch)
 
     def _on_isolation_changed(self) -> None:
         """When isolation begins, close the connections, because clients do not change servers after TRYAGAIN."""

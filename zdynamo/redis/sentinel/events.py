@@ -13,12 +13,14 @@ NAME_BYTES_MAX = 128  # A longer name is not that of an event.
 
 Event = tuple[bytes, bytes]  # A channel and a message.
 
-# Events are named like +sdown and -sdown. node-redis also subscribes to the patterns switch-master and [-+]sdown.
-_is_event_name = re.compile(rb"switch-master|(?:[-+]|\[-\+\]|\[\+-\])[a-z*][!-~]*").fullmatch
+# Events are named like +sdown and -sdown. node-redis also subscribes to patterns like [-+]sdown.
+_is_signed_name = re.compile(rb"(?:[-+]|\[-\+\]|\[\+-\])[a-z*][!-~]*").fullmatch
+# node-redis subscribes to the first of these, and Lettuce to the others.
+_UNSIGNED_NAMES = {b"switch-master", b"*", b"failover-end", b"failover-end-for-timeout", b"fix-slave-config"}
 
 
 def is_event_name(name: bytes) -> bool:
-    return len(name) <= NAME_BYTES_MAX and _is_event_name(name) is not None
+    return name in _UNSIGNED_NAMES or (len(name) <= NAME_BYTES_MAX and _is_signed_name(name) is not None)
 
 
 def switch_events(name: str, old_address: str, new_address: str) -> list[Event]:

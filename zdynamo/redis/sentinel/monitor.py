@@ -1,4 +1,4 @@
-"""Probes the entries of `redis.gateways` with PING, and reports when the preferred gateway changes."""
+"""Probes the entries of `redis.gateways` with PING, and decides when to announce the preferred gateway."""
 
 import asyncio
 import os
@@ -27,9 +27,10 @@ class SentinelMonitor:
     def __init__(self, addresses: Sequence[str], metrics: Metrics, log: ProcessLog) -> None:
         self.choice = Choice(addresses)
         self.on_switch: Callable[[str, str], None] = lambda old, new: None  # Receives the two addresses.
+        self.on_reminder: Callable[[str, str], None] = lambda failing, preferred: None
         self._metrics = metrics
         self._log = log
-        self._announced = ""  # The latest preferred address, even if no gateway is healthy any more.
+        self._announced = ""  # The latest announced address, even if no gateway is healthy any more.
         self._has_chosen = asyncio.Event()
         self._logged_down: set[Candidate] = set()
         self._probes: dict[Candidate, asyncio.Task[None]] = {}
@@ -83,7 +84,26 @@ class SentinelMonitor:
         self._metrics.gateways_down = len(self._logged_down)
         self._report_choice()
 
+    def confirm_choice(self) -> None:
+        """Announce a pending switch, or else send a reminder if any gateway fails.
+
+        Call this whenever the process has determined whether it is isolated, so that its own entry is accurate.
+        Reminders last as long as the failure, because a client can receive outdated advice at any time.
+        """
+        preferred = self.choice.preferred
+        if preferred is None or self._is_stopped:
+            return
+        if preferred.address != self._announced:
+            self._announce()
+        elif failing := [each for each in self.choice.candidates if each.problem]:
+            self.on_reminder(failing[0].address, preferred.address)
+
     def _report_choice(self) -> None:
+        """Announce a switch, except to the last healthy gateway, which may be this one just after it was cut off."""
+        if not self._announced or sum(each.is_healthy for each in self.choice.candidates) > 1:
+            self._announce()
+
+    def _announce(self) -> None:
         preferred = self.choice.preferred
         if preferred is None or preferred.address == self._announced:
             return

@@ -98,6 +98,15 @@ class Connection(asyncio.Protocol):
             self.pipeline.output += encode(session.subscriptions.select(events), session.protocol)
             self._schedule()
 
+    def remind(self, event: Event) -> None:
+        """Repeat an event if the client asked for the master on this connection, and reads its events.
+
+        Jedis subscribes in that way, and ignores an event that names its current gateway. ioredis subscribes on a
+        separate connection, and would reconnect after every reminder.
+        """
+        if self.pipeline.session.has_asked_for_master and self._is_writable:
+            self.publish([event])
+
     def close_if_stuck(self, now_s: float) -> None:
         """Enforce the time limits. The server calls this periodically."""
         if self._has_progressed or not self.pipeline.is_idle:  # Commands have their own deadlines.

@@ -20,6 +20,7 @@ def role(session: Session, arguments: Arguments) -> Reply:
 
 async def master_address(session: Session, arguments: Arguments) -> Reply:
     host, port = split((await _find_preferred(session)).address)
+    session.has_asked_for_master = True
     return [host.encode(), b"%d" % port] if _is_known(session, arguments[2]) else NULL_ARRAY
 
 

@@ -100,6 +100,7 @@ class Session:
     watch: Watch | None = None
     has_failed_watch: bool = False  # The client may rely on a condition that does not exist, so EXEC fails.
     subscriptions: Subscriptions | None = None  # None unless the connection is subscribed.
+    has_asked_for_master: bool = False  # If so, its subscriptions also receive reminders.
 
     def unwatch(self) -> None:
         self.watch, self.has_failed_watch = None, False
