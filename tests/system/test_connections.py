@@ -1,6 +1,7 @@
 """The kernel has a bound on the silence of every connection. `tests/processes/faults/test_outages.py` drops packets."""
 
 import os
+import select
 import socket
 import sys
 from contextlib import suppress
@@ -63,7 +64,22 @@ def test_connections_of_clients_and_admin_requests_are_bounded_at_both_ends():
             assert eventually(lambda: connections_to(port) == ([(5, 5)] * 2, [(10, 5)] * 2))
 
 
-def test_a_connection_that_arrives_before_its_gateway_has_started_is_bounded():
-    listening = listen("node.bind", "127.0.0.1", "node.http_port", 0)
+@pytest.mark.parametrize(("is_redis", "full_window_s"), [(False, 60), (True, 0)], ids=["http", "redis"])
+def test_a_connection_that_arrives_before_its_gateway_has_started_is_bounded(is_redis, full_window_s):
+    listening = listen("node.bind", "127.0.0.1", "node.http_port", 0, is_redis=is_redis)
     with listening, socket.create_connection(listening.getsockname()), listening.accept()[0] as accepted:
-        assert silence_s(accepted) == (60, 60)
+        assert silence_s(accepted) == (full_window_s, 60)
+
+
+def test_a_gateway_can_write_again_soon_after_a_slow_client_reads():
+    listening = listen("node.bind", "127.0.0.1", "node.http_port", 0)
+    with listening, socket.create_connection(listening.getsockname()) as client, listening.accept()[0] as accepted:
+        accepted.setblocking(False)
+        sent = 0
+        with suppress(BlockingIOError):
+            while True:
+                sent += accepted.send(bytes(2**16))
+
+        client.recv(min(sent, 256 * 2**10), socket.MSG_WAITALL)
+
+        assert eventually(lambda: select.select([], [accepted], [], 0)[1])

@@ -74,6 +74,6 @@ def _listen(config: Config, stack: ExitStack) -> Sockets:
     """Listen on the port of each sidecar, until `stack` closes. Raises ConfigError."""
     option, host = ("node.bind", config.node.bind) if config.node.bind else ("node.host", config.node.host)
     return {
-        name: stack.enter_context(listen(option, host, f"node.{name}_port", port))
+        name: stack.enter_context(listen(option, host, f"node.{name}_port", port, is_redis=name == "redis"))
         for name, port in sidecar_ports(config).items()
     }

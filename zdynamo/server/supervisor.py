@@ -127,7 +127,7 @@ def supervise(supervisors: Sequence[Supervisor], wake: socket.socket, wait: Call
         supervisor.stop()
 
 
-def listen(host_option: str, host: str, port_option: str, port: int) -> socket.socket:
+def listen(host_option: str, host: str, port_option: str, port: int, *, is_redis: bool = False) -> socket.socket:
     """Return a listening socket. Raises a ConfigError that names the offending option."""
     ip, address = local_ip_address(host_option, host), joined(host, port)
     family = socket.AF_INET6 if ":" in ip else socket.AF_INET
@@ -138,7 +138,7 @@ def listen(host_option: str, host: str, port_option: str, port: int) -> socket.s
         except OSError as error:
             problem = error
         else:
-            bound_accepted_silence(listening)
+            bound_accepted_silence(listening, allows_full_window=is_redis)
             return listening
         if problem.errno != errno.EADDRINUSE:
             option = host_option if problem.errno == errno.EADDRNOTAVAIL else port_option

@@ -3,6 +3,7 @@
 By default, TCP retransmits at intervals of up to two minutes, and an idle end never learns that the other end is gone.
 ZeroMQ reconnects only after an error. Every socket therefore fails once the remote kernel has acknowledged neither data
 nor keepalive probes for a given time. Data that waits for a full receive window counts as unacknowledged (tcp(7)).
+A Redis client may leave its window full while it sends a pipeline, so that port relies on keepalives alone.
 """
 
 import socket
@@ -16,6 +17,9 @@ GATEWAY_SILENCE_S = 60  # HTTP and Redis clients may not reconnect, and get 30 s
 # receive no gossip for two hours. So the publisher waits as long as TCP does by default.
 PUBLISHER_SILENCE_S = 900
 KEEPALIVE_PROBES = 3  # They are spread over the last three fifths of the silence.
+# A gateway sees that a client reads only when its socket becomes writable. With the kernel's default buffer, a client
+# would have to read over a megabyte before then. At this limit, further output waits in the gateway.
+KERNEL_UNSENT_BYTES_MAX = 128 * 2**10
 
 # TCP cannot tell whether the remote process runs. If no message arrives for this long after a heartbeat, the connection
 # is closed. This also bounds the delay of a request in transit, and the round-trip time of a usable link.
@@ -53,11 +57,18 @@ def bound_silence(target: "zmq.Socket[Any]", silence_s: int = SILENCE_S) -> None
     set_options(target, options)
 
 
-def bound_accepted_silence(listening: socket.socket, silence_s: int = GATEWAY_SILENCE_S) -> None:
-    """Limit the silence of the connections that a TCP socket accepts. They inherit its options."""
+def bound_accepted_silence(
+    listening: socket.socket, silence_s: int = GATEWAY_SILENCE_S, *, allows_full_window: bool = False
+) -> None:
+    """Limit the silence of the connections that a TCP socket accepts. They inherit its options.
+
+    With `allows_full_window`, the limit applies only to idle connections. Data that is never acknowledged
+    then has TCP's default timeout, about 15 minutes.
+    """
     idle_s, interval_s = _keepalive_s(silence_s)
     options = {
-        "TCP_USER_TIMEOUT": silence_s * 1000,
+        "TCP_USER_TIMEOUT": 0 if allows_full_window else silence_s * 1000,
+        "TCP_NOTSENT_LOWAT": KERNEL_UNSENT_BYTES_MAX,
         "TCP_KEEPIDLE": idle_s,
         "TCP_KEEPINTVL": interval_s,
         "TCP_KEEPCNT": KEEPALIVE_PROBES,

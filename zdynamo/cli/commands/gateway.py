@@ -112,7 +112,7 @@ def _serve(settings: "GatewaySettings", host: str, port: int, redis_port: int | 
     with ExitStack() as stack:
         sockets = {"http": stack.enter_context(listen("--host", host, "--port", port))}
         if redis_port:
-            sockets["redis"] = stack.enter_context(listen("--host", host, "--redis-port", redis_port))
+            sockets["redis"] = stack.enter_context(listen("--host", host, "--redis-port", redis_port, is_redis=True))
         served_by, wake = settings.served_by, signals()
         Thread(target=_wait_for_seeds, args=(list(settings.members), Log(served_by)), name="seeds", daemon=True).start()
         log = Log(served_by)
