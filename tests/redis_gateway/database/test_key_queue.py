@@ -9,8 +9,16 @@ from support.redis_database import Relay, caller_of, operations, reply_of
 from support.redis_peers import in_event_loop
 
 from zdynamo.redis.database.batches import apply_all, apply_in_turns
-from zdynamo.redis.database.key_queue import BATCH_WORK_BYTES_MAX, JOB_OPERATIONS_MAX, WRITE_RESERVE, Job, KeyQueue
+from zdynamo.redis.database.key_queue import (
+    BATCH_OPERATIONS_MAX,
+    BATCH_WORK_BYTES_MAX,
+    JOB_OPERATIONS_MAX,
+    WRITE_RESERVE,
+    Job,
+    KeyQueue,
+)
 from zdynamo.redis.database.requests import Target
+from zdynamo.redis.database.streaks import KEYS_MAX, STREAK_MAX, Streaks
 from zdynamo.system.monotonic import now_ms
 
 TIMEOUT_MS = 10_000_000
@@ -77,6 +85,32 @@ async def test_commands_share_a_batch_unless_they_traverse_a_large_collection(ro
 
     assert relay.steps() == ["get", "put?", *steps]
     assert replies == apply_all(None, operations(setup, *commands), 0)[1][1:]
+
+
+@pytest.mark.parametrize(("has_conflict", "attempts"), [(False, 1), (True, 3)])
+@in_event_loop
+async def test_batches_of_light_commands_grow_until_a_conflict(relay, native, has_conflict, attempts):
+    reads = ["HLEN k"] * (1 + BATCH_OPERATIONS_MAX)
+    writes = ["HINCRBY k n 1"] * (2 * BATCH_OPERATIONS_MAX)
+    if has_conflict:
+        relay.before_first_write(lambda: native.put("k", {b"other": b"1"}, bucket="redis0"))
+
+    async with caller_of(relay) as caller:
+        replies = await caller.pipeline(*reads, *writes)
+
+    assert replies[-1] == len(writes)
+    assert relay.steps() == ["get", "get", *["get", "put?"] * attempts]
+
+
+def test_streaks_are_limited_in_length_duration_and_number():
+    streaks = Streaks(timeout_ms=3_000)
+    targets = [Target(b"", "redis0", b"%d" % number) for number in range(KEYS_MAX + 1)]
+
+    for target in targets:
+        streaks.extend(target, STREAK_MAX + 1, now_ms=0)
+
+    assert [streaks.length(target, now_ms=999) for target in targets] == [0] + [STREAK_MAX] * KEYS_MAX
+    assert streaks.length(targets[-1], now_ms=1_001) == 0
 
 
 @in_event_loop

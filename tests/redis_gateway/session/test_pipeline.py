@@ -13,7 +13,7 @@ from zdynamo.redis.replies import OK, QUEUED, Error
 from zdynamo.redis.resp import REPLY_BYTES_MAX
 from zdynamo.redis.session.fanout import TOO_LARGE
 from zdynamo.redis.session.keyless import PONG
-from zdynamo.redis.session.pipeline import INTERNAL_ERROR, STALE, TURN_REQUESTS_MAX, WINDOW
+from zdynamo.redis.session.pipeline import EXTRA_JOBS_MAX, INTERNAL_ERROR, STALE, TURN_REQUESTS_MAX, WINDOW
 from zdynamo.testkit.cluster import InProcessCluster
 
 MIB = 2**20
@@ -218,3 +218,20 @@ async def test_random_commands_each_get_one_reply_and_release_their_memory(clust
         assert [each for each in logs if each["event"] == "redis.internal_error"] == []
         assert len(replies) == len(lines) + 1
         assert server.gateway.buffers.used_bytes == 0
+
+
+@pytest.mark.parametrize(("command", "extra"), [("SCARD k", 10), ("SCARD k{}", 0), ("SMEMBERS k", 0)])
+@in_event_loop
+async def test_only_light_commands_in_a_streak_exceed_the_window(cluster, command, extra):
+    async with unbound_server(cluster) as server:
+        others = server.gateway.extra_jobs = EXTRA_JOBS_MAX - 10
+        peer = Peer(server)
+        peer.send(*["SCARD k"] * 20)
+        assert server.gateway.extra_jobs == others
+        await peer.replies()
+
+        peer.send(*map(command.format, range(WINDOW + 20)))
+
+        assert peer.pipeline.running == WINDOW + extra
+        assert len(await peer.replies()) == WINDOW + 20
+        assert server.gateway.extra_jobs == others

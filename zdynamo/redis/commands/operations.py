@@ -8,10 +8,11 @@ from msgspec import Struct
 from zdynamo.redis.commands import moves
 from zdynamo.redis.commands.drafts import Draft
 from zdynamo.redis.commands.entry import DELETED, Arguments, Result, State, check_size, freeze, thaw
-from zdynamo.redis.commands.table import COMMANDS, Command
+from zdynamo.redis.commands.table import COMMANDS, LIGHT_COMMANDS, Command
 from zdynamo.redis.replies import CommandError, Error, Refusal, Reply, check_arity
 
 EMPTY_KEY = "ERR the key is empty: use a key of at least one byte"
+LIGHT_ARGUMENTS_MAX = 16  # With more arguments, a command is not light.
 
 _only_reply = itemgetter(0)
 _RUNS = {name: command.run for name, command in COMMANDS.items()} | moves.STEPS
@@ -23,6 +24,10 @@ class Operation(Struct, frozen=True):
     key: bytes
     arguments: Arguments  # A complete request for this key alone.
     writes: bool  # The command may write.
+
+    @property
+    def is_light(self) -> bool:
+        return len(self.arguments) <= LIGHT_ARGUMENTS_MAX and self.arguments[0].lower() in LIGHT_COMMANDS
 
 
 class Plan(Struct, frozen=True):
@@ -67,28 +72,28 @@ class Workspace:
     An entry that has expired by `now_ms` counts as absent, and a deletion results in `DELETED`.
     """
 
-    __slots__ = ("_copied_bytes", "_current", "_has_written", "_initial", "_now_ms", "_operations")
+    __slots__ = ("_copied_bytes", "_current", "_has_written", "_initial", "_lookups", "_now_ms")
 
     def __init__(self, state: State, now_ms: int) -> None:
         self._initial = state
         self._current = _unless_expired(state, now_ms)
         self._now_ms = now_ms
         self._has_written = False
-        self._operations = 0
+        self._lookups = 0  # The operations that may have replied with one element.
         self._copied_bytes = 0
 
     @property
     def work_bytes(self) -> int:
-        """An estimate of the bytes searched, listed or copied. Each operation also counts as one element."""
+        """An estimate of the bytes that the operations have searched, listed or copied."""
         if self._current is None or not isinstance(draft := self._current.value, Draft):
             return self._copied_bytes
-        return self._copied_bytes + (self._operations + draft.visited) * draft.size_bytes // len(draft)
+        return self._copied_bytes + (self._lookups + draft.visited) * draft.size_bytes // len(draft)
 
     def apply(self, operation: Operation) -> Reply:
         """Return the reply. A command that fails writes nothing and returns an `Error`."""
         name = operation.arguments[0].lower()
         before = self._current = thaw(self._current)
-        self._operations += 1
+        self._lookups += name not in LIGHT_COMMANDS
         if name == b"append" and before and isinstance(before.value, bytes):  # No other command copies a string.
             self._copied_bytes += len(before.value)
         try:

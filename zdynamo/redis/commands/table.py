@@ -129,3 +129,14 @@ _TABLE = (
 )
 
 COMMANDS = {command.name.encode(): command for command in _TABLE}
+
+# The *light* commands, of which many can share a batch. However large a collection is, they neither search it nor reply
+# with elements that remain in it, so their total work and the size of their replies are bounded.
+LIGHT_COMMANDS = {
+    b"expire", b"pexpire", b"expireat", b"pexpireat", b"ttl", b"pttl",
+    b"hset", b"hmset", b"hsetnx", b"hdel", b"hincrby", b"hincrbyfloat", b"hexists", b"hlen",
+    b"sadd", b"srem", b"sismember", b"smismember", b"scard",
+    b"lpush", b"rpush", b"lpop", b"rpop", b"ltrim", b"llen",
+    b"zadd", b"zincrby", b"zrem", b"zremrangebyrank", b"zremrangebyscore", b"zremrangebylex", b"zpopmin", b"zpopmax",
+    b"zcard", b"zscore", b"zmscore", b"zrank", b"zrevrank", b"zcount", b"zlexcount",
+}  # fmt: skip

@@ -22,6 +22,7 @@ from zdynamo.redis.database.keyspace import Keyspace
 from zdynamo.redis.database.requests import Condition, Target
 from zdynamo.redis.database.scan import Positions, Scan
 from zdynamo.redis.database.single import OnResult, Single
+from zdynamo.redis.database.streaks import Streaks
 from zdynamo.redis.replies import CommandError, Reply
 from zdynamo.system import monotonic
 
@@ -48,7 +49,7 @@ class Database:
         run_batch: RunBatch = apply_in_turns,
     ) -> None:
         """Create the databases. `run_batch` applies the batches that contain scripts or long jobs."""
-        self._context = Context(client, timeout_ms, metrics, run_batch, clock, HotKeys(), {})
+        self._context = Context(client, timeout_ms, metrics, run_batch, clock, HotKeys(), Streaks(timeout_ms), {})
         self._scan_positions = Positions()
 
     def execute(
@@ -89,6 +90,12 @@ class Database:
     def try_single(self, token: bytes, number: int, operation: Operation, on_result: OnResult) -> bool:
         """Start one operation at a lower cost than `execute`, or return False if only `execute` can apply it."""
         return Single(self._context, Target(token, BUCKETS[number], operation.key), operation, on_result).start()
+
+    def can_extend_batch(self, token: bytes, number: int, key: bytes) -> bool:
+        """Return True if the key is busy, and its streak allows another light command in its next batch."""
+        target = Target(token, BUCKETS[number], key)
+        queue = self._context.queues.get(target)
+        return queue is not None and len(queue.jobs) < self._context.streaks.length(target, monotonic.now_ms())
 
     def condition(self, token: bytes, number: int, key: bytes) -> "asyncio.Future[Condition]":
         """Read a key without waiting for queued operations, and return the condition that it is unchanged."""

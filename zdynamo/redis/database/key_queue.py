@@ -27,10 +27,11 @@ from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, re
 from zdynamo.redis.database.hot_keys import HotKeys
 from zdynamo.redis.database.native import native_write
 from zdynamo.redis.database.requests import Condition, Target, state_in
+from zdynamo.redis.database.streaks import Streaks
 from zdynamo.redis.replies import CommandError, Reply
 from zdynamo.system import monotonic
 
-BATCH_OPERATIONS_MAX = 256  # Further jobs wait for the next batch. A job is never divided.
+BATCH_OPERATIONS_MAX = 256  # Further jobs wait for the next batch, except in a streak. A job is never divided.
 BATCH_SCRIPTS_MAX = 32  # Scripts are slow, and a slow batch is likely to have a conflict.
 BATCH_WORK_BYTES_MAX = 4 * 2**20  # A batch ends after this much `Workspace.work_bytes`, which blocks the event loop.
 JOB_OPERATIONS_MAX = 16  # A longer job is applied by `RunBatch`, which does not block the event loop.
@@ -77,6 +78,7 @@ class Context(Struct):
     run_batch: RunBatch
     clock: ClusterClock
     hot_keys: HotKeys
+    streaks: Streaks
     # Only keys that have work, which the client's limit on requests in flight bounds. A key has None while it has only
     # a single command (`single.py`).
     queues: "dict[Target, KeyQueue | None]"
@@ -139,6 +141,7 @@ class KeyQueue:
         jobs, now_ms = self.jobs, monotonic.now_ms()
         batch = self._batch = []
         operations = scripts = 0
+        light_jobs_left = self._context.streaks.length(self._target, now_ms) if len(jobs) > 1 else 0
         while jobs and operations < BATCH_OPERATIONS_MAX and scripts < BATCH_SCRIPTS_MAX:
             job = jobs[0]
             if self._is_overdue(job, now_ms):
@@ -148,7 +151,10 @@ class KeyQueue:
             if batch and (batch[0].is_isolated or job.due_ms - now_ms > 2 * (batch[0].due_ms - now_ms)):
                 break
             batch.append(jobs.popleft())
-            operations += len(job.operations)
+            if light_jobs_left and len(job.operations) == 1 and job.operations[0].is_light:
+                light_jobs_left -= 1
+            else:
+                operations += len(job.operations)
             scripts += job.scripts
         return bool(batch)
 
@@ -184,7 +190,7 @@ class KeyQueue:
         workspace = Workspace(state, now_ms)
         jobs = _finish_reads(self._batch, workspace, current)
         if not jobs:
-            return
+            return self._extend_streak()
         if slow_batch := _select_slow_batch(jobs, value_bytes=len(outcome.siblings[0].value) if state else 0):
             jobs = slow_batch
             task = yield self._context.run_batch(state, _operations_of(jobs), now_ms)
@@ -204,7 +210,13 @@ class KeyQueue:
             if not isinstance(outcome, Mutated):
                 return _fail_writes(jobs, outcome)
         self._conflicts = 0
-        return _finish(jobs, replies)
+        _finish(jobs, replies)
+        return self._extend_streak()
+
+    def _extend_streak(self) -> None:
+        if len(self._batch) > 1:
+            finished = sum(job.is_finished for job in self._batch)
+            self._context.streaks.extend(self._target, finished, monotonic.now_ms())
 
     def _write(self, request: Mutate) -> Generator[Mutate, Outcome, Outcome]:
         sent_at_s = time.perf_counter()
@@ -221,6 +233,7 @@ class KeyQueue:
         The pause does not grow, because a batch that has waited longer must not be at a disadvantage.
         """
         self._context.metrics.conflicts += 1
+        self._context.streaks.end(self._target)
         self._conflicts += 1
         yield random.random() * min(self._latency_ms, BACKOFF_MS_MAX)
 

@@ -2,6 +2,9 @@
 
 Replies keep the order of the requests. Commands reach the database in that order too, so commands on one key execute in
 order, while commands on different keys run concurrently.
+
+Each batch reads and writes a whole collection, so a long pipeline needs large batches. A light command that fits its
+key's streak (`database/streaks.py`) is therefore an *extra* job, which does not count towards the connection's window.
 """
 
 import asyncio
@@ -14,6 +17,7 @@ from msgspec import Struct
 
 from zdynamo.gateway.redis_metrics import UNSUPPORTED, outcome_of
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
+from zdynamo.redis.database.streaks import STREAK_MAX
 from zdynamo.redis.replies import OK, CommandError, Error, Pushes, Refusal, Reply, Unanswerable, check_arity
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
 from zdynamo.redis.session import discovery, transactions
@@ -25,6 +29,7 @@ from zdynamo.redis.session.steps import Barrier, Conditional, Hangup, Step
 from zdynamo.redis.session.table import Kind, Row, find_row, report_unsupported
 
 WINDOW = 256  # Unanswered commands, and also key operations in progress. Later ones wait.
+EXTRA_JOBS_MAX = STREAK_MAX  # For the whole process. Further light commands count towards their window.
 UNSENT_BYTES_MAX = 8 * 2**20  # While this many bytes of replies are unsent, no command starts.
 TURN_REQUESTS_MAX = 512  # After this many requests, other connections get a turn.
 
@@ -52,6 +57,7 @@ class Job(Struct, eq=False):
     writes: bool = False  # The task or the single command may write.
     fanout: Fanout | None = None
     reply: bytes | None = None
+    is_extra: bool = False
 
     @property
     def may_have_written(self) -> bool:
@@ -66,7 +72,7 @@ class Pipeline:
 
     __slots__ = (
         "_blocker", "_gateway", "_jobs", "_jobs_bytes", "_on_progress", "_sending", "_stale_until", "_unwatched_until",
-        "final_error", "is_stopped", "needs_input", "output", "parser", "refusal", "running", "session",
+        "_window", "final_error", "is_stopped", "needs_input", "output", "parser", "refusal", "running", "session",
     )  # fmt: skip
 
     def __init__(self, gateway: Gateway, on_progress: Callable[[bool], None]) -> None:
@@ -86,6 +92,7 @@ class Pipeline:
         self._on_progress = on_progress
         self._jobs: list[Job] = []  # An empty deque would add 700 bytes to each idle connection.
         self._jobs_bytes = 0
+        self._window = WINDOW  # Plus one for each extra job.
         self._blocker: Job | None = None  # Later requests wait until this job has finished.
         self._sending: Job | None = None  # Later requests wait until all groups of this job are submitted.
         self._stale_until = 0  # Requests before this input offset may have waited through a pause of the process.
@@ -104,7 +111,7 @@ class Pipeline:
     @property
     def can_start(self) -> bool:
         """True if the parser may have a request, and nothing makes that request wait."""
-        if self.is_stopped or self._blocker or self._sending or len(self._jobs) >= WINDOW:
+        if self.is_stopped or self._blocker or self._sending or len(self._jobs) >= self._window:
             return False
         unsent = len(self.output)
         return unsent < SMALL_BYTES_MAX or (
@@ -203,7 +210,7 @@ class Pipeline:
     def _start_single(self, job: Job, arguments: Arguments) -> bool:
         """Start a data command without a `Fanout` if the database accepts it as single. Otherwise return False."""
         session, gateway, name = self.session, self._gateway, arguments[0].lower()
-        if name not in COMMANDS or self.running >= WINDOW:
+        if name not in COMMANDS or self.running >= self._window:
             return False
         if session.block or session.subscriptions or not session.is_authenticated:
             return False
@@ -239,6 +246,8 @@ class Pipeline:
         """Begin the step that leads to a job's reply."""
         if isinstance(step, Plan):
             job.fanout, self._sending = Fanout(self.session, step, None), job
+            if self._can_be_extra(step):
+                self._count_extra(job, is_extra=True)
         elif isinstance(step, Conditional):
             job.fanout, self._sending = Fanout(self.session, step.plan, step.condition), job
         elif isinstance(step, Barrier):
@@ -249,6 +258,20 @@ class Pipeline:
             self.final_error = step.reply if isinstance(step.reply, Error) else None
         else:
             self._finish(job, step)
+
+    def _can_be_extra(self, planned: Plan) -> bool:
+        if len(planned.operations) != 1 or self._gateway.extra_jobs >= EXTRA_JOBS_MAX:
+            return False
+        (operation,) = planned.operations
+        session = self.session
+        database = self._gateway.database
+        return operation.is_light and database.can_extend_batch(session.token, session.number, operation.key)
+
+    def _count_extra(self, job: Job, *, is_extra: bool) -> None:
+        change = is_extra - job.is_extra
+        job.is_extra = is_extra
+        self._window += change
+        self._gateway.extra_jobs += change
 
     def _resume(self) -> None:
         """Collect the finished replies, and continue the job that later requests wait for."""
@@ -269,7 +292,7 @@ class Pipeline:
         if job.offset < self._stale_until and fanout.unsent and fanout.writes:
             fanout.fail(STALE)
         try:
-            while fanout.unsent and self.running < WINDOW:
+            while fanout.unsent and self.running < self._window:
                 group, future = fanout.send_next()
                 self.running += 1
                 future.add_done_callback(partial(self._on_result, job, group))
@@ -357,6 +380,8 @@ class Pipeline:
         self._jobs_bytes += size - job.size
         job.reply, job.size = encoded, size
         job.barrier = job.task = job.fanout = None
+        if job.is_extra:
+            self._count_extra(job, is_extra=False)
         if self._blocker is job:
             self._blocker = None
         if self._sending is job:

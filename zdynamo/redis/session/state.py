@@ -48,6 +48,7 @@ class Gateway:
         self.sentinel = SentinelMonitor(settings.gateways, metrics, log)
         self.stalls = StallDetector()
         self.buffers = BufferBudget()
+        self.extra_jobs = 0  # The commands in progress that count towards no connection's window.
         self.connections_max = limit_connections(CONNECTIONS_MAX)
         self.client_ids = itertools.count(1)
         self.started_at_s = time.monotonic()
