@@ -1,4 +1,4 @@
-"""The data commands of Redis 7.0, as pure functions of one key."""
+"""The data commands of Redis 7.0, as functions of one key without I/O."""
 
 from zdynamo.redis.commands.drafts import SortedSet
 from zdynamo.redis.commands.entry import DELETED, Arguments, Entry, State, type_name
