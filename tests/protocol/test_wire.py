@@ -96,12 +96,15 @@ from zdynamo.protocol.client import (
     Repair,
     RepairProgress,
     ReplicaState,
+    SampleTraffic,
     SiblingState,
     SiblingValue,
     Stale,
     SurveyKeys,
     Topology,
     Touch,
+    TrafficCount,
+    TrafficSampled,
     Vote,
     WrongType,
 )
@@ -249,6 +252,7 @@ REQUESTS: dict[ClientRequest, str] = {
     Compact(REQUEST, "cl", True): "950dc410000102030405060708090a0b0c0d0e0fa2636cc3c400",
     ConvertPlacement(REQUEST, "cl"): "941ec410000102030405060708090a0b0c0d0e0fa2636cc400",
     FinalizeUpgrade(REQUEST, "cl", 2): "950cc410000102030405060708090a0b0c0d0e0fa2636c02c400",
+    SampleTraffic(REQUEST, "cl", 1000, ("b",)): "961fc410000102030405060708090a0b0c0d0e0fa2636ccd03e891a162c400",
     MeasureBuckets(REQUEST, "cl", 7, ("b",)): "9619c410000102030405060708090a0b0c0d0e0fa2636c0791a162c400",
     DropBucket(REQUEST, "cl", 5000, "b", 9): "9717c410000102030405060708090a0b0c0d0e0fa2636ccd1388a16209c400",
     RebuildTrees(REQUEST, "cl", 7, True): "9614c410000102030405060708090a0b0c0d0e0fa2636c07c3c400",
@@ -310,6 +314,9 @@ ANSWERS: dict[ClientAnswer, str] = {
         "9512c410000102030405060708090a0b0c0d0e0fa1619207019401c410000102030405060708090a0b0c0d0e0fc40000"
     ),
     RecoveryProgress(REQUEST, (17,)): "9317c410000102030405060708090a0b0c0d0e0f9111",
+    TrafficSampled(REQUEST, 1000, (TrafficCount((b"b",), 1, 2, 3, 4),), (), ()): (
+"9625c410000102030405060708090a0b0c0d0e0fcd03e8919591c40162010203049090"
+),
     BucketsMeasured(REQUEST, 7, True, (BucketUsage("b", 1, 9),), (0, 1), (1,), 2): (
         "981fc410000102030405060708090a0b0c0d0e0f07c39193a1620109920001910102"
     ),
@@ -607,7 +614,7 @@ def test_tags_never_change() -> None:
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
             "ConvertPlacement": 30,
             "Compact": 13, "GetDigest": 14, "Mutate": 15, "ChangeBucket": 16, "RecoverPartitions": 17,
-            "MeasureBuckets": 25, "DropBucket": 23, "SurveyKeys": 26,
+            "MeasureBuckets": 25, "SampleTraffic": 31, "DropBucket": 23, "SurveyKeys": 26,
             "PollChanges": 18, "Modify": 19, "RebuildTrees": 20,
         },
         "ClientAnswer": {
@@ -616,7 +623,7 @@ def test_tags_never_change() -> None:
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
             "ConversionStarted": 36,
             "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18, "Mutated": 19, "WrongType": 20, "Stale": 21,
-            "BucketsMeasured": 31, "KeysSurveyed": 32,
+            "BucketsMeasured": 31, "TrafficSampled": 37, "KeysSurveyed": 32,
             "BucketChanged": 22, "RecoveryProgress": 23, "Changes": 24, "Modified": 25, "RebuildProgress": 26,
             "DropProgress": 29,
         },

@@ -32,6 +32,7 @@ from zdynamo.protocol.client import (
     RecoverPartitions,
     Refused,
     Repair,
+    SampleTraffic,
     SurveyKeys,
     Touch,
 )
@@ -53,6 +54,7 @@ REQUESTS: dict[type, ClientRequest] = {
     Explain: Explain(ID, "", 1, "orders", b"k"),
     GetDigest: GetDigest(ID, "", "orders", b"k", 1),
     MeasureBuckets: MeasureBuckets(ID, ""),
+    SampleTraffic: SampleTraffic(ID, "", 1_000, ("orders",)),
     Modify: Modify(ID, "", 1, "orders", b"k", "counter"),
     Mutate: Mutate(ID, "", 1, "orders", b"k", "increment"),
     ChangeBucket: ChangeBucket(ID, "", 1, "orders", "create"),
@@ -69,7 +71,7 @@ REQUESTS: dict[type, ClientRequest] = {
     ReadCheckpoint: ReadCheckpoint(ID, "", "nightly", "000012.sst", 0),
 }
 LOOKING = {DescribeCluster, DescribeNode, MeasureBuckets}
-READING = LOOKING | {Get, GetDigest, ListKeys, SurveyKeys, Explain, PollChanges}
+READING = LOOKING | {SampleTraffic, Get, GetDigest, ListKeys, SurveyKeys, Explain, PollChanges}
 WRITING = READING | {Put, Delete, Touch, Mutate, Modify}
 
 
@@ -128,6 +130,14 @@ def test_every_request_for_bucket_usage_is_narrowed_to_the_readable_buckets(text
     requests, _ = Authorizer((KEY,), ()).authorize([request, request], NOW_S)
 
     assert [each.only for each in requests] == [narrowed, narrowed]
+
+
+def test_every_traffic_sample_is_narrowed_to_the_readable_buckets() -> None:
+    request = SampleTraffic(ID, "", 1_000, token=shown(token(reads=("orders",))))
+
+    requests, _ = Authorizer((KEY,), ()).authorize([request, request], NOW_S)
+
+    assert [each.only for each in requests] == [("orders",), ("orders",)]
 
 
 def test_a_token_is_required_unless_unencrypted_links_are_accepted() -> None:

@@ -17,6 +17,7 @@ from zdynamo.core.admin.compaction import Compaction
 from zdynamo.core.admin.explain import Explanations
 from zdynamo.core.admin.member_changes import MemberChanges
 from zdynamo.core.admin.status import Status
+from zdynamo.core.admin.traffic import Traffic
 from zdynamo.core.admin.upgrades import Upgrades
 from zdynamo.core.admin.voters import Voters
 from zdynamo.core.anti_entropy.scheduler import AntiEntropy
@@ -181,7 +182,8 @@ class Node:
         ]
         status = Status(context, components, handoff.describe, bucket_changes.describe_awaited, now)
         self.request_statistics, self.turns = status.requests, status.turns  # Updated by the driver.
-        return [*components, status]
+        self.traffic = Traffic(context)  # Likewise.
+        return [*components, status, self.traffic]
 
     def _build_request_path(
         self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound, random: Randomness

@@ -81,6 +81,16 @@ class RebuildTrees(Struct, array_like=True, tag=20, frozen=True):
     token: bytes = b""
 
 
+class SampleTraffic(Struct, array_like=True, tag=31, frozen=True):
+    """Count one node's client requests for a period, and respond at its end. Requires feature level 4."""
+
+    request: RequestId
+    cluster: str
+    duration_ms: int  # from 1 to 60,000
+    only: tuple[str, ...] | None = None  # the buckets to count, or nil for all; limited to those the token may read
+    token: bytes = b""
+
+
 class Compact(Struct, array_like=True, tag=13, frozen=True):
     """Start a compaction of this node's whole store, or poll its progress. Requires feature level 2."""
 
@@ -201,6 +211,26 @@ class RebuildProgress(Struct, array_like=True, tag=26, frozen=True):
     total: int
 
 
+class TrafficCount(Struct, array_like=True, frozen=True):
+    """The requests of one bucket, key or client during a sample."""
+
+    name: tuple[bytes, ...]
+    gets: int  # including pages of listings
+    puts: int  # writes of any kind
+    size_bytes: int  # of the values in both directions, and of listed keys
+    latency_us_max: int
+
+
+class TrafficSampled(Struct, array_like=True, tag=37, frozen=True):
+    """Up to 256 buckets, keys and clients each, in any order. They include those with the most requests and bytes."""
+
+    request: RequestId
+    duration_ms: int  # the actual length of the sample
+    buckets: tuple[TrafficCount, ...]  # named `[bucket]`
+    keys: tuple[TrafficCount, ...]  # named `[bucket, key]`
+    clients: tuple[TrafficCount, ...]  # named `[IP address, client ID in hexadecimal, token name]`
+
+
 class CompactionProgress(Struct, array_like=True, tag=17, frozen=True):
     """The progress of the latest compaction that a client started."""
 
@@ -263,9 +293,10 @@ class ConversionStarted(Struct, array_like=True, tag=36, frozen=True):
 CheckpointRequest = Checkpoint | ReadCheckpoint
 AdminRequest = (
     Repair | ChangeMember | CheckpointRequest | FinalizeUpgrade | Compact | ChangeBucket | RecoverPartitions
-    | MeasureBuckets | RebuildTrees | DropBucket | ConvertPlacement
+    | MeasureBuckets | SampleTraffic | RebuildTrees | DropBucket | ConvertPlacement
 )  # fmt: skip
 AdminResponse = (
     RepairProgress | MemberChanged | CheckpointStepped | CheckpointPart | FinalizeStarted | CompactionProgress
-    | BucketChanged | BucketsMeasured | RecoveryProgress | RebuildProgress | DropProgress | ConversionStarted
+    | BucketChanged | BucketsMeasured
+    | TrafficSampled | RecoveryProgress | RebuildProgress | DropProgress | ConversionStarted
 )  # fmt: skip

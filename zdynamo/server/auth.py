@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from zdynamo.core.peers.clock_monitor import MEASURING
 from zdynamo.keyspace import BUCKET_BYTES_MAX
-from zdynamo.protocol.client import ClientRequest, MeasureBuckets, Refused
+from zdynamo.protocol.client import ClientRequest, MeasureBuckets, Refused, SampleTraffic
 from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.security.keys import Keyring
 from zdynamo.security.tokens import ALL, Grant, grant_of
@@ -24,6 +24,7 @@ class Authorizer:
         self._allows_anonymous = None in keys  # If True, a request without a token has all permissions.
         self._revoked = frozenset(revoked)
         self._allowed: dict[tuple[bytes, type, str], int] = {}  # Expiry time by token, request type and bucket.
+        self._grants: dict[bytes, Grant] = {}  # By valid token.
 
     def authorize(
         self, requests: Iterable[ClientRequest], now_s: int, *, is_time_known: bool = True
@@ -46,12 +47,27 @@ class Authorizer:
                 allowed.append(checked)
         return allowed, refused
 
+    def token_name(self, token: bytes) -> str:
+        """Return the name in a token, even a revoked or expired one, or "" if no key of this cluster has signed it."""
+        grant = self._grant_of(token)
+        return grant.name if grant else ""
+
+    def _grant_of(self, token: bytes) -> Grant | None:
+        if token in self._grants:
+            return self._grants[token]
+        grant = next(filter(None, (grant_of(key, token) for key in self._keys)), None)
+        if grant is not None:
+            if len(self._grants) >= ALLOWED_MAX:
+                self._grants.clear()
+            self._grants[token] = grant
+        return grant
+
     def _check(self, request: ClientRequest, now_s: int | None) -> ClientRequest | Refused:
         """Return the request to execute, or its refusal."""
         token = request.token
         if self._allows_anonymous and not token:
             return request
-        grant = next(filter(None, (grant_of(key, token) for key in self._keys)), None)
+        grant = self._grant_of(token)
         if grant is None:
             reason = "the token is missing or invalid for this cluster: request one from its operator (zdynamo token)"
             return Refused(request.request, reason, denied="token")
@@ -63,9 +79,8 @@ class Authorizer:
             return Refused(request.request, f"the token {grant.name} has expired", denied="token")
         if reason := _denial_reason(grant, request):
             return Refused(request.request, f"the token {grant.name} {reason}", denied="rights")
-        if isinstance(request, MeasureBuckets) and not grant.may_read(ALL):  # Never cached, so always narrowed.
-            wanted = grant.reads + grant.writes if request.only is None else request.only
-            return replace(request, only=tuple(filter(grant.may_read, wanted)))
+        if isinstance(request, MeasureBuckets | SampleTraffic) and not grant.may_read(ALL):
+            return replace(request, only=_readable(grant, request.only))  # Never cached, so always narrowed.
         if len(self._allowed) >= ALLOWED_MAX:
             self._allowed.clear()
         bucket = getattr(request, "bucket", "")
@@ -74,8 +89,15 @@ class Authorizer:
         return request
 
 
+def _readable(grant: Grant, buckets: tuple[str, ...] | None) -> tuple[str, ...]:
+    """Return those of the buckets that the grant may read. None stands for all buckets."""
+    return tuple(filter(grant.may_read, grant.reads + grant.writes if buckets is None else buckets))
+
+
 def _denial_reason(grant: Grant, request: ClientRequest) -> str:
     """Return the reason why the grant forbids the request, or an empty string if it permits the request."""
+    if isinstance(request, SampleTraffic) and not _readable(grant, request.only):
+        return "may not read any of the buckets to sample"
     permission = REQUEST_TYPES[type(request)].permission
     if permission == "any":
         return ""

@@ -75,3 +75,15 @@ def test_a_client_sends_again_after_a_window_of_pieces_is_dropped():
             connection.send([get(2)], may_send_pieces=True)
 
             assert socket.poll(10_000)
+
+
+def test_a_queued_message_keeps_the_address_of_its_sender():
+    with leak_checked_context() as context, context.socket(zmq.ROUTER) as source, context.socket(zmq.DEALER) as sink:
+        sink.connect(f"tcp://127.0.0.1:{source.bind_to_random_port('tcp://127.0.0.1')}")
+        sink.send(b"request")
+        assert source.poll(10_000)
+        intake = Intake(source)
+
+        intake.drain(arrived_at_ms=0)
+
+    assert [intake.address for _ in intake.take(1, arrived_at_ms=0)] == ["127.0.0.1"]

@@ -2,9 +2,10 @@
 
 import json
 import os
+import re
 import sys
 from itertools import islice
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -19,8 +20,13 @@ from zdynamo.cli.options import (
     bucket_option,
     connect,
 )
-from zdynamo.console import counted, note
-from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.console import NOT_FOUND, counted, note
+from zdynamo.keyspace import DEFAULT_BUCKET, hash_of
+
+if TYPE_CHECKING:
+    from zdynamo.client import Client
+
+HASH = re.compile(r"[0-9a-fA-F]{16}")
 
 
 def keys(
@@ -37,6 +43,10 @@ def keys(
     r: R = 0,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
+    key_hash: Annotated[
+        str | None,
+        typer.Option("--hash", metavar="HASH", help="Print only the key with this hash from a log or trace."),
+    ] = None,
 ) -> None:
     """List the keys that have a value.
 
@@ -46,9 +56,21 @@ def keys(
     if the listing is complete.
 
     Example: zdynamo keys --prefix session/ --limit 100
+
+    Example: zdynamo keys --bucket carts --hash 9f3c1a7be0d45528
     """
     from zdynamo.errors import ZdynamoError
 
+    if key_hash is not None:
+        if not HASH.fullmatch(key_hash):
+            raise typer.BadParameter(
+                f"{key_hash!r:.80} is not a key's hash: use 16 hexadecimal digits", param_hint="--hash"
+            )
+        if prefix or after or limit:
+            raise typer.BadParameter("selects one key: omit --prefix, --after and --limit", param_hint="--hash")
+        with connect(nodes, timeout_ms) as client:
+            _print_key_with_hash(client, bucket, int(key_hash, 16), r, timeout_ms, as_json=as_json)
+        return
     out, is_terminal = sys.stdout.buffer, sys.stdout.isatty()
     count = 0
     with connect(nodes, timeout_ms) as client:
@@ -62,6 +84,22 @@ def keys(
                 _print_cursor(listing.cursor, count, as_json)
             raise
         _print_cursor(listing.cursor if count == limit else None, count, as_json)
+
+
+def _print_key_with_hash(
+    client: "Client", bucket: str, key_hash: int, r: int, timeout_ms: int, *, as_json: bool
+) -> None:
+    from zdynamo.client.api.listing import PartitionListing
+    from zdynamo.client.blocking import Keys
+
+    listing = Keys(client, PartitionListing(bucket, key_hash, r, timeout_ms))
+    key = next((key for key in listing if hash_of(bucket.encode(), key) == key_hash), None)
+    if key is not None:
+        sys.stdout.buffer.write(json_line(key) if as_json else text_line(key, is_terminal=sys.stdout.isatty()))
+    _print_cursor(cursor=None, count=0, as_json=as_json)
+    if key is None:
+        note(f"no key in bucket {bucket} has the hash {key_hash:016x}: pass the logged bucket as --bucket")
+        raise typer.Exit(NOT_FOUND)
 
 
 def _print_cursor(cursor: str | None, count: int, as_json: bool) -> None:

@@ -17,13 +17,14 @@ from zdynamo.cli.options import (
     JsonOption,
     NodesOption,
     TimeoutOption,
+    bucket_option,
     connect,
     duration_parser,
 )
 from zdynamo.cli.transfers import transfer_lines
 from zdynamo.compat.documents import with_former_top_fields
-from zdynamo.console import counted, format_table, one_line, short_count, short_latency, show_json
-from zdynamo.errors import RequestError
+from zdynamo.console import as_usage, counted, format_table, note, one_line, short_count, short_latency, show_json
+from zdynamo.errors import Refused, RequestError
 from zdynamo.system.processes import received_termination, signals
 
 if TYPE_CHECKING:
@@ -37,6 +38,8 @@ COLUMNS = ("NODE", "STATE", "BUSY", "PUT/S", "PUT MS", "GET/S", "GET MS", "FAIL/
 NUMBERS = COLUMNS[2:]
 
 OnceOption = Annotated[bool, typer.Option("--once", help="Sample one interval, print it and exit.")]
+KeysOption = Annotated[bool, typer.Option("--keys", help="Show the busiest buckets, keys and clients instead.")]
+OnlyBucketOption = Annotated[str | None, bucket_option("With --keys, count only this bucket.", envvar=None)]
 IntervalOption = Annotated[
     float,
     typer.Option("--interval", parser=duration_parser("s", 0.1, 60), metavar="SECONDS", help="The refresh interval."),
@@ -49,6 +52,8 @@ def top(
     interval: IntervalOption = 1.0,
     timeout_ms: TimeoutOption = STATUS_TIMEOUT_MS,
     as_json: JsonOption = False,
+    keys: KeysOption = False,
+    bucket: OnlyBucketOption = None,
 ) -> None:
     """Show live activity for every node, until Ctrl-C.
 
@@ -58,11 +63,25 @@ def top(
 
     The PUT columns include compare-and-set, counters and locks. With --json, prints one line per interval.
 
+    With --keys, each table has the top ten rows by requests, followed by any others of the top ten by bytes. They cover
+    the buckets that your token may read, and include rejected requests. MAX MS is the longest latency.
+
     Example: zdynamo top; for a script: zdynamo top --once --json
+
+    Example: zdynamo top --keys --once --interval 10
     """
+    if bucket is not None:
+        from zdynamo.client.api.validation import check_bucket
+
+        if not keys:
+            raise typer.BadParameter("applies only to the busiest keys: add --keys", param_hint="--bucket")
+        with as_usage(Refused):
+            check_bucket(bucket)
     with connect(nodes, timeout_ms) as client:
         try:
-            if once or as_json or not sys.stdout.isatty():
+            if keys:
+                _print_keys(client, bucket, interval, timeout_ms, once=once, as_json=as_json)
+            elif once or as_json or not sys.stdout.isatty():
                 _print(client, interval, timeout_ms, once=once, as_json=as_json)
             else:
                 _live(client, interval, timeout_ms)
@@ -83,6 +102,19 @@ def _print(client: "Client", interval: float, timeout_ms: int, *, once: bool, as
         if once:
             return
         before = after
+
+
+def _print_keys(
+    client: "Client", bucket: str | None, interval: float, timeout_ms: int, *, once: bool, as_json: bool
+) -> None:
+    from zdynamo.cli.traffic import show_traffic
+
+    if sys.stderr.isatty():
+        note(f"counting requests for {interval:g} s")
+    while True:
+        show_traffic(client.topology(), bucket, round(interval * 1000), timeout_ms, as_json=as_json)
+        if once:
+            return
 
 
 def _live(client: "Client", interval: float, timeout_ms: int) -> None:

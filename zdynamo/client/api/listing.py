@@ -145,6 +145,19 @@ def surveyed_pages(outcome: object) -> dict[int, KeysListed]:
     return {number: KeysListed(outcome.request, keys, b"", more=False) for number, keys in outcome.partitions}
 
 
+class PartitionListing(Listing):
+    """Lists only the partition to which a key's hash belongs."""
+
+    def __init__(self, bucket: str, key_hash: int, r: int | None, deadline_ms: int) -> None:
+        super().__init__(bucket, prefix=b"", after=None, r=r, deadline_ms=deadline_ms)
+        self._key_hash = key_hash
+
+    def _begin(self, outcome: Outcome) -> None:
+        super()._begin(outcome)
+        self._partition = self._first_partition = self._key_hash * self._partitions >> 64  # As in `partition_of`.
+        self._partitions = self._unsurveyed = self._partition + 1
+
+
 def _decode_cursor(cursor: str) -> tuple[bytes, int, bytes]:
     """Return a cursor's scope (a hash of cluster, bucket and prefix), partition and last key."""
     if not isinstance(cursor, str):

@@ -24,6 +24,8 @@ class Intake:
         self.source = source
         self.queues: dict[bytes, deque[tuple[list[bytes], int, int]]] = {}  # Parts, size and arrival time.
         self.extra_wait_ms = 0  # How much earlier than `arrived_at_ms` the message last yielded by `take` arrived.
+        self.address = ""  # The IP address of that message's sender.
+        self._addresses: dict[bytes, str] = {}  # By connection, because a copied message has no address.
         self._connection_bytes_max = connection_bytes_max
         self._bytes: Counter[bytes] = Counter()
         self._total_bytes = 0
@@ -33,14 +35,17 @@ class Intake:
         dropped = 0
         for _ in range(DRAINED_MAX):
             try:
-                parts = [part.bytes for part in frames_of(self.source)]  # A copy releases ZeroMQ's larger buffer.
+                frames = frames_of(self.source)
             except zmq.Again:
                 break
+            parts = [part.bytes for part in frames]  # A copy releases ZeroMQ's larger buffer.
             connection, size = parts[0], MESSAGE_BYTES + sum(map(len, parts))
             queued = self._bytes[connection]
             if queued >= self._connection_bytes_max or (queued and self._total_bytes >= TOTAL_BYTES_MAX):
                 dropped += 1
                 continue
+            if not queued:
+                self._addresses[connection] = address_of(frames[-1])
             self.queues.setdefault(connection, deque()).append((parts, size, arrived_at_ms))
             self._bytes[connection] += size
             self._total_bytes += size
@@ -60,10 +65,19 @@ class Intake:
             parts, size, queued_at_ms = queue.popleft()
             self._bytes[connection] -= size
             self._total_bytes -= size
+            self.address = self._addresses[connection]
             if queue:
                 self.queues[connection] = queue
             else:
-                del self._bytes[connection]
+                del self._bytes[connection], self._addresses[connection]
             taken_bytes += size
             self.extra_wait_ms = max(0, arrived_at_ms - queued_at_ms)
             yield [zmq.Frame(part, copy=True) for part in parts]
+
+
+def address_of(frame: zmq.Frame) -> str:
+    """Return the IP address from which a frame was received, or "" if its transport has no addresses."""
+    try:
+        return str(frame.get("Peer-Address")).removeprefix("::ffff:")
+    except zmq.ZMQError:
+        return ""

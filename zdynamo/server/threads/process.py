@@ -29,7 +29,7 @@ from zdynamo.server.auth import Authorizer
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
 from zdynamo.server.net.client_links import ClientLinks, charge_age
-from zdynamo.server.net.intake import Intake
+from zdynamo.server.net.intake import Intake, address_of
 from zdynamo.server.threads import router, send
 from zdynamo.server.threads.channels import (
     BATCH_BYTES_MAX,
@@ -243,12 +243,16 @@ class Processor:
                 self._log.throttled("warning", "request.malformed", {"sender": client.hex(), "bytes": len(parts[-1])})
                 continue
             if unknown:
-                self._count_unknown("requests.unknown", client.hex(), unknown)
-                if refusals := codec.refuse_unknown(unknown):
-                    self._respond({client: refusals})
+                self._refuse_unknown(client, unknown)
             count, total_bytes = count + len(requests) + len(unknown), total_bytes + len(frame)
             if DescribeCluster in map(type, requests):
                 self._adapter.on_frame(client, frame)
+            if self._node.traffic.samples:
+                self._count_traffic(
+                    requests,
+                    intake.address if queued else address_of(parts[-1]),
+                    waited_ms=incoming.waited_ms + queued_ms,
+                )
             if self._authorizer is not None:
                 requests = self._authorize(self._authorizer, client, requests)
             if transit_ms or queued_ms:
@@ -260,6 +264,15 @@ class Processor:
                 self._tracer.on_requests(client, requests, now_ms)
             if count >= REQUESTS_MAX or total_bytes >= BATCH_BYTES_MAX:
                 return
+
+    def _refuse_unknown(self, client: bytes, unknown: list[bytes]) -> None:
+        self._count_unknown("requests.unknown", client.hex(), unknown)
+        if refusals := codec.refuse_unknown(unknown):
+            self._respond({client: refusals})
+
+    def _count_traffic(self, requests: list[ClientRequest], address: str, *, waited_ms: int) -> None:
+        token_name = self._authorizer.token_name if self._authorizer else lambda token: ""
+        self._node.traffic.on_requests(requests, address, token_name, began_us=self._woken_us - waited_ms * 1000)
 
     def _refuse_late(
         self, client: bytes, requests: list[ClientRequest], transit_ms: int, queued_ms: int
@@ -317,6 +330,8 @@ class Processor:
         sent_us = time.monotonic_ns() // 1_000
         for client, responses in to_clients.items():
             self._node.request_statistics.on_responses(responses, sent_us)
+            if self._node.traffic.samples:
+                self._node.traffic.on_responses(responses, sent_us)
             adapted = responses if ADAPTED.isdisjoint(map(type, responses)) else self._adapter.adapt(client, responses)
             self._client_links.send(client, adapted)
 

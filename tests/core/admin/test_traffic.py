@@ -1,0 +1,95 @@
+"""Samples of the busiest buckets, keys and clients."""
+
+import pytest
+from msgspec.structs import replace
+from support.nodes import LoneNode, request_id, responses, view
+
+from zdynamo.core.admin.traffic import ROWS_MAX, SAMPLES_MAX, HeavyHitters
+from zdynamo.core.events import Tick
+from zdynamo.protocol.client import (
+    Found,
+    Get,
+    GetDigest,
+    KeysListed,
+    ListKeys,
+    Overloaded,
+    Put,
+    SampleTraffic,
+    SiblingValue,
+    TrafficCount,
+    Vote,
+)
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
+
+
+def sample_of(requests, answers=(), only=None):
+    node = LoneNode(replace(view(), level=NEWEST))
+    node.submit(SampleTraffic(request_id(99), "", 1_000, only))
+    node.node.traffic.on_requests(requests, "10.0.0.7", bytes.decode, began_us=100)
+    node.node.traffic.on_responses(answers, now_us=350)
+    node.monotonic_ms += 1_000
+    (sample,) = responses(node.step(Tick()))
+    assert node.node.traffic.samples == []
+    return sample
+
+
+def test_rejected_requests_and_listings_count_for_their_bucket_and_client():
+    put = Put(request_id(1), "", 1, "carts", b"k", b"12345", "", token=b"shop")
+    listing = ListKeys(request_id(2), "", 1, "carts", 0, token=b"shop")
+
+    sample = sample_of([put, listing], [Overloaded(put.request, 1), KeysListed(listing.request, (b"ab",), b"", False)])
+
+    assert sample.keys == (TrafficCount((b"carts", b"k"), 0, 1, 5, 250),)
+    assert sample.buckets == (TrafficCount((b"carts",), 1, 1, 7, 250),)
+    assert sample.clients == (TrafficCount((b"10.0.0.7", put.request[:8].hex().encode(), b"shop"), 1, 1, 7, 250),)
+
+
+def test_a_direct_read_counts_once():
+    get = Get(request_id(1), "", 1, "carts", b"k", layout=1)
+    requests = [get, GetDigest(get.request, "", "carts", b"k", 1), replace(get, follows_vote=True)]
+    vote = Vote(get.request, "a", (), Found(get.request, b"", (SiblingValue("", b"123", 0),)))
+
+    assert sample_of(requests, [vote]).keys == (TrafficCount((b"carts", b"k"), 1, 0, 3, 250),)
+
+
+def test_other_buckets_appear_in_no_table():
+    sample = sample_of([Get(request_id(1), "", 1, "secrets", b"k")], only=("carts",))
+
+    assert sample.buckets == sample.keys == sample.clients == ()
+
+
+def test_names_that_become_busy_late_displace_earlier_leaders():
+    table = HeavyHitters()
+    for number in range(ROWS_MAX):
+        table.add((b"early %d" % number,), size_bytes=10, gets=10)
+
+    for number in range(6_000):
+        table.add((b"cold %d" % number,), size_bytes=1, gets=1)
+        if number % 30 == 0:
+            table.add((b"hot",), size_bytes=0, gets=1)
+        if number == 1_000:
+            table.add((b"large",), size_bytes=500, gets=1)
+
+    counts = table.counts()
+    assert len(counts) <= ROWS_MAX
+    assert max(counts, key=lambda count: count.gets).name == (b"hot",)
+    assert max(counts, key=lambda count: count.size_bytes).name == (b"large",)
+
+
+@pytest.mark.parametrize(
+    ("level", "durations_ms", "reason"),
+    [
+        (FeatureLevel(3, 3), [1_000], "upgrade finalize"),
+        (NEWEST, [0], "duration"),
+        (NEWEST, [60_001], "duration"),
+        (NEWEST, [1_000] * (SAMPLES_MAX + 1), "stop another"),
+    ],
+)
+def test_a_refused_sample_does_not_start(level, durations_ms, reason):
+    node = LoneNode(replace(view(), level=level))
+    requests = [SampleTraffic(request_id(number), "", each) for number, each in enumerate(durations_ms)]
+
+    (refused,) = responses(node.submit(*requests))
+
+    assert reason in refused.reason
+    assert len(node.node.traffic.samples) == len(requests) - 1
