@@ -274,3 +274,16 @@ def test_a_destroyed_site_loses_no_acknowledged_write_and_fails_no_request_elsew
         assert len(acknowledged) > 350
         found = sites.sim.client(beside=site.lower()).get_many(acknowledged, bucket=bucket)
         assert [key for key in acknowledged if found[key].value != 1] == []
+
+
+@pytest.mark.slow
+def test_puts_succeed_if_the_only_other_site_has_become_seconds_slower():
+    sites = Sites(4)
+    sites.lose("C")
+    for name in sites.names("A"):
+        sites.sim.delay(name, "b", 1_400)
+
+    results = sites.load("A", submit_put, for_ms=20_000, every_ms=1_000)
+    sites.sim.run(25_000)
+
+    assert [error for *_, error in results] == [None] * 20

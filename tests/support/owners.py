@@ -6,6 +6,7 @@ from random import Random
 from msgspec.structs import replace
 
 from support.nodes import CLUSTER, WALL_MS, member, request_id
+from zdynamo.core.coordinator.forwarding import HOPS_MAX
 from zdynamo.core.events import FromClients, FromPeer, Now, Reply, Send, Tick, ToRouter, ViewChanged
 from zdynamo.core.node import Node
 from zdynamo.core.records.register import decode_register
@@ -96,13 +97,21 @@ class Owners:
         self._start(name, had_data=True)
 
     def send(self, name, request):
-        """Deliver a client's request, and return the request."""
+        """Deliver a request, and return it. An owner must propose a second attempt itself."""
         self.responses.pop(request.request, None)
-        self.step(name, FromClients([(b"client", [request])]))
+        if getattr(request, "attempt", 1) == 2 and self.nodes[name].placement.readers[0][0] != name:
+            self.propose(name, request)
+        else:
+            self.step(name, FromClients([(b"client", [request])]))
         return request
 
+    def propose(self, name, *requests):
+        """Deliver requests in one frame, as if they had been forwarded too often to be forwarded again."""
+        forwards = tuple(Forward(next(self._numbers), each.deadline_ms, HOPS_MAX, each) for each in requests)
+        self.step(name, FromPeer(Frame(CLUSTER, self._other(name), 1, name, 1, forwards)))
+
     def mutation(self, operation, key=b"k", **fields):
-        """Return a new request. As a second attempt, any owner proposes it without forwarding."""
+        """Return a new request. It is a second attempt, so `send` makes any owner propose it."""
         fields = {"issued_ms": WALL_MS + self.time_ms, "attempt": 2, **fields}
         return Mutate(self.next_id(), "", 5_000, BUCKET, key, operation, **fields)
 
@@ -113,10 +122,9 @@ class Owners:
         return self.mutate(name, "put", key, value=value, **fields)
 
     def get(self, name, key=b"k"):
-        """Start a read that this node proposes, as if another owner had forwarded it."""
+        """Start a read that this node proposes."""
         request = Get(self.next_id(), "", 5_000, BUCKET, key)
-        frame = Frame(CLUSTER, self._other(name), 1, name, 1, (Forward(next(self._numbers), 5_000, 1, request),))
-        self.step(name, FromPeer(frame))
+        self.propose(name, request)
         return request
 
     def run(self, request, among):
@@ -206,7 +214,7 @@ class Owners:
                 self.responses[effect.answer.request] = effect.answer
             elif type(effect) is Send and type(effect.message) is not Hello:
                 message = effect.message
-                if type(message) is Forwarded and message.request < 2**20:  # The response to a `get` of this class.
+                if type(message) is Forwarded and message.request < 2**20:  # The response to `propose`.
                     self.responses[message.answer.request] = message.answer
                 else:
                     self.in_flight.append((name, effect.to, message))

@@ -21,7 +21,10 @@ KEYS = (b"x", b"y", b"z")
 
 
 def together(owners, name, requests):
-    owners.step(name, FromClients([(b"client", requests)]))
+    if name == "a":
+        owners.step(name, FromClients([(b"client", requests)]))
+    else:
+        owners.propose(name, *requests)
     return requests
 
 

@@ -3,14 +3,25 @@
 import pytest
 from msgspec.structs import replace
 from support.nodes import WALL_MS, delete, get, put, touch
-from support.owners import BUCKET, KEY, Owners
+from support.owners import BUCKET, KEY, VOTING, Owners
 
-from zdynamo.core.events import PeerUnreachable
+from zdynamo.core.events import FromClients, PeerUnreachable, ViewChanged
 from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
 from zdynamo.core.records.register import Register, encode_register
 from zdynamo.protocol.client import Found, Mutate, Mutated, Refused
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, version_context
-from zdynamo.protocol.peer import FetchReplica, Forward, ReplicaRefused, StoreReplica
+from zdynamo.protocol.peer import FetchReplica, Forward, Ping, Pong, ReplicaRefused, StoreReplica
+
+
+def wait(owners, for_ms, among):
+    """Let time pass while these nodes answer each other's pings."""
+    for _ in range(for_ms // 5):
+        owners.advance(5, among)
+        owners.flow(among, (Ping, Pong))
+
+
+def claims(owners):
+    return [node.counters["linearizable.claims"] for node in owners.nodes.values()]
 
 
 def mutate(operation="put", bucket=BUCKET, **fields):
@@ -58,7 +69,7 @@ def test_a_first_attempt_is_proposed_by_the_first_owner(receiver):
     found = owners.run(owners.send(receiver, get(99, bucket=BUCKET)), "abcd")
 
     assert (type(written), type(found)) == (Mutated, Found)
-    assert [node.counters["linearizable.claims"] for node in owners.nodes.values()] == [1, 0, 0, 0]
+    assert claims(owners) == [1, 0, 0, 0]
 
 
 @pytest.mark.parametrize("fault", ["silent", "disconnected", "not voting"])
@@ -69,7 +80,7 @@ def test_the_next_owner_proposes_without_waiting_for_the_failure_detector(fault)
     write = owners.mutate("b", "increment", by=1, attempt=1)
 
     if fault == "silent":
-        owners.advance(100, "b")
+        wait(owners, 25, "bc")
     elif fault == "disconnected":
         owners.step("b", PeerUnreachable("a"))
     else:
@@ -78,14 +89,75 @@ def test_the_next_owner_proposes_without_waiting_for_the_failure_detector(fault)
     assert owners.run(write, "bc").result == 1
 
 
-@pytest.mark.parametrize("attempt", [1, 2])
-def test_a_slow_owner_keeps_its_term_if_there_is_no_majority_without_it(attempt):
+@pytest.mark.parametrize("responsive", ["abc", "b"], ids=["all peers are prompt", "all peers are late"])
+def test_a_late_retry_does_not_move_the_term_unless_the_first_owner_lags(responsive):
+    owners = Owners()
+    retry = owners.mutation("increment", by=1, attempt=2)
+
+    owners.step("b", FromClients([(b"client", [retry])]))
+    wait(owners, 300, responsive)
+
+    assert owners.run(retry, "abc").result == 1
+    assert claims(owners) == [1, 0, 0]
+
+
+def test_a_first_owner_that_only_answers_pings_is_bypassed_after_half_of_the_deadline():
+    owners = Owners()
+    write = owners.mutate("b", "increment", by=1, attempt=1)
+
+    owners.advance(2_500, "b")
+
+    assert owners.run(write, "bc").result == 1
+
+
+def test_a_lagging_owner_is_used_again_once_it_answers_a_ping_although_earlier_pings_were_lost():
+    owners = Owners()
+    bypassing = owners.put("b", b"x", attempt=1)
+    wait(owners, 150, "bc")
+    owners.run(bypassing, "bc")
+
+    for _ in range(2):
+        owners.put("b", b"y", attempt=1)
+        owners.flow("abc", (*VOTING, Ping, Pong))
+
+    assert claims(owners) == [1, 1, 0]
+
+
+def test_a_request_reaches_an_unreachable_first_owner_through_another_owner():
+    owners = Owners()
+    first, *others = owners.views["b"].members
+    owners.step("b", ViewChanged(replace(owners.views["b"], members=(replace(first, state="unreachable"), *others))))
+
+    write = owners.mutate("b", "increment", by=1, attempt=1)
+    for link in ("bc", "ac", "bc"):
+        owners.flow(link)
+
+    assert (owners.response(write).result, claims(owners)) == (1, [1, 0, 0])
+
+
+def test_a_slow_first_owner_that_is_outbid_twice_passes_its_requests_to_the_winner():
+    owners = Owners()
+    write = owners.mutate("a", "increment", by=1, attempt=1)
+
+    for _ in range(4):  # In each round trip of a, b serves a request of its own.
+        owners.put("b", b"x", key=b"other", attempt=1)
+        wait(owners, 25, "bc")
+        owners.flow("bc")
+        for _ in range(2):
+            owners.deliver(owners.take("abc"))
+    owners.flow("abc")
+
+    assert owners.response(write).result == 1
+    assert owners.nodes["a"].counters["requests.forwarded"] == 1
+
+
+def test_a_slow_owner_keeps_its_term_if_there_is_no_majority_without_it():
     owners = Owners()
     for name in "ab":
         owners.adopt(name, down="c")
 
-    write = owners.mutate("b", "increment", by=1, attempt=attempt)
-    owners.advance(900, "b")
+    write = owners.mutate("b", "increment", by=1, attempt=1)
+    owners.advance(3_000, "b")
 
     assert owners.run(write, "ab").result == 1
     assert [owners.nodes[name].counters["linearizable.claims"] for name in "ab"] == [1, 0]

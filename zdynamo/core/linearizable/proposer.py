@@ -148,9 +148,7 @@ class Proposer(Service):
             return self._give_up(term, placement, now)
         proposal.votes = proposal.holders = term.voters.me
         if not term.is_held and (term.number or now.monotonic_ms < term.retry_at_ms):
-            proposal.phase = "waiting"
-            self.bundles.wait(proposal, NEVER if term.number else term.retry_at_ms)
-            return []
+            return self._wait(proposal, placement, now)
         proposal.batch, proposal.queue = proposal.queue[:BATCH_COMMANDS_MAX], proposal.queue[BATCH_COMMANDS_MAX:]
         proposal.started_ms = now.monotonic_ms
         if not self.can_propose(partition, placement):
@@ -173,6 +171,29 @@ class Proposer(Service):
                 return self._fail(proposal, placement, now, NO_SPACE)
             self._claim(term)
         return self._prepare(proposal, len(encoded), placement, now, may_share=term.is_held)
+
+    def _wait(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+        """Wait for another key's claim, or for the end of a backoff. Commands that can be relayed skip the backoff."""
+        term = proposal.term
+        effects = [] if term.number else self._relay(proposal, placement, now)
+        if proposal.queue:
+            proposal.phase = "waiting"
+            self.bundles.wait(proposal, NEVER if term.number else term.retry_at_ms)
+        else:
+            del term.proposals[proposal.key]
+        return effects
+
+    def _relay(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+        effects: list[Effect] = []
+        kept = []
+        for command in proposal.queue:
+            if command.relay and (relayed := command.relay(command, placement, now)):
+                self._release(command)
+                effects += relayed
+            else:
+                kept.append(command)
+        proposal.queue = kept
+        return effects
 
     def _claim(self, term: Term) -> None:
         highest = max(term.highest_seen, self._votes.promised(term.partition))
@@ -316,10 +337,13 @@ class Proposer(Service):
             effects += self._respond(command, response, is_committed=is_durable)
         return effects
 
-    def _respond(self, command: Command, response: DataAnswer, *, is_committed: bool = False) -> list[Effect]:
+    def _release(self, command: Command) -> None:
         self._pending.unanswered -= 1
         if command.mutate:
             self._pending.bytes_in_flight -= len(command.mutate.value)
+
+    def _respond(self, command: Command, response: DataAnswer, *, is_committed: bool = False) -> list[Effect]:
+        self._release(command)
         origin = command.origin
         size = len(response.siblings[0].value) if type(response) is Found and not callable(origin) else 0
         if size > SMALL_BYTES and not self._congestion.clients.reserve(origin, size, self._limits.in_flight_bytes_max):

@@ -1,18 +1,23 @@
 """Validates the requests of linearizable buckets, and routes each to a proposer.
 
-Routing affects only progress: competing proposers are safe but take the term from each other. Requests therefore go to
-the first available owner. The next owner proposes as soon as that one is disconnected, refuses or is slow, without
-waiting for the failure detector. A slow owner is not bypassed if no majority is available without it, because the two
-proposers would only outbid each other.
+Routing affects only progress: competing proposers are safe but take the term from each other. Every attempt therefore
+goes to the first owner that answers pings promptly (`forwarding.py`), without waiting for the failure detector.
+
+Owners can disagree on who that is: a link between two may be cut, and a slow owner cannot tell that it is the slow one.
+An owner that cannot reach an earlier one, or that is outbid repeatedly, therefore *relays* its requests to another
+owner, whose pings decide. A request that comes from an owner is never relayed, so none circulates.
 """
+
+from functools import partial
 
 from msgspec.structs import replace
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.forwarding import HOPS_MAX, Forwarding, Forwards
+from zdynamo.core.coordinator.forwarding import HOPS_MAX, Forwarding
 from zdynamo.core.coordinator.plain_writes import NEARLY_FULL, NO_EXPIRY
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.linearizable.commands import Command
+from zdynamo.core.linearizable.forwarding import ProposerForwarding, ProposerForwards
 from zdynamo.core.linearizable.proposer import NOT_VOTING, Proposer
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.ring.majorities import majority_of
@@ -31,6 +36,7 @@ from zdynamo.protocol.client import (
     Refused,
     Touch,
 )
+from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import TIME_MS_MAX, VALUE_BYTES_MAX, version_context, version_in
 
 WITH_VALUE = (Put, Mutate)
@@ -47,7 +53,7 @@ class LinearizableRequests(Service):
     def __init__(self, context: NodeContext, proposer: Proposer) -> None:
         super().__init__(context)
         self._proposer = proposer
-        self._forwards = Forwards(context, self._take_over)
+        self._forwards = ProposerForwards(context, self._take_over)
 
     def begin(
         self,
@@ -64,41 +70,72 @@ class LinearizableRequests(Service):
         if reason := self._error(message, key):
             self._counters["requests.refused"] += 1
             return answer(origin, Refused(message.request, reason))
-        owners, me = placement.readers[partition], placement.me
-        needs_all = False
-        if self._proposer.can_propose(partition, placement):
-            preceding = []
-            if owners[0] != me and hops < HOPS_MAX:
-                needs_all = len(self._available(owners, placement)) == majority_of(owners)
-                if needs_all or (not hops and (isinstance(message, Get) or message.attempt == 1)):
-                    preceding = self._available(owners[: owners.index(me)], placement)
-            if not preceding:
-                return self._propose(Command(origin, message.request, key, partition, due_ms), message, placement, now)
-            candidates = [*preceding, me]
-        elif hops >= HOPS_MAX or (hops and me in owners):
-            return answer(origin, Refused(message.request, NOT_VOTING, retry=True))
-        else:
-            others = tuple(owner for owner in owners if owner != me and not placement.is_down(owner))
-            candidates = self._available(others, placement) or list(others)
+        command = Command(origin, message.request, key, partition, due_ms)
+        owners = placement.readers[partition]
+        if not self._proposer.can_propose(partition, placement):
+            return self._forward_to_voters(command, message, hops, placement, now)
+        if _may_relay(origin, hops, owners):
+            command.relay = partial(self._relay, message, hops)
+        if owners[0] == placement.me or hops >= HOPS_MAX:
+            return self._propose(command, message, placement, now)
+        return self._route(command, message, hops, placement, now)
+
+    def _route(self, command: Command, message: DataRequest, hops: int, placement: Placement, now: Now) -> list[Effect]:
+        """Pass a request to an earlier owner, directly or through another. Propose it if no earlier owner is prompt."""
+        owners = placement.readers[command.partition]
+        earlier = owners[: owners.index(placement.me)]
+        if prompt := [peer for peer in self._forwards.prompt_peers(owners, placement, now) if peer in earlier]:
+            forwarding = self._new_forwarding(command, message, hops, placement)
+            return self._forwards.begin(forwarding, [*prompt, placement.me], placement, now)
+        states = [placement.members[owner].state for owner in earlier if owner in placement.members]
+        relayed = command.relay(command, placement, now) if command.relay and "unreachable" in states else []
+        return relayed or self._propose(command, message, placement, now) + self._forwards.ping(owners, placement, now)
+
+    def _relay(self, message: DataRequest, hops: int, command: Command, placement: Placement, now: Now) -> list[Effect]:
+        """Let another owner choose the proposer of a command. Return [] if none is available."""
+        peers = self._forwards.prompt_peers(placement.readers[command.partition], placement, now)
+        if not peers or now.monotonic_ms >= command.deadline_at_ms:
+            return []
+        forwarding = self._new_forwarding(command, message, hops, placement)
+        forwarding.is_relayed = True
+        return self._forwards.begin(forwarding, [*peers, placement.me], placement, now)
+
+    def _forward_to_voters(
+        self, command: Command, message: DataRequest, hops: int, placement: Placement, now: Now
+    ) -> list[Effect]:
+        """Forward or refuse a request that this node cannot propose."""
+        owners = placement.readers[command.partition]
+        if hops >= HOPS_MAX or (hops and placement.me in owners):
+            return answer(command.origin, Refused(message.request, NOT_VOTING, retry=True))
+        candidates = [owner for owner in owners if owner != placement.me and not placement.is_down(owner)]
         if not candidates:
             reason = f"no voting owner is reachable; down: {placement.names_of_down(owners) or 'none'}"
-            return answer(origin, QuorumNotMet(message.request, majority_of(owners), 0, reason))
-        self._counters["requests.forwarded"] += 1
-        forwarding = Forwarding(origin, message, hops, due_ms)
-        forwarding.is_conditional = forwarding.is_linearizable = True
-        forwarding.has_timeout = not needs_all
+            return answer(command.origin, QuorumNotMet(message.request, majority_of(owners), 0, reason))
+        candidates = self._forwards.prompt_peers(owners, placement, now) or candidates
+        forwarding = self._new_forwarding(command, message, hops, placement)
         return self._forwards.begin(forwarding, candidates, placement, now)
 
-    def _available(self, owners: tuple[str, ...], placement: Placement) -> list[str]:
-        absent = self._peer_timeouts.lost | placement.suspects
-        return [owner for owner in owners if owner not in absent and not placement.is_down(owner)]
+    def _new_forwarding(
+        self, command: Command, message: DataRequest, hops: int, placement: Placement
+    ) -> ProposerForwarding:
+        self._counters["requests.forwarded"] += 1
+        owners = placement.readers[command.partition]
+        forwarding = ProposerForwarding(command.origin, message, hops, command.deadline_at_ms)
+        forwarding.owners = owners
+        forwarding.may_be_stored = command.may_be_applied
+        if placement.me in owners:  # Bypassing an owner is futile if its vote is needed.
+            forwarding.has_timeout = len(self._forwards.available_peers(owners, placement)) >= majority_of(owners)
+        return forwarding
 
     def _take_over(self, forwarding: Forwarding, placement: Placement, now: Now) -> list[Effect]:
+        assert isinstance(forwarding, ProposerForwarding)
         message = forwarding.message
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
         partition = partition_of_storage_key(key)
         command = Command(forwarding.origin, message.request, key, partition, forwarding.deadline_at_ms)
         command.may_be_applied = forwarding.may_be_stored and type(message) is not Get
+        if not forwarding.is_relayed and _may_relay(forwarding.origin, forwarding.hops, forwarding.owners):
+            command.relay = partial(self._relay, message, forwarding.hops)
         return self._propose(command, message, placement, now)
 
     def _propose(self, command: Command, message: DataRequest, placement: Placement, now: Now) -> list[Effect]:
@@ -139,6 +176,11 @@ class LinearizableRequests(Service):
         is_touch = message.operation == "touch" if type(message) is Mutate else type(message) is Touch
         has_no_ttl = is_touch and getattr(message, "ttl_ms", 0) < 0 and not self._buckets.of(message.bucket).expiry_ms
         return NO_EXPIRY if has_no_ttl else ""
+
+
+def _may_relay(origin: Origin, hops: int, owners: tuple[NodeId, ...]) -> bool:
+    """Return True unless another owner has chosen this node, or too few hops remain to reach a proposer."""
+    return hops + 2 <= HOPS_MAX and not (isinstance(origin, tuple) and origin[0] in owners)
 
 
 def _as_mutate(message: Mutate | Put | Delete | Touch, ttl_ms: int) -> Mutate:

@@ -2,9 +2,12 @@
 
 The round trip is the minimum of the last three pings, which filters out queueing. A ping that takes much longer is
 repeated immediately, so a peer that has become slow is recognized within three round trips.
+
+A peer's *delay* is the part of a ping above the lowest round trip to its zone. A peer *lags* if its delay is far above
+that of other peers, so a delay that all peers share, as under overload, makes none lag.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from zdynamo.core.component import Component
 from zdynamo.core.events import Effect, Now, Send
@@ -15,6 +18,7 @@ from zdynamo.protocol.statistics import RoundTrip
 
 SAMPLES = 3
 NEAR_MS = 10  # Shorter round trips count as zero, so that a LAN is treated uniformly.
+PROBE_MS = 10  # A peer is probed no sooner than this after its last pong.
 WINDOW_STEP_MS = 5  # Background copying keeps one more page in flight for each this much round trip.
 WINDOW_MAX = 16
 BUSY_WINDOW = 3  # For a near peer that responds late because of load. More pages would arrive in bursts.
@@ -29,7 +33,9 @@ class RoundTrips(Component):
         self._slow_ms = slow_ms
         self._samples_ms: dict[NodeId, tuple[int, ...]] = {}
         self._measured_at_ms: dict[NodeId, int] = {}
+        self._probed_at_ms: dict[NodeId, tuple[int, int]] = {}  # The first and the last of the unanswered probes.
         self._distance_ms: dict[NodeId, int] = {}  # The lowest round trip since a peer was down. Load has no effect.
+        self._zones: dict[NodeId, str] = {}  # Of the members.
         self._lowest_ms: dict[str, int] = {}  # The lowest round trip to each zone since the node started.
 
     def measure(self, peer: NodeId, sent_at_ms: int, placement: Placement, now: Now) -> list[Effect]:
@@ -37,6 +43,7 @@ class RoundTrips(Component):
         now_ms = now.monotonic_ms
         if sent_at_ms < self._measured_at_ms.get(peer, sent_at_ms):  # Pings that waited through one pause count once.
             return []
+        self._probed_at_ms.pop(peer, None)
         self._measured_at_ms[peer], sample_ms = now_ms, now_ms - sent_at_ms
         samples_ms = self._samples_ms[peer] = (*self._samples_ms.get(peer, ()), sample_ms)[-SAMPLES:]
         self._distance_ms[peer] = min(sample_ms, self._distance_ms.get(peer, sample_ms))
@@ -46,7 +53,38 @@ class RoundTrips(Component):
         confirmed_ms = min(samples_ms) if len(samples_ms) == SAMPLES else 0
         return [Send(peer, Ping(0, now_ms))] if sample_ms > _near_limit_ms(confirmed_ms) else []
 
+    def probe(self, peers: Iterable[NodeId], now_ms: int) -> list[Effect]:
+        """Ping the peers without a fresh measurement. An unanswered probe is repeated, because it may be lost."""
+        pings: list[Effect] = []
+        for peer in peers:
+            first_ms, last_ms = self._probed_at_ms.get(peer, (now_ms, now_ms - self._slow_ms))
+            is_fresh = peer in self._measured_at_ms and now_ms - self._measured_at_ms[peer] < PROBE_MS
+            if not is_fresh and now_ms - last_ms >= self._slow_ms:
+                self._probed_at_ms[peer] = first_ms, now_ms
+                pings.append(Send(peer, Ping(0, now_ms)))
+        return pings
+
+    def lagging(self, peers: Sequence[NodeId], needed: int, now_ms: int) -> list[NodeId]:
+        """Return those of the peers that lag behind at least `needed` others. Call `probe` to keep this current."""
+        if not 0 < needed < len(peers):
+            return []
+        usual_ms = {peer: self.usual_ms(peer) for peer in peers}
+        latest_ms = {peer: self._latest_ms(peer, now_ms) for peer in peers}
+        shared_delay_ms = sorted(max(0, latest_ms[peer] - usual_ms[peer]) for peer in peers)[needed - 1]
+        return [peer for peer in peers if latest_ms[peer] > _near_limit_ms(usual_ms[peer]) + 2 * shared_delay_ms]
+
+    def usual_ms(self, peer: NodeId) -> int:
+        """Return the lowest round trip to any node of the peer's zone."""
+        return self._lowest_ms.get(self._zones.get(peer, ""), 0)
+
+    def _latest_ms(self, peer: NodeId, now_ms: int) -> int:
+        """Return the duration of the last ping, or the age of an unanswered probe if that is greater."""
+        unanswered_ms = now_ms - self._probed_at_ms[peer][0] if peer in self._probed_at_ms else 0
+        return max(unanswered_ms, self._samples_ms.get(peer, (0,))[-1])
+
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        placement.drop_former_members(self._probed_at_ms)
+        self._zones = {peer: member.record.zone for peer, member in placement.members.items()}
         for peer in list(self._samples_ms):
             self._update(peer, placement)
             if peer not in placement.members or placement.is_down(peer):

@@ -19,7 +19,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import PeerMessage, ReplicaFetched, ReplicaRefused, ReplicasAgreed, ReplicaStored
 
-TIMEOUT_FACTOR_MAX = 10  # Cap on the adaptive timeout, as a multiple of the configured timeout.
+TIMEOUT_FACTOR_MAX = 10  # Cap on the timeout beyond the usual round trip, as a multiple of the configured timeout.
 PEAK_DECAY = 0.01  # Decay of the peak latency per faster response, for a window of about 100 responses.
 BYTES_PER_MS = 64 * 2**10  # Assumed throughput of a slow link.
 FALLBACK_SHARE = 0.1  # Fraction of requests for which a fallback may replace a peer that is not suspected.
@@ -83,6 +83,8 @@ class PeerTimeouts(Component):
             timeout_ms = max(timeout_ms, min(2 * int(peak_ms), TIMEOUT_FACTOR_MAX * timeout_ms))
         if self.round_trips.far_ms:
             timeout_ms = max(timeout_ms, self._timeout_ms + self.round_trips.longest_ms(peers))
+            if timeout_ms > (cap_ms := TIMEOUT_FACTOR_MAX * self._timeout_ms):  # A fallback still needs time.
+                timeout_ms = min(timeout_ms, cap_ms + max(map(self.round_trips.usual_ms, peers)))
         return timeout_ms + size // BYTES_PER_MS
 
     def may_replace(self, *, suspect: bool) -> bool:

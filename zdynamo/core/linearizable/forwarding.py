@@ -1,0 +1,70 @@
+"""Forwarding of a linearizable request to the owner that should propose it.
+
+A late request is no reason to try the next owner: if all nodes are slow, a second proposer only outbids the first. The
+forwarding node pings the owners instead, and moves on from one that *lags* behind a majority (`peers/round_trips.py`).
+It also moves on after half of the remaining time, because an owner can answer pings without reaching a majority.
+"""
+
+from zdynamo.core.context import NodeContext
+from zdynamo.core.coordinator.forwarding import Coordinate, Forwarding, Forwards
+from zdynamo.core.events import Effect, Now
+from zdynamo.core.ring.majorities import majority_of
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.cluster import NodeId
+
+RECHECK_MS_MIN = 5  # The pings are compared again after a quarter of the time waited, and at least this long.
+
+
+class ProposerForwarding(Forwarding):
+    """A request that another owner proposes."""
+
+    is_linearizable = True
+    owners: tuple[NodeId, ...] = ()
+    is_relayed = False  # The first candidate is only asked to find the proposer.
+
+
+class ProposerForwards(Forwards):
+    """The linearizable requests that this node has forwarded."""
+
+    def __init__(self, context: NodeContext, coordinate: Coordinate) -> None:
+        super().__init__(context, coordinate)
+        self._watched: list[ProposerForwarding] = []  # The requests that may have another candidate, oldest first.
+        self._timer = context.timers.add(self._recheck)
+
+    def begin(self, operation: Forwarding, candidates: list[NodeId], placement: Placement, now: Now) -> list[Effect]:
+        assert isinstance(operation, ProposerForwarding)
+        self._watched.append(operation)
+        self._timer.by(now.monotonic_ms + RECHECK_MS_MIN)
+        return super().begin(operation, candidates, placement, now) + self.ping(operation.owners, placement, now)
+
+    def available_peers(self, owners: tuple[NodeId, ...], placement: Placement) -> list[NodeId]:
+        """Return the other owners that are connected and not suspected, in order."""
+        excluded = self._peer_timeouts.lost | placement.suspects | {placement.me}
+        return [owner for owner in owners if owner not in excluded and not placement.is_down(owner)]
+
+    def prompt_peers(self, owners: tuple[NodeId, ...], placement: Placement, now: Now) -> list[NodeId]:
+        """Return the available peers that do not lag behind a majority of the owners, in order."""
+        peers = self.available_peers(owners, placement)
+        needed = majority_of(owners) - (placement.me in owners)
+        lagging = self._round_trips.lagging(peers, needed, now.monotonic_ms)
+        return [peer for peer in peers if peer not in lagging]
+
+    def ping(self, owners: tuple[NodeId, ...], placement: Placement, now: Now) -> list[Effect]:
+        """Refresh the measurements that `prompt_peers` compares."""
+        return self._round_trips.probe(self.available_peers(owners, placement), now.monotonic_ms)
+
+    def _recheck(self, placement: Placement, now: Now) -> list[Effect]:
+        """Move on the requests whose candidates all lag. This needs a timer, because a paused owner sends no pong."""
+        watched = self._watched = [each for each in self._watched if each.candidates and not each.answered]
+        if not watched:
+            return []
+        self._timer.by(now.monotonic_ms + max(RECHECK_MS_MIN, (now.monotonic_ms - watched[-1].arrived_at_ms) // 4))
+        replica_sets = dict.fromkeys(each.owners for each in watched)
+        prompt = {owners: self.prompt_peers(owners, placement, now) for owners in replica_sets}
+        effects = [ping for owners in replica_sets for ping in self.ping(owners, placement, now)]
+        for operation in [each for each in watched if each.waiting.isdisjoint(prompt[each.owners])]:
+            effects += self.on_timeout(operation, placement, now)
+        return effects
+
+    def _patience_ms(self, operation: Forwarding, remaining_ms: int) -> int:
+        return remaining_ms // 2
