@@ -368,7 +368,7 @@ def test_a_long_deadline_is_capped_per_attempt():
 
 def test_a_long_deadline_fails_over_as_soon_as_the_maximum_node_deadline_does():
     core = core_that_knows(A, B)
-    submitted(core, PUT, 600_000)
+    submitted(core, replace(PUT, condition="absent"), 600_000)
 
     assert core.timers.next_due_ms == 6_000
 
@@ -427,7 +427,7 @@ def test_a_permanent_refusal_is_returned_immediately():
 
 def test_an_unresponsive_node_is_probed_and_the_call_also_sent_to_another():
     core = core_that_knows(A, B)
-    put = submitted(core, PUT, 5_000)
+    put = submitted(core, replace(PUT, condition="absent"), 5_000)
 
     assert core.timers.next_due_ms == 500
     assert core.step(Tick(), 500) == [sent(B, put, left_ms=4_450, attempt=2), pinged(A, 500)]
@@ -461,7 +461,7 @@ def test_an_unresponsive_node_is_avoided_until_it_responds():
 
 def test_a_node_that_answers_others_may_take_longer_for_one_call():
     core = core_that_knows(A, B, owners=(A,))
-    put = submitted(core, PUT, 5_000)
+    put = submitted(core, replace(PUT, condition="absent"), 5_000)
 
     effects = []
     for now_ms in range(100, 2_100, 100):

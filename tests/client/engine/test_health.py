@@ -5,10 +5,11 @@ from client.engine.test_core import CLIENT, GET, PUT, A, B, C, call, topology
 from msgspec.structs import replace
 from support.snapshots import description
 
+from zdynamo.client.api.convergent import make_map_update, make_set_update
 from zdynamo.client.engine.budget import Budget
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connect, Connected, Disconnected, Send, Tick
-from zdynamo.client.engine.failover import MISSED_QUORUM_NODES_MAX, PENDING_MS, RETRY_BURST
+from zdynamo.client.engine.failover import HEDGED_NAMES_MAX, MISSED_QUORUM_NODES_MAX, PENDING_MS, RETRY_BURST
 from zdynamo.client.engine.health import OVERTAKEN_MS
 from zdynamo.client.engine.routing import RUN_REQUESTS_MAX
 from zdynamo.protocol.client import (
@@ -26,6 +27,7 @@ from zdynamo.protocol.client import (
     Put,
     QuorumNotMet,
     Refused,
+    Stale,
     Topology,
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
@@ -337,7 +339,7 @@ def test_all_calls_leave_a_paused_node_promptly_although_they_exceed_the_budget(
     assert {send.message.attempt for send in world.sent if send.address != A and type(send.message) is Put} == {2}
 
 
-def test_the_wait_before_a_hedge_follows_the_latency_of_the_node():
+def test_the_wait_before_a_hedge_follows_the_latency_of_the_nodes():
     world = World()
     for node in world.nodes.values():
         node.quorum_ms = 100
@@ -347,21 +349,88 @@ def test_the_wait_before_a_hedge_follows_the_latency_of_the_node():
 
     world.load(for_ms=500, every_ms=500)
 
-    assert unhedged == [A] * 5
-    assert 325 <= world.latencies_ms[0] <= 360
+    assert unhedged == [A, B, A] + [A] * 4  # One hedge shows that B is no faster.
+    assert 225 <= world.latencies_ms[0] <= 360
+
+
+@pytest.mark.parametrize("step_ms", [200, 2], ids=["from the start", "gradually"])
+def test_a_node_that_is_slower_than_the_others_is_avoided(step_ms):
+    world = World()
+
+    for number in range(1, 101):
+        world.nodes[A].quorum_ms = min(200, number * step_ms)
+        world.load(for_ms=100, every_ms=100)
+
+    assert max(world.latencies_ms) < 60
+    assert set(world.targets()[-50:]) == {B}
+
+
+def test_increments_without_an_id_avoid_a_slow_node_but_are_never_sent_twice():
+    world = World().warm_up(INCREMENT)
+    world.nodes[A].quorum_ms = 200
+
+    world.load(INCREMENT, for_ms=3_000, every_ms=250)
+
+    assert world.targets(Modify) == [A] + [B] * 11
+
+
+def test_a_slow_conditional_put_does_not_delay_the_hedges_of_other_puts():
+    world = World().warm_up()
+    world.nodes[A].paused_until_ms = world.now_ms + 600
+    world.nodes[A].quorum_ms = world.nodes[B].quorum_ms = 400
+    world.load(replace(PUT, condition="absent"), for_ms=1_000, every_ms=1_000)
+    world.nodes[B].quorum_ms = 1
+
+    world.reset().load(for_ms=3_000, every_ms=500)
+
+    assert world.targets() == [B] * 6
+
+
+def test_a_hedged_write_whose_attempts_are_both_stale_is_reissued():
+    world = World().warm_up()
+    for node in world.nodes.values():
+        node.quorum_ms, node.failure = 60, lambda id: Stale(id, 1)
+    world.load(replace(PUT, bucket="exact"), for_ms=50)
+    for node in world.nodes.values():
+        node.failure = None
+
+    world.run(300)
+
+    assert world.outcome_types == {Done}
+
+
+@pytest.mark.parametrize(("level", "expected"), [(RECEIPTS_LEVEL - 1, [A]), (RECEIPTS_LEVEL, [A, B])])
+@pytest.mark.parametrize(
+    "request_",
+    [
+        replace(PUT, bucket="exact", condition="absent"),
+        replace(GET, bucket="exact"),
+        replace(INCREMENT, id=b"x"),
+        make_set_update("k", "sets", add=range(HEDGED_NAMES_MAX)),
+        make_map_update("k", "maps", fields={"new": 1}, remove=["old"]),
+    ],
+    ids=["linearizable put", "linearizable get", "increment with ID", "set", "map"],
+)
+def test_calls_in_every_type_of_bucket_are_hedged_once_no_older_node_is_left(request_, level, expected):
+    world = World()
+    world.level = FeatureLevel(level, level)
+    world.warm_up().nodes[A].paused_until_ms = 60_000
+
+    world.submit(request_)
+    world.run(60)
+
+    assert world.targets(type(request_)) == expected
 
 
 @pytest.mark.parametrize(
     "request_",
     [
-        replace(PUT, bucket="exact"),
-        replace(GET, bucket="exact"),
         replace(PUT, condition="absent"),
         replace(PUT, value=bytes(2**15)),
-        replace(INCREMENT, id=b"x"),
+        make_set_update("k", "sets", add=["new"], remove=range(HEDGED_NAMES_MAX)),
         INCREMENT,
     ],
-    ids=["linearizable put", "linearizable get", "conditional", "large", "increment with ID", "increment"],
+    ids=["conditional", "large", "many members", "increment"],
 )
 def test_a_request_that_is_harmful_or_expensive_to_repeat_is_not_hedged(request_):
     world = World().warm_up(request_)
@@ -505,7 +574,7 @@ def test_calls_with_short_deadlines_find_a_paused_node_by_a_probe():
     world = World().warm_up()
     world.nodes[A].paused_until_ms = 60_000
 
-    world.load(replace(PUT, bucket="exact"), for_ms=2_000, every_ms=100, deadline_ms=100)
+    world.load(replace(PUT, condition="absent"), for_ms=2_000, every_ms=100, deadline_ms=100)
 
     assert world.targets()[6:] == [B] * 14
 
@@ -599,7 +668,7 @@ def test_a_node_that_is_near_again_is_found_by_a_probe():
     assert (world.targets()[0], world.targets()[-1]) == (B, A)
 
 
-def test_the_response_timeout_allows_for_the_farthest_node():
+def test_the_response_timeout_allows_for_the_distance_of_the_nodes():
     world = world_with_distances(150, 150, 150)
     world.nodes[A].quorum_ms = 300
 

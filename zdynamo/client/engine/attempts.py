@@ -115,8 +115,8 @@ class Attempts:
         call.state = "sent"
         call.link = call.first_coordinator = link
         call.attempts = call.attempts_open = 1
-        link.outstanding[call.id] = now_ms
         self.timers.wake(call, self._failover.first_check_at_ms(call, link, now_ms))
+        link.outstanding[call.id] = now_ms
         if type(request) in WRITE_REQUESTS and self._wall_ms:
             call.issued_ms = self._wall_ms() + self._clock_offset_ms
         message = call.message(self._discovery.cluster, now_ms, confirms=self._routes.has_receipts)
@@ -162,12 +162,12 @@ class Attempts:
     def _on_success(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
         sent_at_ms, request_type = link.outstanding.get(call.id), type(call.request)
         if sent_at_ms is not None and request_type in DATA_REQUESTS:
-            self._health.on_success(link, request_type, sent_at_ms, now_ms)
+            self._health.on_success(link, request_type, now_ms - sent_at_ms, is_comparable=call.is_comparable)
+        if call.stalled_at:
+            self._failover.on_overtaking(call, link, now_ms)
         lacks_receipt = call.attempts_open > 1 and link is call.first_coordinator and type(answer) in (Done, Modified)
         if lacks_receipt and self._routes.keeps_receipt(call.request):
             return self._confirm(call, link, now_ms)
-        if call.stalled_at:
-            self._failover.on_overtaking(call, link, now_ms)
         return self._finish(call, answer)
 
     def _confirm(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
@@ -299,7 +299,7 @@ class Attempts:
         call.attempts += 1
         call.attempts_open += 1
         link.outstanding[call.id] = now_ms
-        # Refused attempts count in a linearizable bucket. Otherwise the next owner would forward the retry back.
+        # Refused attempts count in a linearizable bucket. Otherwise a node before 0.5 forwards the retry back.
         is_counted = call.attempts > 1 and self._routes.is_linearizable(call.request)
         attempt = call.attempts if is_counted else call.attempts_open
         if attempt == 1:
@@ -348,8 +348,8 @@ class Attempts:
         if isinstance(answer, QuorumNotMet | OutcomeUnknown):
             call.stall_at(link)
             self._health.request_view(link, now_ms)  # The node may be isolated.
-        if call.link is not link:
-            return []  # An earlier attempt failed. The latest attempt decides the outcome.
+        if call.link is not link or (type(answer) is Stale and call.await_other_attempt()):
+            return []  # Another attempt decides the outcome. A write is reissued only if all of them are stale.
         return self._retry_or_finish(call, link, answer, now_ms)
 
     def _retry_or_finish(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
@@ -395,9 +395,7 @@ class Attempts:
         decision = self._failover.on_missed_quorum(call, now_ms) if may_retry else None
         if isinstance(decision, Link):
             return [self._send(call, decision, now_ms)]
-        call.link = next((link for link in call.tried if call.id in link.outstanding), None)
-        if call.link:
-            call.state = "sent"
+        if call.await_other_attempt():
             self.timers.wake(call, min(call.due_ms, now_ms + call.timeout_ms))
             return []
         return self._finish(call) if decision is None else self._retry_later(call, decision - now_ms, now_ms)

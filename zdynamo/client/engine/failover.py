@@ -1,6 +1,6 @@
 """Failover: when a call that one node delays or fails is sent to another node.
 
-    Hedge           A response is late, judging by the node's measured latency. The call also goes to a second node.
+    Hedge           A response is late, judging by the latency of a second node. The call also goes to that node.
     Timeout         A node has been silent for a tenth of the deadline, or has ignored the call four times as long.
     Missed quorum   A node could not reach the replicas, which another node may reach.
 
@@ -10,21 +10,26 @@ Leaving a node for a healthier one that has no backlog is free, so a failed node
 Each decision is a `Link` to send the call to, or the time at which to decide again.
 """
 
+from collections.abc import Iterable
 from functools import lru_cache
 from itertools import takewhile
 from typing import Any
 
+from msgspec import DecodeError, Raw, msgpack
+
 from zdynamo.client.engine.budget import Budget
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
-from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, SILENCE_MS_MIN, HealthMonitor
+from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, QUEUED_PER_MS, SILENCE_MS_MIN, HealthMonitor
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
-from zdynamo.protocol.client import Delete, Get, Put, Touch
+from zdynamo.protocol.client import Get, Modify, Put
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
+from zdynamo.protocol.request_types import DATA_REQUESTS
 
 RETRY_SHARE = 0.1  # The retry budget, as a fraction of the calls.
 RETRY_BURST = 10
 RETRIES_PER_SECOND = 10  # Further retries, for a client that makes few calls.
 HEDGED_GETS_SHARE = 0.1  # Maximum fraction of gets that `hedge_after_ms` sends to a second node.
+HEDGED_NAMES_MAX = 8  # A set or map remembers each name of a retried update, so larger updates wait for the timeout.
 TIMEOUTS_PER_DEADLINE = 10
 SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
 BACKLOG_MS_MIN = 50  # A node has a backlog if its oldest call has waited this long, and half as long as the late one.
@@ -53,16 +58,16 @@ class Failover:
     def begin(self, call: Call[Any], hedge_after_ms: int) -> None:
         """Count a new call, set its timeout, and decide whether it may be hedged.
 
-        A second attempt would compete with the first in a linearizable bucket or for a conditional put, and would
-        enlarge the record of a counter, set or map.
+        A conditional put in an ordinary bucket is not, because a second coordinator allows a second winner.
         """
         self.calls += 1
         request = call.request
         call.timeout_ms = _timeout_ms(call.deadline_ms, self._health.silence_ms)
-        if type(request) is Get or type(request) is Put or type(request) is Delete or type(request) is Touch:
-            is_exclusive = request.bucket in self._routes.linearizable or (type(request) is Put and request.condition)
-            call.may_hedge = not (is_exclusive or call.bound_to) and call.value_bytes <= SMALL_BYTES_MAX
-            if hedge_after_ms and call.may_hedge and type(request) is Get:
+        if type(request) in DATA_REQUESTS:
+            is_exclusive = type(request) is Put and request.condition and not self._routes.is_linearizable(request)
+            call.is_comparable = not (is_exclusive or call.bound_to) and call.value_bytes <= SMALL_BYTES_MAX
+            call.may_hedge = call.is_comparable
+            if hedge_after_ms and call.may_hedge and type(request) is Get and not self._routes.is_linearizable(request):
                 call.hedge_after_ms = hedge_after_ms
                 self._hedgeable_gets += 1
 
@@ -70,8 +75,11 @@ class Failover:
         """Return the earliest time at which a call that is sent to `link` now may need a decision."""
         wait_ms = call.timeout_ms
         if call.may_hedge:
-            peak_ms = link.peaks_ms.get(type(call.request))
-            if peak_ms is not None and (late_ms := LATE_MS_MIN + LATE_PEAKS * peak_ms) < wait_ms:
+            request_type = type(call.request)
+            fastest_ms = self._health.fastest_ms.get(request_type, link.presumed_ms)
+            fastest_ms = min(fastest_ms, link.peaks_ms.get(request_type, fastest_ms))
+            late_ms = LATE_MS_MIN + LATE_PEAKS * fastest_ms + len(link.outstanding) // QUEUED_PER_MS
+            if late_ms < wait_ms:
                 wait_ms = late_ms
             if 0 < call.hedge_after_ms < wait_ms:
                 wait_ms = call.hedge_after_ms
@@ -96,23 +104,33 @@ class Failover:
             call.hedge_after_ms = 0
             if other.is_healthy and self._gets_budget.spend(self._hedgeable_gets, now_ms):
                 return other
-        peak_ms = link.peaks_ms.get(type(call.request))
-        is_large = link.progressed_at_ms >= sent_at_ms or (
-            type(call.request) is Get and self._routes.reads_large_values
-        )
-        is_unprotected = call.is_write and not self._routes.has_receipts  # A late attempt could do harm.
-        if peak_ms is None or is_large or is_unprotected:
-            at_ms = timeout_at_ms
-        elif waited_ms < (late_ms := link.late_after_ms(max(peak_ms, other.distance_ms))):
+        if waited_ms < (late_ms := link.late_after_ms(type(call.request), other)):
             at_ms = sent_at_ms + late_ms
-        elif self._should_hedge(link, other, waited_ms, late_ms, now_ms):
+        elif link.progressed_at_ms >= sent_at_ms or (type(call.request) is Get and self._routes.reads_large_values):
+            at_ms = timeout_at_ms
+        elif not self._should_leave(link, other, waited_ms, late_ms, now_ms):
+            at_ms = _recheck_at_ms(waited_ms, now_ms)
+        elif self._is_safe_to_hedge(call):
             call.stall_at(link)
             return other
         else:
-            at_ms = _recheck_at_ms(waited_ms, now_ms)
+            # An increment without an ID never moves, so no other node can overtake its node. Later calls need not wait.
+            if other.is_healthy and not call.can_resend and _keeps_up(other, waited_ms, now_ms):
+                self._avoid([link], call, now_ms)
+            at_ms = timeout_at_ms
         return min(at_ms, timeout_at_ms, sent_at_ms + (call.hedge_after_ms or call.timeout_ms))
 
-    def _should_hedge(self, link: Link, other: Link, waited_ms: int, late_ms: int, now_ms: int) -> bool:
+    def _is_safe_to_hedge(self, call: Call[Any]) -> bool:
+        """Return False if a second attempt could count twice, fill its key with receipts, or reach an older node.
+
+        Such a node may drop a receipt, and would compete with the first owner of a linearizable key.
+        """
+        request = call.request
+        if self._routes.topology is None or not self._routes.has_receipts:
+            return not (call.is_write or self._routes.is_linearizable(request))
+        return type(request) is not Modify or (request.is_repeatable and _has_few_names(request))
+
+    def _should_leave(self, link: Link, other: Link, waited_ms: int, late_ms: int, now_ms: int) -> bool:
         if now_ms - other.received_at_ms > waited_ms // 2:
             # If the other node is silent too, they may share a stalled disk, or the client's own network is at fault.
             self._health.ping(other, now_ms)
@@ -168,10 +186,19 @@ class Failover:
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
     def on_overtaking(self, call: Call[Any], link: Link, now_ms: int) -> None:
-        """Avoid the nodes at which a call had stalled before it went to `link`, which has completed it."""
+        """Compare the nodes of a call that had stalled, and that `link` has completed.
+
+        The nodes at which it stalled before it went to `link` are avoided. A hedge that lost is not sent as soon again.
+        """
+        self._avoid(takewhile(lambda stalled: stalled is not link, call.stalled_at), call, now_ms)
+        for other in call.tried if call.is_comparable else ():
+            if other is not link and other not in call.stalled_at and call.id in other.outstanding:
+                other.on_outrun(type(call.request), now_ms - other.outstanding[call.id])
+
+    def _avoid(self, links: Iterable[Link], call: Call[Any], now_ms: int) -> None:
         if probe := self._routes.quorum_probe(call.request):
-            for overtaken in takewhile(lambda stalled: stalled is not link, call.stalled_at):
-                self._health.on_overtaken(overtaken, probe, now_ms)
+            for link in links:
+                self._health.on_overtaken(link, probe, now_ms)
 
     def has_time(self, call: Call[Any], retry_at_ms: int) -> bool:
         """Return True if enough of the deadline remains for a retry at this time."""
@@ -182,8 +209,7 @@ class Failover:
 
     def _can_leave(self, link: Link, other: Link, waited_ms: int, now_ms: int) -> bool:
         """Allow an attempt on `other` if it is healthier than `link` and keeps up, or else at the cost of a token."""
-        backlog_ms = now_ms - next(iter(other.outstanding.values()), now_ms)
-        is_free = link.rank > other.rank and backlog_ms <= max(BACKLOG_MS_MIN, waited_ms // 2)
+        is_free = link.rank > other.rank and _keeps_up(other, waited_ms, now_ms)
         return is_free or self._budget.spend(self.calls, now_ms)
 
 
@@ -199,6 +225,22 @@ def _timeout_ms(deadline_ms: int, silence_ms: int) -> int:
     """Return how long a node may ignore a call. `silence_ms` is the shortest silence that is abnormal."""
     timeout_ms = min(deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE
     return timeout_ms if timeout_ms >= silence_ms else max(SILENCE_MS_MIN, min(silence_ms, deadline_ms * 3 // 4))
+
+
+def _keeps_up(link: Link, waited_ms: int, now_ms: int) -> bool:
+    """Return True if a node has no backlog, compared with a call that has waited this long elsewhere."""
+    backlog_ms = now_ms - next(iter(link.outstanding.values()), now_ms)
+    return backlog_ms <= max(BACKLOG_MS_MIN, waited_ms // 2)
+
+
+def _has_few_names(update: Modify) -> bool:
+    if update.kind == "counter":
+        return True
+    try:
+        written, removed = msgpack.decode(update.value, type=tuple[list[Raw] | dict[str, Raw], list[Raw]])
+    except DecodeError:  # The node will refuse it.
+        return False
+    return len(written) + len(removed) <= HEDGED_NAMES_MAX
 
 
 def _is_pending(link: Link, now_ms: int) -> bool:
