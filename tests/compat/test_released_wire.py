@@ -80,7 +80,7 @@ CLOSED = {
     "Addresses", "Bucket", "BucketDrop", "Clock", "ClusterBucket", "Constants", "FeatureLevel", "Layout",
     "LayoutMember", "MemberRecord", "Record", "Register", "Sibling", "VersionVector",
 }  # fmt: skip
-UPGRADED_KINDS = [kind for kind in RUNS if kind != "sequential"]  # Sequential runs start at the newest level.
+UPGRADED_KINDS = [kind for kind in RUNS if kind not in ("sequential", "latency")]  # Those start at the newest level.
 each_release = pytest.mark.parametrize("version", RELEASES)
 
 

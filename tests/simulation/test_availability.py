@@ -113,7 +113,7 @@ def test_every_kind_of_call_is_checked_under_every_lasting_fault(fault):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [kind for kind in RUNS if kind != "sequential"])  # It has only its own faults.
+@pytest.mark.parametrize("kind", [kind for kind in RUNS if kind not in ("sequential", "latency")])  # Own faults only.
 def test_every_kind_of_run_checks_availability(kind):
     result = run(plan(1, "long-isolate", kind=kind))
 

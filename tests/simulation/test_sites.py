@@ -33,7 +33,7 @@ def test_a_write_in_one_zone_is_a_violation_unless_the_other_zone_is_impaired(is
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [kind for kind in RUNS if kind != "sequential"])  # It has only its own faults.
+@pytest.mark.parametrize("kind", [kind for kind in RUNS if kind not in ("sequential", "latency")])  # Own faults only.
 def test_every_kind_of_run_survives_every_fault_of_a_site(kind):
     injected = set()
 

@@ -51,7 +51,7 @@ FUTURE_MS = 3_000
 # Some runs set these so low that nodes are right to refuse calls. Availability is checked with their defaults.
 REFUSING_LIMITS = ("requests_max", "hint_count_max", "receipt_ms", "receipts_max")
 
-RunKind = Literal["eventual", "linearizable", "convergent", "drops", "sequential"]
+RunKind = Literal["eventual", "linearizable", "convergent", "drops", "sequential", "latency"]
 
 
 class RunPlan(Struct, frozen=True, kw_only=True):
@@ -75,7 +75,7 @@ class RunResult(Struct, kw_only=True):
     virtual_ms: int
     coverage: Counter[str] = field(default_factory=Counter)  # Rare events, and what the checks verified.
     history: list[Operation] = []  # The operations of a linearizable run.
-    latencies_ms: Counter[int] = field(default_factory=Counter)  # The calls of a sequential run, by duration.
+    latencies_ms: Counter[int] = field(default_factory=Counter)  # Calls by duration, in sequential and latency runs.
     digest: str = ""  # The digest of effects, if the plan requests it.
 
 

@@ -7,18 +7,20 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.convergent.run import ConvergentRun
 from zdynamo.simulation.drops.run import DropRun
 from zdynamo.simulation.eventual.run import RandomRun
+from zdynamo.simulation.latency.run import LatencyRun
 from zdynamo.simulation.linearizable.run import LinearizableRun
 from zdynamo.simulation.run_base import Run, RunKind, RunPlan, RunResult
 from zdynamo.simulation.sequential.run import SequentialRun
 
 __all__ = ["RandomRun", "RunPlan", "RunResult", "run", "story"]
 
-RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run | SequentialRun]] = {
+RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run | SequentialRun | LatencyRun]] = {
     "eventual": RandomRun,
     "linearizable": LinearizableRun,
     "convergent": ConvergentRun,
     "drops": DropRun,
     "sequential": SequentialRun,
+    "latency": LatencyRun,
 }
 
 

@@ -37,7 +37,7 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all, "
     "long-site-outage, long-site-isolate"
 )
-RUN_KINDS = ("eventual", "linearizable", "convergent", "drops", "sequential")
+RUN_KINDS = ("eventual", "linearizable", "convergent", "drops", "sequential", "latency")
 PERCENTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999, "max": 1}
 CONSISTENCIES = ("mixed", *RUN_KINDS)
 MIXED_KINDS = (  # Indexed by the seed modulo 10.
@@ -65,7 +65,7 @@ def simulate(
             metavar="T",
             parser=duration_parser("s", 1, 86_400),
             help="Virtual seconds of load and short faults per run. Linearizable runs use 1/4, convergent runs 1/8,"
-            " runs with drops 2/5, and sequential runs 1/10.",
+            " runs with drops 2/5, latency runs 1/5, and sequential runs 1/10.",
         ),
     ] = 20.0,
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,
@@ -76,8 +76,9 @@ def simulate(
             "--consistency",
             metavar="MODEL",
             help="eventual, linearizable, convergent (watches, counters, sets and maps), drops (buckets are dropped and"
-            " re-created), or mixed: of every ten seeds, five, two, two and one of these, respectively. sequential,"
-            " which is not in the mix, checks that calls that never overlap read the last write.",
+            " re-created), or mixed: of every ten seeds, five, two, two and one of these, respectively. Two are"
+            " not in the mix: sequential checks that calls that never overlap read the last write, and latency that"
+            " calls stay fast while one node is impaired.",
         ),
     ] = "mixed",
     histories: Annotated[
@@ -197,6 +198,7 @@ def _export(result: "RunResult", directory: Path | None) -> None:
 def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
     from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS
     from zdynamo.simulation.faults.votes import LOST_MAJORITY, VOTE_KINDS
+    from zdynamo.simulation.latency.faults import LATENCY_FAULTS
     from zdynamo.simulation.run_base import ALL_KINDS
     from zdynamo.simulation.sequential.delays import SEQUENTIAL_FAULTS
 
@@ -205,13 +207,14 @@ def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
     names = [name for text in texts for name in text.split(",")]
     if names == ["none"]:
         return ()
+    own_faults = {"sequential": SEQUENTIAL_FAULTS, "latency": LATENCY_FAULTS}.get(consistency)
     for name in names:
         if name not in ALL_KINDS:
             raise typer.BadParameter(
                 f"unknown fault {name!r}: use none, or any of {', '.join(ALL_KINDS)}", param_hint="--faults"
             )
-        if consistency == "sequential" and name not in SEQUENTIAL_FAULTS:
-            problem = f"the fault {name} does not apply to sequential runs: use {', '.join(SEQUENTIAL_FAULTS)}"
+        if own_faults and name not in own_faults:
+            problem = f"the fault {name} does not apply to {consistency} runs: use {', '.join(own_faults)}"
             raise typer.BadParameter(problem, param_hint="--faults")
         is_linearizable_only = name in (LOST_MAJORITY, MINORITY_CLOCKS) and consistency not in ("mixed", "linearizable")
         if is_linearizable_only or (name in VOTE_KINDS and consistency == "eventual"):

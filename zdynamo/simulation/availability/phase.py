@@ -1,8 +1,8 @@
 """Checks that every call that can succeed does, while a fault lasts.
 
 The phase begins with a converged cluster, and uses its own buckets. Clients in different places make occasional calls
-while the nodes notice the fault. After ten seconds, each client makes every kind of call. A call must succeed if its
-client reaches a node that reaches the quorum.
+while the nodes notice the fault. After ten seconds, each client makes every kind of call. From the first moment of the
+fault, a call must succeed if its client reaches a node that reaches the quorum.
 """
 
 from collections import Counter
@@ -42,10 +42,10 @@ from zdynamo.simulation.faults.schedule import End, FaultSchedule, FaultSkipped
 from zdynamo.simulation.scripts import RETRY_MS, Scripts, call, until_answered
 from zdynamo.simulation.simulator import Simulation
 
-NOTICED_MS = 10_000  # How long a fault may cause calls to fail that could succeed.
+NOTICED_MS = 10_000  # The nodes have noticed a fault by this time.
 RESTARTED_MS = 1_000  # The same after the last node has restarted from a power cut.
-SPREAD_MS = 1_000  # The checked calls start within this time.
-EARLY_CALLS = (0, 3, 10)  # How many unchecked calls a client makes before that.
+SPREAD_MS = 1_000  # Each client then starts every kind of call within this time.
+EARLY_CALLS = (0, 3, 10)  # How many calls a client makes before that.
 TWO_FAULTS_RATIO = 0.3  # The share of faults that get a second, concurrent one.
 REPEAT_RATIO = 0.2  # The share of runs in which another fault follows, which meets clients that have adapted.
 ALONE = (SLOW_SYNC, POWER_CUT_ALL)  # These faults have their own checks, and are not combined with others.
@@ -146,8 +146,8 @@ class AvailabilityPhase:
         simulation, random, kinds = self._simulation, self._random, self._probes.kinds
         for description, client in self._clients.items():
             for kind in random.choices(list(kinds), k=random.choice(EARLY_CALLS)):
-                steps = self._checked(description, kind, kinds[kind](), coordinators=[])
-                simulation.at(simulation.time_ms + random.randrange(after_ms), self._optional.start, steps, client)
+                at_ms = simulation.time_ms + random.randrange(after_ms)
+                simulation.at(at_ms, self._call, description, client, kind, kinds[kind]())
             for kind, probe in kinds.items():
                 at_ms = simulation.time_ms + after_ms + random.randrange(SPREAD_MS)
                 simulation.at(at_ms, self._call, description, client, kind, probe())

@@ -7,20 +7,17 @@ from zdynamo.simulation.simulator import CLIENT, Simulation
 Quorum = Literal["write", "read", "absence", "update", "majority"]
 
 DELAY_MS_MAX = 200  # Each way. Over a slower link, the round trips of one call may not fit within its deadline.
-VOTE_DELAY_MS_MAX = 50  # The same for linearizable calls, whose proposers may compete for several rounds.
 
 
 def has_quorum(simulation: Simulation, coordinator: str, owners: tuple[str, ...], quorum: Quorum) -> bool:
     """Return True if a node can reach the replicas that a call on a partition with these owners needs."""
-    responsive = _responsive(simulation, VOTE_DELAY_MS_MAX if quorum == "majority" else DELAY_MS_MAX)
+    responsive = _responsive(simulation)
 
     def reached_by(name: str) -> set[str]:
         return {other for other in responsive if name in responsive and simulation.network.connects(name, other)}
 
     limits, reached = simulation.limits, reached_by(coordinator)
     reached_owners = reached.intersection(owners)
-    if quorum in ("write", "update") and _waits_for_slow_zone(simulation, coordinator, reached, owners):
-        return False
     match quorum:
         case "write":
             return len(reached) >= limits.w
@@ -35,20 +32,7 @@ def has_quorum(simulation: Simulation, coordinator: str, owners: tuple[str, ...]
             return coordinator in with_majority and not with_majority.isdisjoint(owners)
 
 
-def _waits_for_slow_zone(simulation: Simulation, coordinator: str, reached: set[str], owners: tuple[str, ...]) -> bool:
-    """Return True if a write must wait for an owner behind a very slow link, which is its only way to a second zone."""
-    zones = {simulation.zones.get(name) for name in reached}
-    slow = _behind_slow_links(simulation, DELAY_MS_MAX).intersection(owners)
-    elsewhere = (name for name in slow if simulation.zones.get(name) not in zones)
-    is_connected = any(simulation.network.connects(coordinator, name) for name in elsewhere)
-    return simulation.limits.w > 1 and len(zones) == 1 and is_connected
-
-
-def _behind_slow_links(simulation: Simulation, delay_ms_max: int) -> set[str]:
-    return {name for name in simulation.nodes if simulation.network.slow.get((CLIENT, name), (0, 0))[0] > delay_ms_max}
-
-
-def _responsive(simulation: Simulation, delay_ms_max: int) -> set[str]:
+def _responsive(simulation: Simulation) -> set[str]:
     """Return the running nodes that a call can count on: those without a pause, slow syncs or very slow links."""
-    slow = _behind_slow_links(simulation, delay_ms_max)
+    slow = {name for name in simulation.nodes if simulation.network.slow.get((CLIENT, name), (0, 0))[0] > DELAY_MS_MAX}
     return {name for name, node in simulation.nodes.items() if not node.paused and not node.disk.sync_ms} - slow

@@ -118,6 +118,15 @@ def _follows_priorities(view: View) -> bool:
     return all(priorities.get(first, 0) >= priorities.get(second, 0) for first, second in pairs)
 
 
+def ready(simulation: Simulation) -> Iterator[Violation]:
+    """Check that a new cluster has formed, and has created its configured buckets."""
+    yield from one_view(simulation)
+    yield from all_own(simulation)
+    yield from settled(simulation)
+    if any(node.node.buckets.awaited for node in simulation.nodes.values()):
+        yield Violation("progress", "the buckets were not created")
+
+
 def have_left(simulation: Simulation) -> Iterator[Violation]:
     """Check that no node is still running after it has given up its partitions in order to leave."""
     for name, node in sorted(simulation.nodes.items()):

@@ -100,7 +100,7 @@ class SequentialRun:
             self.simulation.start(name, first)
         for name, disk in self.simulation.disks.items():
             disk.store.watch = partial(self._recorder.on_commit, name)
-        return self._until(_ready, FORMING_MS)
+        return self._until(cluster_invariants.ready, FORMING_MS)
 
     def _exercise(self) -> None:
         """Apply the workload under faults, wait for every delayed message, and read all keys again."""
@@ -167,14 +167,6 @@ def _bucket_sections(owners: int) -> tuple[Section, ...]:
         ClusterBucket(bucket(SETS, conflict="set"), state="creating"),
         ClusterBucket(bucket(MAPS, conflict="map"), state="creating"),
     )
-
-
-def _ready(simulation: Simulation) -> Iterator[Violation]:
-    yield from cluster_invariants.one_view(simulation)
-    yield from cluster_invariants.all_own(simulation)
-    yield from cluster_invariants.settled(simulation)
-    if any(node.node.buckets.awaited for node in simulation.nodes.values()):
-        yield Violation("progress", "the buckets were not created")
 
 
 def _judged_enough(coverage: Counter[str]) -> Iterator[Violation]:

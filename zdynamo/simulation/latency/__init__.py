@@ -1,0 +1,1 @@
+"""Runs that bound the latency of every call while one node is impaired."""
