@@ -135,7 +135,7 @@ def test_a_request_reaches_an_unreachable_first_owner_through_another_owner():
     assert (owners.response(write).result, claims(owners)) == (1, [1, 0, 0])
 
 
-def test_a_slow_first_owner_that_is_outbid_twice_passes_its_requests_to_the_winner():
+def test_a_slow_first_owner_that_is_outbid_passes_its_requests_to_the_winner():
     owners = Owners()
     write = owners.mutate("a", "increment", by=1, attempt=1)
 

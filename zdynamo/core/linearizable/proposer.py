@@ -146,9 +146,13 @@ class Proposer(Service):
         is_outbid = term.number < term.highest_seen or term.number < self._votes.promised(partition)
         if term.number and (is_outbid or term.sequence > SEQUENCE_MAX):
             return self._give_up(term, placement, now)
+        if term.losses and not term.number and (relayed := self._relay(proposal, placement, now)):
+            return relayed + self._start(proposal, placement, now)
         proposal.votes = proposal.holders = term.voters.me
         if not term.is_held and (term.number or now.monotonic_ms < term.retry_at_ms):
-            return self._wait(proposal, placement, now)
+            proposal.phase = "waiting"
+            self.bundles.wait(proposal, NEVER if term.number else term.retry_at_ms)
+            return []
         proposal.batch, proposal.queue = proposal.queue[:BATCH_COMMANDS_MAX], proposal.queue[BATCH_COMMANDS_MAX:]
         proposal.started_ms = now.monotonic_ms
         if not self.can_propose(partition, placement):
@@ -172,18 +176,8 @@ class Proposer(Service):
             self._claim(term)
         return self._prepare(proposal, len(encoded), placement, now, may_share=term.is_held)
 
-    def _wait(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
-        """Wait for another key's claim, or for the end of a backoff. Commands that can be relayed skip the backoff."""
-        term = proposal.term
-        effects = [] if term.number else self._relay(proposal, placement, now)
-        if proposal.queue:
-            proposal.phase = "waiting"
-            self.bundles.wait(proposal, NEVER if term.number else term.retry_at_ms)
-        else:
-            del term.proposals[proposal.key]
-        return effects
-
     def _relay(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+        """Pass the queued commands to another owner where possible, instead of claiming a lost term again."""
         effects: list[Effect] = []
         kept = []
         for command in proposal.queue:

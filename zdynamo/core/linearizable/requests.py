@@ -4,7 +4,7 @@ Routing affects only progress: competing proposers are safe but take the term fr
 goes to the first owner that answers pings promptly (`forwarding.py`), without waiting for the failure detector.
 
 Owners can disagree on who that is: a link between two may be cut, and a slow owner cannot tell that it is the slow one.
-An owner that cannot reach an earlier one, or that is outbid repeatedly, therefore *relays* its requests to another
+An owner that cannot reach an earlier one, or that was outbid, therefore *relays* its requests to another
 owner, whose pings decide. A request that comes from an owner is never relayed, so none circulates.
 """
 
