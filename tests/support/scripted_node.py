@@ -116,6 +116,7 @@ class ScriptedNode:
         self.received: list[ClientRequest] = []
         self._router = (context or self._own_context).socket(zmq.ROUTER)
         self._router.linger = 0
+        self._router.sndhwm = 0  # Each response is a message of its own, and a full queue would drop it.
         self._router.bind(bind)
         self.address = self._router.last_endpoint.decode().removeprefix("tcp://")
         if self.address not in cluster.addresses:

@@ -79,6 +79,7 @@ def test_every_write_of_a_lock_is_conditional():
         ("delete", 7, b"", -1, False),
     ]
     assert (lease.token, lease.remaining_ms, lease.loss) == (7, 0, "")
+    assert [call.skips_queue for call in holder.calls] == [False, True, True]
 
 
 def test_an_acquisition_counts_the_ttl_from_its_first_send():

@@ -6,7 +6,7 @@ from support.nodes import layout_owned_by
 from support.snapshots import description
 
 from zdynamo.client.engine.calls import Call
-from zdynamo.client.engine.core import IN_FLIGHT_BYTES_MAX, ClientCore
+from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.discovery import Discovery
 from zdynamo.client.engine.events import (
     Answered,
@@ -19,6 +19,7 @@ from zdynamo.client.engine.events import (
     Send,
     Tick,
 )
+from zdynamo.client.engine.flow.control import BYTES_MAX
 from zdynamo.client.engine.health import PROBE_MARK, HealthMonitor
 from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
 from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, RUN_BYTES_MAX, RUN_REQUESTS_MAX, Routes
@@ -99,7 +100,7 @@ def topology(request: bytes, *addresses: str, owners: tuple[str, ...] = (), clus
 def core_that_knows(
     *addresses: str,
     owners: tuple[str, ...] = (),
-    in_flight_bytes_max: int = IN_FLIGHT_BYTES_MAX,
+    in_flight_bytes_max: int = BYTES_MAX,
     hedge_after_ms: int = 0,
     **states: str,
 ) -> ClientCore:

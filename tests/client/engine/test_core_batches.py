@@ -178,7 +178,7 @@ def test_requests_that_waited_have_only_the_time_that_is_left(waited_ms, node_de
     core = core_that_knows(A)
     first = core.step(batch(gets(WINDOW + 1), 1_000), 0)
 
-    [effect] = core.step(Answered(A, Absent(ids_in(first)[0], b"")), waited_ms)
+    effect, *_probes = core.step(Answered(A, Absent(ids_in(first)[0], b"")), waited_ms)
 
     assert effect.message.deadline_ms == node_deadline_ms
 

@@ -113,10 +113,10 @@ def test_every_attempt_of_a_write_has_the_id_and_issue_time_of_the_first(write):
 def test_all_requests_go_to_the_first_owner(message):
     client = Driven()
 
-    for _ in range(300):
+    for _ in range(200):
         client.submit(message)
 
-    assert client.targets == [A] * 300
+    assert client.targets == [A] * 200
 
 
 def test_a_get_is_neither_hedged_nor_read_directly():

@@ -52,6 +52,12 @@ def test_time_in_transit_counts_against_the_deadline():
     assert (timely.deadline_ms, refusal.request) == (600, put(2).request)
 
 
+def test_a_request_that_has_queued_for_half_of_its_deadline_is_refused():
+    (timely,), (refusal,) = charge_age([get(1, deadline_ms=201), get(2, deadline_ms=200)], age_ms=100, waited_ms=100)
+
+    assert (timely.deadline_ms, refusal.request, refusal.retry) == (101, get(2).request, True)
+
+
 def test_an_upload_above_the_value_limit_reaches_admission():
     node = LoneNode().node
     frame = bytes(2 * node.limits.value_bytes_max)

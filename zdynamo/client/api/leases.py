@@ -263,7 +263,8 @@ class LockRequests:
         return make_compare_and_delete(self._put.key, self._put.bucket, version=token)
 
     def _call(self, request: ClientRequest, deadline_ms: int = 0) -> Call[Any]:
-        return Call(request, read=raw_outcome, deadline_ms=deadline_ms or self._deadline_ms)
+        is_by_holder = isinstance(request, Mutate) and request.version != 0  # A renewal or a release.
+        return Call(request, read=raw_outcome, deadline_ms=deadline_ms or self._deadline_ms, skips_queue=is_by_holder)
 
     def _check(self, lease: Lease) -> None:
         if lease.loss or lease.is_released:

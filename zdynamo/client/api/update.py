@@ -110,7 +110,7 @@ class Update:
 
     def _attempt(self) -> Steps:
         """Read and write once. An error in `UNWRITTEN` means that nothing was written."""
-        found = value_of((yield self._call(self._get)), self._resolver)
+        found = value_of((yield self._call(self._get, skips_queue=False)), self._resolver)
         changed = self._changed(found.value)
         context_of((yield self._call(self._write(changed, found))))
         if changed is DELETE:
@@ -121,8 +121,9 @@ class Update:
     def _left_ms(self) -> int:
         return self._due_ms - self._now_ms()
 
-    def _call(self, request: ClientRequest) -> Call[Any]:
-        return Call(request, read=raw_outcome, deadline_ms=max(1, self._left_ms))
+    def _call(self, request: ClientRequest, *, skips_queue: bool = True) -> Call[Any]:
+        """Return a call with the remaining time. Only the first call of an attempt waits for the window."""
+        return Call(request, read=raw_outcome, deadline_ms=max(1, self._left_ms), skips_queue=skips_queue)
 
     def _changed(self, value: Any) -> Any:
         changed = self._function(value)

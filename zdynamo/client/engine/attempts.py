@@ -21,12 +21,11 @@ from zdynamo.client.engine.calls import Batch, Call, Failure, Submission
 from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read
 from zdynamo.client.engine.discovery import Discovery
 from zdynamo.client.engine.events import (
-    Complete,
     Effect,
     Send,
 )
 from zdynamo.client.engine.failover import BACKOFF_MS, Failover, take_backoff_ms
-from zdynamo.client.engine.flow.window import collect
+from zdynamo.client.engine.flow.control import FlowControl
 from zdynamo.client.engine.health import NEVER_MS, HealthMonitor
 from zdynamo.client.engine.limits import Limits
 from zdynamo.client.engine.outcomes import NoNodeReached, Outcome
@@ -64,7 +63,6 @@ class Attempts:
 
     def __init__(
         self,
-        client: bytes,
         *,
         routes: Routes,
         health: HealthMonitor,
@@ -72,12 +70,12 @@ class Attempts:
         discovery: Discovery,
         limits: Limits,
         timers: Timers,
+        flow: FlowControl,
         new_id: Callable[[], bytes],
         wall_ms: Callable[[], int] | None,
     ) -> None:
         self.calls: dict[bytes, Call[Any]] = {}
-        self.bytes_in_flight = 0
-        self._client = client
+        self._flow = flow
         self._routes = routes
         self._health = health
         self._failover = failover
@@ -91,11 +89,9 @@ class Attempts:
         self._parked: dict[bytes, Call[Any]] = {}  # Calls waiting for a connection or for the cluster's limits.
 
     def begin(self, call: Call[Any], hedge_after_ms: int, now_ms: int) -> list[Effect]:
-        """Give a call its request ID, and send it as soon as a node is connected."""
+        """Send a call that flow control has admitted, as soon as a node is connected."""
         self._failover.begin(call, hedge_after_ms)
-        call.id = self._client + self._failover.calls.to_bytes(8)
         self.calls[call.id] = call
-        self.bytes_in_flight += call.value_bytes
         if len(self.calls) >= PIPELINING_CALLS_MIN:
             self._pipelining_until_ms = now_ms + PIPELINING_MS
         self._routes.is_pipelining = now_ms < self._pipelining_until_ms
@@ -284,6 +280,7 @@ class Attempts:
         parked, self._parked = self._parked, {}
         effects: list[Effect] = []
         for call in parked.values():
+            call.started_at_ms = now_ms
             effects += self._route(call, now_ms)
         return effects
 
@@ -416,10 +413,9 @@ class Attempts:
         del self.calls[call.id]
         if self._parked:
             self._parked.pop(call.id, None)
-        self.bytes_in_flight -= call.value_bytes
         self.timers.forget(call)
         for link in (*call.tried, call.link, call.bound_to):  # An unsent call may be registered on `bound_to`.
             if link is not None:
                 link.outstanding.pop(call.id, None)
         outcome = outcome or call.isolated_view or call.failure_outcome(self._routes.unreached)
-        return collect(call.batch, call.position, outcome) if call.batch else [Complete(call, outcome)]
+        return self._flow.finish(call, outcome)

@@ -32,16 +32,19 @@ class NoNodeReached(Struct, frozen=True):
 
 
 class NothingSent(Struct, frozen=True):
-    """The client reached its own in-flight limit. `reason` includes the remedy."""
+    """Flow control refused the request. `reason` includes the remedy."""
 
     reason: str
 
 
 FULL = NothingSent(
-    "this client is at its limit of requests or bytes in flight; wait for some to complete, or use put_many "
-    "and get_many, which wait automatically"
+    "this client is at its limit of unfinished calls or bytes; wait for some to complete, or use put_many "
+    "and get_many, which have no such limit"
 )
-NOT_STARTED = NothingSent("the deadline passed before this key of the batch was sent; increase the deadline")
+NOT_STARTED = NothingSent(
+    "the request was not sent because this client has more work than the cluster can finish within the deadline; "
+    "send fewer requests at a time, or increase the deadline"
+)
 
 
 class DriverEnded(Struct, frozen=True):

@@ -1,13 +1,10 @@
 """The timers of calls. Calls that start together are due in the same millisecond, and share one heap entry."""
 
 from heapq import heappop, heappush
-from typing import Any
 
-from zdynamo.client.engine.calls import Batch, Call
+from zdynamo.client.engine.calls import Timed
 
 STALE_MAX = 1024  # Unused times are removed when the heap has grown by this many entries, and has also doubled.
-
-Timed = Call[Any] | Batch[Any]
 
 
 class Timers:

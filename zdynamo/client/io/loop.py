@@ -159,16 +159,25 @@ class LoopClient(AsyncClient):
                 submission.request = replace(submission.request, token=token)
         return super()._begin(submission)
 
-    async def ask(self, request: ClientRequest, deadline_ms: int | None = None, *, at: str = "") -> Outcome:
+    async def ask(
+        self, request: ClientRequest, deadline_ms: int | None = None, *, at: str = "", skips_queue: bool = False
+    ) -> Outcome:
         """Send a request and return its raw outcome. If `at` is set, send only to that address."""
-        return await self._wait(Call(request, only_at=at, read=raw_outcome, deadline_ms=self._within_ms(deadline_ms)))
+        deadline_ms = self._within_ms(deadline_ms)
+        call = Call(request, only_at=at, skips_queue=skips_queue, read=raw_outcome, deadline_ms=deadline_ms)
+        return await self._wait(call)
 
     async def ask_many(self, requests: list[ClientRequest], deadline_ms: int | None = None) -> list[Outcome]:
         """Send requests with bounded concurrency and return their raw outcomes in order."""
         return await self._wait(Batch(requests, read=list, deadline_ms=self._within_ms(deadline_ms)))
 
     def send(
-        self, request: ClientRequest, deadline_ms: int | None, on_outcome: Callable[[Outcome], None]
+        self,
+        request: ClientRequest,
+        deadline_ms: int | None,
+        on_outcome: Callable[[Outcome], None],
+        *,
+        skips_queue: bool = False,
     ) -> Call[Outcome]:
         """Send a request with its own `token` field, untraced, and call `on_outcome` once with its raw outcome.
 
@@ -179,6 +188,7 @@ class LoopClient(AsyncClient):
             deadline_ms = self._deadline_ms
         due_ms = now_ms() + deadline_ms
         call = Call(request, read=raw_outcome, deadline_ms=deadline_ms, due_ms=due_ms, completion=on_outcome)
+        call.skips_queue = skips_queue
         try:
             self._driver().submit(call)
         except RequestError as error:

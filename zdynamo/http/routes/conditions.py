@@ -72,7 +72,8 @@ async def put_value(
             key, stored, bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms, keep_ttl=keeps_ttl(request),
             if_absent=if_absent, if_context=if_context,
         )  # fmt: skip
-        outcome = await request.client.ask(put, request.remaining_ms() if match else request.deadline_ms)
+        deadline_ms = request.remaining_ms() if match else request.deadline_ms
+        outcome = await request.client.ask(put, deadline_ms, skips_queue=bool(match))
         if not (match and isinstance(outcome, ConditionFailed)):
             return context_of(outcome)
     raise retry_later("refused_for_now", KEPT_CHANGING)
@@ -92,7 +93,8 @@ async def change_value(request: Request, message: Delete | Touch) -> Done:
             return Done(message.request, current.context, changed=False)
         if if_absent:
             raise condition_failed(current.context)
-        outcome = await request.client.ask(replace(message, context=current.context), request.remaining_ms())
+        checked = replace(message, context=current.context)
+        outcome = await request.client.ask(checked, request.remaining_ms(), skips_queue=True)
         if isinstance(outcome, ConditionFailed):  # Only a linearizable bucket detects a write made after the check.
             continue
         done = answer_of(outcome, Done)

@@ -11,6 +11,7 @@ from zdynamo.protocol.client import DISK_FULL, NOT_LINEARIZABLE
 from zdynamo.redis.replies import CommandError, Refusal
 from zdynamo.security.tokens import claimed_grant
 
+OVERLOADED = b"TRYAGAIN the cluster or this gateway is overloaded: send fewer concurrent commands"
 CLAIMS_MAX = 1_024  # Cached pairs of a token and a bucket. Beyond that, tokens are decoded again.
 
 _NOT_LINEARIZABLE = re.compile(NOT_LINEARIZABLE.format(r"'([\w-]+)'"))
@@ -27,7 +28,7 @@ def read_failure_of(error: RequestError) -> CommandError:
     if isinstance(error, NotAllowed):
         return CommandError(f"{'WRONGPASS' if error.unknown else 'NOPERM'} {reason}")
     if isinstance(error, Overloaded):  # Its own remedy is for Python programs.
-        return CommandError("TRYAGAIN the cluster or this gateway is overloaded: send fewer concurrent commands")
+        return CommandError(OVERLOADED)
     if DISK_FULL in reason:
         return CommandError(f"OOM {reason}")
     if match := _NOT_LINEARIZABLE.match(reason):

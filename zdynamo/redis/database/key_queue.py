@@ -79,7 +79,7 @@ class Context(Struct):
     clock: ClusterClock
     hot_keys: HotKeys
     streaks: Streaks
-    # Only keys that have work, which the client's limit on requests in flight bounds. A key has None while it has only
+    # Only keys that have work, which the client's flow control bounds. A key has None while it has only
     # a single command (`single.py`).
     queues: "dict[Target, KeyQueue | None]"
 
@@ -91,13 +91,14 @@ class KeyQueue:
     steps form a generator, which costs less than a task.
     """
 
-    __slots__ = ("_batch", "_conflicts", "_context", "_latency_ms", "_steps", "_target", "_task", "jobs")
+    __slots__ = ("_batch", "_conflicts", "_context", "_has_sent", "_latency_ms", "_steps", "_target", "_task", "jobs")
 
     def __init__(self, context: Context, target: Target, job: Job) -> None:
         self._context = context
         self._target = target
         self.jobs = deque((job,))
         self._batch: list[Job] = []  # The jobs of the current attempt.
+        self._has_sent = False  # Only the first request of an attempt waits for the client's window.
         self._conflicts = 0  # Since the last successful write.
         self._latency_ms = 0.0  # Of the last write.
         self._steps = self._serve()
@@ -114,7 +115,8 @@ class KeyQueue:
             return
         left_ms = self._batch[0].due_ms - monotonic.now_ms()
         if isinstance(step, Get | Mutate):
-            self._context.client.send(step, left_ms, self.resume)
+            self._context.client.send(step, left_ms, self.resume, skips_queue=self._has_sent)
+            self._has_sent = True
         elif isinstance(step, int | float):
             asyncio.get_running_loop().call_later(min(step, left_ms) / 1000, self.resume)
         else:
@@ -129,6 +131,7 @@ class KeyQueue:
 
     def _serve(self) -> Steps:
         while self._take_batch():
+            self._has_sent = False
             try:
                 yield from self._attempt()
             except CommandError as failure:

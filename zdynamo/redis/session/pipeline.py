@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from zdynamo.gateway.redis_metrics import UNSUPPORTED, outcome_of
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
+from zdynamo.redis.database.failures import OVERLOADED
 from zdynamo.redis.database.streaks import STREAK_MAX
 from zdynamo.redis.replies import OK, CommandError, Error, Pushes, Refusal, Reply, Unanswerable, check_arity
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
@@ -27,6 +28,7 @@ from zdynamo.redis.session.keyless import NOT_AUTHENTICATED
 from zdynamo.redis.session.state import STRICT, Gateway, Session
 from zdynamo.redis.session.steps import Barrier, Conditional, Hangup, Step
 from zdynamo.redis.session.table import Kind, Row, find_row, report_unsupported
+from zdynamo.system.monotonic import now_ms
 
 WINDOW = 256  # Unanswered commands, and also key operations in progress. Later ones wait.
 EXTRA_JOBS_MAX = STREAK_MAX  # For the whole process. Further light commands count towards their window.
@@ -34,6 +36,7 @@ UNSENT_BYTES_MAX = 8 * 2**20  # While this many bytes of replies are unsent, no 
 TURN_REQUESTS_MAX = 512  # After this many requests, other connections get a turn.
 
 STALE = Error(b"TRYAGAIN the gateway was paused, so the command may be stale: send it again")
+SHED = b"-%b\r\n" % OVERLOADED
 SHUTTING_DOWN = Error(b"TRYAGAIN the gateway is shutting down: reconnect")
 NO_MEMORY = Error(b"TRYAGAIN too many large requests and replies are in progress: try again later")
 INTERNAL_ERROR = Error(b"UNKNOWN internal error: see the gateway's log")
@@ -187,6 +190,8 @@ class Pipeline:
 
     def _start(self, arguments: Arguments, offset: int, size: int) -> bool:
         """Create the job of a request, and return True if it has started as a single command."""
+        if self._gateway.shedder.is_active and self._try_shed(arguments[0].lower(), offset):
+            return False
         job = Job(offset, size + ARGUMENT_OVERHEAD_BYTES * len(arguments))
         self._jobs.append(job)
         self._jobs_bytes += job.size
@@ -206,6 +211,17 @@ class Pipeline:
         except Exception as error:
             self._on_exception(job, error)
         return False
+
+    def _try_shed(self, name: bytes, offset: int) -> bool:
+        """Refuse a data command and return True if this turn has no time for it. A MULTI block stays whole."""
+        session = self.session
+        if name not in COMMANDS or session.block or session.subscriptions or not session.is_authenticated:
+            return False
+        if not self._gateway.shedder.should_shed(now_ms()):
+            return False
+        self._gateway.metrics.command(name, "unavailable")
+        self._jobs.append(Job(offset, 0, reply=SHED))
+        return True
 
     def _start_single(self, job: Job, arguments: Arguments) -> bool:
         """Start a data command without a `Fanout` if the database accepts it as single. Otherwise return False."""
@@ -388,6 +404,8 @@ class Pipeline:
             self._sending = None
         if job.name:
             self._gateway.metrics.command(job.name, outcome_of(reply.text) if type(reply) is Error else "ok")
+        if type(reply) is Error and reply.text == OVERLOADED:
+            self._gateway.shedder.on_refusal(now_ms())
         if type(reply) is Error and reply.is_refusal:
             self._gateway.refusals.report(job.name, reply.text)
         if job.name == b"watch" and self.session.has_failed_watch:

@@ -24,6 +24,7 @@ from zdynamo.redis.scripting.scripts import Scripts
 from zdynamo.redis.sentinel.events import Subscriptions
 from zdynamo.redis.sentinel.monitor import SentinelMonitor
 from zdynamo.redis.session.buffers import BufferBudget
+from zdynamo.redis.session.shedding import Shedder
 
 CONNECTIONS_MAX = 10_000  # A further connection gets an error and is closed.
 STRICT = "CROSSSLOT redis.strict forbids {} with several keys, which is not atomic: use one key at a time"
@@ -47,6 +48,7 @@ class Gateway:
         self.isolation = IsolationMonitor(client, settings.timeout_ms)
         self.sentinel = SentinelMonitor(settings.gateways, metrics, log)
         self.stalls = StallDetector()
+        self.shedder = Shedder(settings.timeout_ms)
         self.buffers = BufferBudget()
         self.extra_jobs = 0  # The commands in progress that count towards no connection's window.
         self.connections_max = limit_connections(CONNECTIONS_MAX)

@@ -134,6 +134,8 @@ def charge_age(
     """Subtract a frame's age from each deadline. Return the remaining requests, and refusals of the late ones.
 
     `waited_ms` is the time that the frame has waited for this node, which is limited for the writes of older clients.
+    A request is late if it has less time left than that. Otherwise an overloaded node would serve only requests that
+    are about to time out.
     """
     remaining: list[ClientRequest] = []
     refusals: list[ClientAnswer] = []
@@ -141,7 +143,7 @@ def charge_age(
         deadline_ms = getattr(request, "deadline_ms", 0)
         if deadline_ms <= 0:
             remaining.append(request)
-        elif deadline_ms <= age_ms or has_waited_too_long(request, waited_ms):
+        elif deadline_ms <= age_ms + waited_ms or has_waited_too_long(request, waited_ms):
             refusals.append(Refused(request.request, LATE, retry=True))
         else:
             remaining.append(after_transit(request, age_ms))

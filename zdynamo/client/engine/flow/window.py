@@ -1,53 +1,130 @@
-"""Flow control that limits how many batched requests are in flight."""
+"""The window: how many calls a client has in flight.
 
-from collections import deque
-from collections.abc import Callable, Iterator
+The window admits the calls that the cluster completes within an acceptable latency. A *round* lasts until as many calls
+have finished as were in flight. Its throughput is that number divided by their latency (Little's law), and the next
+size is the throughput times the acceptable latency, which has two bounds:
+
+    Twice the latency of a standard window    Latency that rises with the window is queueing, which delays other
+                                              clients. Latency that does not is distance, which needs a larger window.
+    A quarter of the time to spare            This bound may shrink the window below the standard size, so that many
+                                              clients together do not queue more work than their deadlines allow.
+
+A call that takes much longer than the others is waiting for a fault, and gives up its place.
+"""
+
+from itertools import takewhile
+from math import inf
 from typing import Any
 
-from zdynamo.client.engine.calls import Batch, Call
-from zdynamo.client.engine.events import Complete, Effect
-from zdynamo.client.engine.limits import value_bytes_of
-from zdynamo.client.engine.outcomes import Outcome
-from zdynamo.client.engine.timers import Timers
+from msgspec import Struct
 
-WINDOW = 256  # Batches pause at this many calls in flight, including single calls. More would only queue on nodes.
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome
+from zdynamo.protocol.client import ConditionFailed, OutcomeUnknown, Overloaded, QuorumNotMet
+from zdynamo.protocol.request_types import SUCCESS_RESPONSES
+
+WINDOW = 256  # The standard size for nearby nodes, which it keeps busy.
+WINDOW_MIN = 16
+PRESUMED_CALLS_PER_MS = 25  # The throughput that a lightly loaded client presumes, because it cannot measure any.
+PRESUMED_WINDOW_MAX = 2_000  # The default of `limits.requests_max`.
+BATCHING_MS = 30  # Further acceptable queueing, because nodes serve a larger batch at a lower cost per call.
+STALLED_MS = 100  # A call gives up its place after this time plus twice the latency of other calls.
+
+SERVED = SUCCESS_RESPONSES | {ConditionFailed}
+UNSERVED = frozenset({DeadlinePassed, OutcomeUnknown, Overloaded, QuorumNotMet})
+
+
+class Round(Struct):
+    """Totals of the calls that have been served or have timed out since the last resize, each with its weight."""
+
+    began_at_ms: int
+    load: int = 0  # The calls in flight with the first of them.
+    finished: int = 0
+    served: int = 0
+    latencies_ms: int = 0
+    deadlines_ms: int = 0
+    slowest_ms: int = 0
+
+    def latency_ms(self, now_ms: int) -> float:
+        """Return the time that `load` calls take. The mean alone would halve it for calls that start together."""
+        return max(self.latencies_ms / self.finished, min(self.slowest_ms, now_ms - self.began_at_ms))
 
 
 class Window:
-    """The batches that have unstarted requests, oldest first."""
+    """The calls that have a place in the window. Invariant: `load` is the sum of their weights."""
 
-    def __init__(self, timers: Timers, in_flight_max: int) -> None:
-        self.batches: deque[Batch[Any]] = deque()
-        self._timers = timers
-        self._size = min(WINDOW, in_flight_max)
+    def __init__(self) -> None:
+        self.size: float = WINDOW
+        self.load = 0
+        self.latency_ms = 0.0  # Of the last round.
+        self._standard_size: float = WINDOW  # Larger if even a light load has a long round trip.
+        self._standard_ms = inf  # The latency with about a standard window or less.
+        self._unloaded_ms = inf  # The latency with the smallest window.
+        self._patience_ms = STALLED_MS  # The latency of the last call. It grows while no call is served.
+        self._calls: dict[Call[Any], int] = {}  # The load when each call started, oldest first.
+        self._round = Round(began_at_ms=0)
 
-    def add(self, batch: Batch[Any]) -> None:
-        self.batches.append(batch)
-        self._timers.wake(batch, batch.due_ms)
+    def add(self, call: Call[Any], now_ms: int) -> None:
+        call.started_at_ms = now_ms
+        self.load += call.weight
+        self._calls[call] = self.load
 
-    def calls(self, has_capacity: Callable[[int, int], bool]) -> Iterator[Call[Any]]:
-        """Yield calls while `has_capacity(value_bytes, window_size)` is True. Start each before taking the next."""
-        while self.batches and has_capacity(value_bytes_of(self.batches[0].next_request), self._size):
-            batch = self.batches[0]
-            call = batch.next_call()
-            if batch.is_fully_started:
-                self.drop(batch)
-            yield call
+    def remove(self, call: Call[Any], outcome: Outcome, now_ms: int) -> None:
+        """Free the place of a finished call, and resize the window if that ends the round."""
+        latency_ms = now_ms - call.started_at_ms + 1
+        is_served = type(outcome) in SERVED
+        if is_served:
+            self._patience_ms = latency_ms
+        load_at_start = self._calls.pop(call, None)
+        if load_at_start is None:
+            return
+        totals = self._round
+        weight = call.weight
+        # A cancellation or an early failure says nothing about the load.
+        if is_served or (type(outcome) in UNSERVED and call.due_ms - now_ms <= call.deadline_ms // 4):
+            totals.load = totals.load or max(self.load, load_at_start)
+            totals.finished += weight
+            totals.served += weight * is_served
+            totals.latencies_ms += weight * latency_ms
+            totals.deadlines_ms += weight * call.deadline_ms
+            totals.slowest_ms = latency_ms if latency_ms > totals.slowest_ms else totals.slowest_ms
+        self.load -= weight
+        if totals.finished and (totals.finished >= totals.load or not self.load):
+            self._round = Round(began_at_ms=now_ms)
+            self._resize(totals, totals.latency_ms(now_ms))
 
-    def drop(self, batch: Batch[Any]) -> None:
-        """Stop starting the batch's requests."""
-        if batch in self.batches:
-            self._timers.forget(batch)
-            self.batches.remove(batch)
+    def release_stalled(self, now_ms: int) -> None:
+        """Free the places of stalled calls. While no call is served, each release takes twice as long as the last."""
+        stalled_ms = STALLED_MS + 2 * max(self._patience_ms, int(self.latency_ms))
+        for call in list(takewhile(lambda call: now_ms - call.started_at_ms >= stalled_ms, self._calls)):
+            del self._calls[call]
+            self.load -= call.weight
+            self._patience_ms = stalled_ms
 
-    def expired(self, batch: Batch[Any], outcome: Outcome) -> list[Effect]:
-        """Complete the unstarted requests of an expired batch with `outcome`."""
-        self.drop(batch)
-        unstarted = range(batch.started, len(batch.requests))
-        return [effect for position in unstarted for effect in collect(batch, position, outcome)]
+    def _resize(self, totals: Round, latency_ms: float) -> None:
+        load = totals.load
+        deadline_ms = totals.deadlines_ms / totals.finished
+        self.latency_ms = latency_ms
+        if totals.served > totals.finished / 2:
+            self._update_baselines(load, latency_ms)
+        presumed_size = max(WINDOW, min(PRESUMED_WINDOW_MAX, PRESUMED_CALLS_PER_MS * latency_ms))
+        if load < WINDOW_MIN:
+            if totals.served and latency_ms < deadline_ms / 4:
+                self.size = self._standard_size = presumed_size
+            return
+        self._standard_size = min(self._standard_size, presumed_size)
+        calls_per_ms = load / latency_ms * totals.served / totals.finished
+        by_queueing = max(self._standard_size, calls_per_ms * (2 * min(self._standard_ms, latency_ms) + BATCHING_MS))
+        if by_queueing > load:  # The round has not shown that a larger window would queue.
+            by_queueing = max(by_queueing, self.size)
+        unloaded_ms = min(self._unloaded_ms, latency_ms)
+        by_deadline = calls_per_ms * (unloaded_ms + (deadline_ms - unloaded_ms) / 4)
+        halved = min(load, self.size) / 2  # One bad round may be only a pause.
+        self.size = max(WINDOW_MIN, halved, min(by_queueing, by_deadline))
 
-
-def collect(batch: Batch[Any], position: int, outcome: Outcome) -> list[Effect]:
-    """Record one request's outcome, and complete the batch if that was the last."""
-    batch.outcomes[position] = outcome
-    return [Complete(batch, batch.outcome_at_end(outcome))] if len(batch.outcomes) == len(batch.requests) else []
+    def _update_baselines(self, load: int, latency_ms: float) -> None:
+        """Lower a baseline at any load, but raise it only at its own, to which the window shrinks if it is too low."""
+        if load <= self._standard_size + WINDOW_MIN or latency_ms < self._standard_ms:
+            self._standard_ms = latency_ms
+        if min(load, self.size) <= WINDOW_MIN or latency_ms < self._unloaded_ms:
+            self._unloaded_ms = latency_ms

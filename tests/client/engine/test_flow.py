@@ -1,0 +1,175 @@
+"""Flow control against a cluster of limited capacity, in virtual time."""
+
+import pytest
+from client.engine.test_core import PUT, STATUS, A, B, C, call
+from support.capacity import Cluster
+
+from zdynamo.client.engine.events import Cancelled, Disconnected
+from zdynamo.client.engine.flow.control import RESERVED_PLACES
+from zdynamo.client.engine.flow.window import WINDOW
+from zdynamo.client.engine.outcomes import NOT_STARTED, NoNodeReached
+from zdynamo.keyspace import partition_of
+
+KEYS = [b"key-%d" % number for number in range(3_000)]
+slow = pytest.mark.slow
+
+
+def gather(cluster, keys, deadline_ms=5_000):
+    return [cluster.put(deadline_ms, key=key) for key in keys]
+
+
+def put_many(cluster, keys, deadline_ms=5_000):
+    return [cluster.put_many(keys, deadline_ms)]
+
+
+def key_in(partition):
+    return next(key for key in KEYS if partition_of(b"default", key, 4) == partition)
+
+
+@pytest.mark.parametrize("submit", [gather, pytest.param(put_many, marks=slow)])
+def test_a_burst_uses_the_whole_capacity_without_delaying_other_clients(submit):
+    cluster = Cluster(10_000)
+
+    assert cluster.successes(submit(cluster, KEYS, deadline_ms=40_000)) == 3_000
+    assert cluster.now_ms <= 305
+    assert cluster.longest_backlog_ms <= 100
+
+
+@slow
+@pytest.mark.parametrize("submit", [gather, put_many])
+def test_a_burst_that_needs_most_of_its_deadline_succeeds(submit):
+    cluster = Cluster(10_000)
+
+    assert cluster.successes(submit(cluster, KEYS * 5, deadline_ms=1_650)) == 15_000
+
+
+@slow
+def test_a_burst_outlasts_a_pause_of_half_its_deadline():
+    cluster = Cluster(10_000)
+    puts = gather(cluster, KEYS)
+
+    cluster.run(50)
+    cluster.busy_until_ms += 2_500
+
+    assert cluster.successes(puts) == 3_000
+
+
+@pytest.mark.parametrize("submit", [pytest.param(gather, marks=slow), put_many])
+def test_the_part_of_a_burst_that_cannot_finish_is_refused(submit):
+    cluster = Cluster(5_000)
+
+    burst = submit(cluster, KEYS, deadline_ms=450)
+
+    assert cluster.successes(burst) >= 0.9 * 5 * 450
+    assert cluster.outcomes(burst).count(NOT_STARTED) == 3_000 - cluster.successes(burst)
+
+
+@pytest.mark.parametrize("submit", [pytest.param(gather, marks=slow), put_many])
+def test_a_distant_client_uses_the_whole_capacity(submit):
+    cluster = Cluster(10_000, distance_ms=80)
+    cluster.successes([cluster.put()])
+
+    assert max(map(cluster.latency_ms, submit(cluster, KEYS))) <= 1.05 * (300 + 80)
+
+
+@slow
+def test_the_window_grows_when_a_busy_clients_links_become_slow():
+    cluster = Cluster(5_000)
+    cluster.offer(4_000, 500, 5_000)
+
+    cluster.distance_ms = 150
+    cluster.offer(4_000, 4_000, 5_000)
+
+    assert max(map(cluster.latency_ms, cluster.offer(4_000, 200, 5_000))) <= 200
+
+
+@pytest.mark.parametrize(
+    ("per_s", "distance_ms", "clients", "deadline_ms"),
+    [
+        (200, 1, 1, 750),
+        pytest.param(1_000, 1, 1, 750, marks=slow),
+        pytest.param(1_000, 1, 1, 100, marks=slow),
+        pytest.param(1_000, 1, 8, 750, marks=slow),
+        pytest.param(1_000, 160, 1, 300, marks=slow),
+    ],
+)
+def test_at_three_times_the_capacity_the_excess_is_refused_at_once_and_unsent(per_s, distance_ms, clients, deadline_ms):
+    cluster = Cluster(per_s, distance_ms=distance_ms, clients=clients)
+
+    cluster.offer(3 * per_s, 4_000, deadline_ms)
+    puts = cluster.offer(3 * per_s, 2_000, deadline_ms)
+
+    refused = [put for put in puts if cluster.outcomes([put]) == [NOT_STARTED]]
+    assert cluster.successes(puts) >= 0.8 * 2 * per_s
+    assert sum(cluster.latency_ms(put) == 0 for put in refused) >= 0.9 * (len(puts) - cluster.successes(puts))
+    assert not cluster.received & {put.id for put in refused}
+
+
+@slow
+def test_an_overloaded_client_recovers_from_a_long_stall():
+    cluster = Cluster(1_000)
+    cluster.busy_until_ms = 12_000
+
+    cluster.offer(2_000, 12_000 + 4_000, 750)
+
+    assert cluster.successes(cluster.offer(2_000, 3_000, 750)) >= 0.8 * 3_000
+
+
+def test_calls_to_a_stalled_node_do_not_delay_the_keys_of_other_nodes():
+    cluster = Cluster(10_000)
+    cluster.stalled_keys = {key_in(0)}
+
+    gather(cluster, [key_in(0)] * 2 * WINDOW)
+
+    assert cluster.latency_ms(cluster.put(key=key_in(1))) <= 2
+
+
+def test_stalled_keys_do_not_block_the_rest_of_their_batch():
+    cluster = Cluster(10_000)
+    cluster.stalled_keys = set(KEYS[:WINDOW])
+
+    assert cluster.successes(put_many(cluster, KEYS[: WINDOW + 50], deadline_ms=500)) == 50
+
+
+def test_probes_and_calls_that_skip_the_queue_are_sent_although_the_window_is_full():
+    cluster = Cluster(10_000)
+    *_, waiting = gather(cluster, [PUT.key] * 2 * WINDOW)
+    probe = call(STATUS, 1_000, only_at=A)
+    renewal = call(PUT, 1_000)
+    renewal.skips_queue = True
+
+    cluster.step(cluster.cores[0], probe)
+    cluster.step(cluster.cores[0], renewal)
+
+    assert cluster.received & {waiting.id, probe.id, renewal.id} == {probe.id, renewal.id}
+
+
+def test_waiting_calls_start_in_order_unless_they_are_cancelled():
+    cluster = Cluster(1_000)
+    *_, first, cancelled, last = gather(cluster, [PUT.key] * (WINDOW + RESERVED_PLACES + 3))
+
+    cluster.step(cluster.cores[0], Cancelled(cancelled))
+
+    assert cluster.latency_ms(first) < cluster.latency_ms(last)
+    assert cancelled.id not in cluster.received
+    assert cluster.cores[0].timers.next_due_ms is None
+
+
+def test_large_values_fill_the_window_sooner():
+    cluster = Cluster(1_000)
+    value = bytes(2**20)
+
+    for _ in range(100):
+        cluster.put(value=value)
+
+    assert cluster.cores[0].in_flight <= 32
+
+
+def test_waiting_calls_report_an_unreachable_cluster_instead_of_overload():
+    cluster = Cluster(1_000)
+    for address in (A, B, C):
+        cluster.step(cluster.cores[0], Disconnected(address))
+
+    outcomes = cluster.outcomes(gather(cluster, KEYS[: 2 * WINDOW], deadline_ms=100))
+
+    assert set(map(type, outcomes)) == {NoNodeReached}

@@ -1,0 +1,180 @@
+"""The rule of flow control: a call waits for a place in the window, and is refused unsent if it cannot finish in time.
+
+Single calls wait in one queue for each first owner, and batches in another. A free place goes to the queue with the
+least in flight, and each queue may always have a few calls in flight. A stalled node or a large batch therefore delays
+only its own queue.
+
+Requests that access no key, such as probes and administrative requests, are not subject to flow control.
+"""
+
+from typing import Any
+
+from zdynamo.client.engine.calls import Batch, Call, Timed
+from zdynamo.client.engine.events import Complete, Effect
+from zdynamo.client.engine.flow.queues import Queue, Waiter
+from zdynamo.client.engine.flow.window import STALLED_MS, Window
+from zdynamo.client.engine.limits import value_bytes_of
+from zdynamo.client.engine.outcomes import FULL, NOT_STARTED, Outcome
+from zdynamo.client.engine.routing import Routes
+from zdynamo.client.engine.timers import Timers
+from zdynamo.protocol.client import ListKeys
+from zdynamo.protocol.request_types import KEYED_REQUESTS
+
+CALLS_MAX = 200_000  # Bounds memory. With this many unfinished calls, or BYTES_MAX of values, single calls are refused.
+BYTES_MAX = 256 * 2**20
+WEIGHT_BYTES = 128 * 2**10  # A call takes one more place in the window for each this many bytes of its value.
+RESERVED_PLACES = 4  # The load that each queue may have even if the window is full.
+MARGIN_MS_MAX = 250  # A waiting call is refused in the last tenth of its deadline, up to this long.
+
+CONTROLLED_REQUESTS = KEYED_REQUESTS | {ListKeys}
+BATCHES = "batches"  # The name of their queue. The other queues are named by addresses.
+
+
+class FlowControl:
+    """Decides when each call starts. Invariant: a submission has a timer for as long as it waits."""
+
+    def __init__(self, routes: Routes, timers: Timers, *, calls_max: int, bytes_max: int) -> None:
+        self.now_ms = 0  # The core sets the time before each event.
+        self.busy_queues: list[Queue] = []  # Those with waiters.
+        self._routes = routes
+        self._timers = timers
+        self._window = Window()
+        self._queues: dict[str, Queue] = {}  # Those with waiters or unfinished calls.
+        self._stall_check = Timed()
+        self._bytes_max = bytes_max
+        self._free_calls = calls_max  # What the started calls leave of each limit.
+        self._free_bytes = bytes_max
+        self._waiting_calls = 0  # Without batches, whose callers already hold all requests in memory.
+        self._waiting_bytes = 0
+
+    def try_start(self, call: Call[Any]) -> bool:
+        """Admit a new call and return True, or return False if it must be passed to `enqueue`."""
+        if type(call.request) not in CONTROLLED_REQUESTS or call.value_bytes > self._bytes_max:
+            return True  # `Limits` refuses a value that can never fit.
+        has_place = not self.busy_queues and self._window.load < self._window.size
+        if call.skips_queue or (has_place and self._free_calls > 0 and call.value_bytes <= self._free_bytes):
+            self._start(call)
+            return True
+        return False
+
+    def enqueue(self, waiter: Waiter) -> list[Effect]:
+        """Let a submission wait for `take_next`, or refuse it if it would wait too long or use too much memory."""
+        name = BATCHES
+        if type(waiter) is Call:
+            if self._waiting_calls >= self._free_calls or self._waiting_bytes + waiter.value_bytes > self._free_bytes:
+                return [Complete(waiter, FULL)]
+            owners = self._routes.owners(waiter.request)
+            name = owners[0].address if owners else ""
+        queue = self._queues.get(name) or self._queues.setdefault(name, Queue(name, self.now_ms))
+        if queue.is_too_long_for(waiter, self._window.latency_ms, self.now_ms):
+            queue.on_refusal(self.now_ms)
+            return self._refuse(waiter)
+        if not self.busy_queues:
+            self._timers.wake(self._stall_check, self.now_ms + STALLED_MS // 2)
+        if not queue.waiters:
+            self.busy_queues.append(queue)
+        if type(waiter) is Call:
+            self._waiting_calls += 1
+            self._waiting_bytes += waiter.value_bytes
+        queue.add(waiter, self.now_ms)
+        waiter.queue = name
+        self._timers.wake(waiter, waiter.due_ms - min(MARGIN_MS_MAX, waiter.deadline_ms // 10))
+        return []
+
+    def take_next(self, effects: list[Effect]) -> Call[Any] | None:
+        """Admit and return the next call that may start. Append the refusals of overdue submissions to `effects`."""
+        while self.busy_queues:
+            queue = self.busy_queues[0]
+            for other in self.busy_queues:  # Several times faster than `min` with a key.
+                if other.load < queue.load:
+                    queue = other
+            if self._window.load >= self._window.size and queue.load >= RESERVED_PLACES:
+                break
+            waiter = next(iter(queue.waiters))
+            if waiter.due_ms - self.now_ms < 2 * self._window.latency_ms and self._is_overdue(queue, waiter):
+                effects += self.expire(waiter)
+                continue
+            size = waiter.value_bytes if isinstance(waiter, Call) else value_bytes_of(waiter.next_request)
+            if self._free_calls <= 0 or self._free_bytes < size <= self._bytes_max:
+                break
+            return self._start_from(queue, waiter, size)
+        return None
+
+    def finish(self, call: Call[Any], outcome: Outcome) -> list[Effect]:
+        """Free the place of a started call, and complete the call or its part of a batch."""
+        if call.weight:
+            self._free_calls += 1
+            self._free_bytes += call.value_bytes
+            self._window.remove(call, outcome, self.now_ms)
+            if call.queue is not None:
+                queue = self._queues[call.queue]
+                queue.load -= call.weight
+                if not (queue.load or queue.waiters):
+                    del self._queues[queue.name]
+        return _collect(call.batch, call.position, outcome) if call.batch else [Complete(call, outcome)]
+
+    def withdraw(self, waiter: Waiter) -> None:
+        """Remove a submission from its queue, if it is waiting."""
+        queue = None if waiter.queue is None else self._queues.get(waiter.queue)
+        if queue is None or waiter not in queue.waiters:
+            return
+        queue.remove(waiter)
+        self._timers.forget(waiter)
+        if type(waiter) is Call:
+            self._waiting_calls -= 1
+            self._waiting_bytes -= waiter.value_bytes
+        if not queue.waiters:
+            self.busy_queues.remove(queue)
+            if not queue.load:
+                del self._queues[queue.name]
+            if not self.busy_queues:
+                self._timers.forget(self._stall_check)
+
+    def expire(self, waiter: Waiter) -> list[Effect]:
+        """Refuse a submission that has waited too long."""
+        assert waiter.queue is not None
+        self._queues[waiter.queue].on_refusal(self.now_ms)
+        self.withdraw(waiter)
+        return self._refuse(waiter)
+
+    def on_stall_check(self) -> None:
+        if self.busy_queues:
+            self._window.release_stalled(self.now_ms)
+            self._timers.wake(self._stall_check, self.now_ms + STALLED_MS // 2)
+
+    def _is_overdue(self, queue: Queue, waiter: Waiter) -> bool:
+        """Return True if a submission has too little time left. One that has only just arrived is always tried."""
+        has_waited = self.now_ms > queue.waiters[waiter]
+        return has_waited and queue.wait_left_ms(waiter, self._window.latency_ms, self.now_ms) < 0
+
+    def _start(self, call: Call[Any]) -> None:
+        call.weight = 1 + call.value_bytes // WEIGHT_BYTES
+        self._free_calls -= 1
+        self._free_bytes -= call.value_bytes
+        self._window.add(call, self.now_ms)
+
+    def _start_from(self, queue: Queue, waiter: Waiter, value_bytes: int) -> Call[Any]:
+        if isinstance(waiter, Call):
+            call = waiter
+        else:
+            call = waiter.next_call(value_bytes)
+            queue.length -= 1
+        self._start(call)
+        queue.load += call.weight
+        queue.started += 1
+        if call is waiter or not waiter.unstarted:
+            self.withdraw(waiter)
+        return call
+
+    def _refuse(self, waiter: Waiter) -> list[Effect]:
+        outcome = self._routes.unreached or NOT_STARTED
+        if isinstance(waiter, Call):
+            return [Complete(waiter, outcome)]
+        unstarted = range(waiter.started, len(waiter.requests))
+        return [effect for position in unstarted for effect in _collect(waiter, position, outcome)]
+
+
+def _collect(batch: Batch[Any], position: int, outcome: Outcome) -> list[Effect]:
+    """Record one request's outcome, and complete the batch if that was the last."""
+    batch.outcomes[position] = outcome
+    return [Complete(batch, batch.outcome_at_end(outcome))] if len(batch.outcomes) == len(batch.requests) else []

@@ -1,0 +1,61 @@
+"""A queue of submissions that wait for the window, and the prediction of its delay."""
+
+from collections import OrderedDict
+from typing import Any
+
+from zdynamo.client.engine.calls import Batch, Call
+
+RECENT_MS = 1_000  # A queue remembers its rate and its last refusal for about this long.
+
+Waiter = Call[Any] | Batch[Any]
+
+
+class Queue:
+    """Submissions in order of arrival. Invariant: `length` is the number of their unstarted requests.
+
+    A queue is *overloaded* if it has recently refused a submission. Until then it predicts nothing, because the window
+    may still be growing, or a node may only have paused.
+    """
+
+    def __init__(self, name: str, now_ms: int) -> None:
+        self.name = name
+        self.waiters: OrderedDict[Waiter, int] = OrderedDict()  # With their times of arrival.
+        self.length = 0
+        self.load = 0  # The weight of the unfinished calls that have started from this queue.
+        self.started = 0.0  # The requests started since `_measured_since_ms`.
+        self._measured_since_ms = now_ms
+        self._created_at_ms = now_ms
+        self._overloaded_until_ms = now_ms
+
+    def add(self, waiter: Waiter, now_ms: int) -> None:
+        self.waiters[waiter] = now_ms
+        self.length += waiter.unstarted
+        if now_ms - self._measured_since_ms > RECENT_MS:
+            self.started *= RECENT_MS / (now_ms - self._measured_since_ms)
+            self._measured_since_ms = now_ms - RECENT_MS
+
+    def remove(self, waiter: Waiter) -> None:
+        del self.waiters[waiter]
+        self.length -= waiter.unstarted
+
+    def on_refusal(self, now_ms: int) -> None:
+        self._overloaded_until_ms = now_ms + RECENT_MS
+
+    def wait_left_ms(self, waiter: Waiter, latency_ms: float, now_ms: int) -> float:
+        """Return how much longer a submission may wait before it risks a timeout, whose outcome is unknown.
+
+        A pause may have inflated the latency, so half of the deadline normally counts as enough. An overloaded
+        queue has other uses for each place, and takes less risk.
+        """
+        if now_ms < self._overloaded_until_ms:
+            return waiter.due_ms - now_ms - min(2 * latency_ms, 0.9 * waiter.deadline_ms)
+        return waiter.due_ms - now_ms - min(1.25 * latency_ms, waiter.deadline_ms / 2)
+
+    def is_too_long_for(self, waiter: Waiter, latency_ms: float, now_ms: int) -> bool:
+        """Return True if the queue is overloaded, and would take over half the time that a new submission may wait."""
+        if now_ms >= self._overloaded_until_ms or not self.waiters:
+            return False
+        wait_ms = self.wait_left_ms(waiter, latency_ms, now_ms) / 2
+        if now_ms - self._created_at_ms < wait_ms:  # Only a much shorter deadline has been missed.
+            return False
+        return self.length * (now_ms - self._measured_since_ms) > self.started * wait_ms
