@@ -10,7 +10,7 @@ from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_r
 from zdynamo.core.records.register import Register, encode_register
 from zdynamo.protocol.client import Found, Mutate, Mutated, Refused
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, version_context
-from zdynamo.protocol.peer import FetchReplica, Forward, Ping, Pong, ReplicaRefused, StoreReplica
+from zdynamo.protocol.peer import ClockReading, FetchReplica, Forward, Ping, Pong, ReplicaRefused, StoreReplica
 
 
 def wait(owners, for_ms, among):
@@ -98,6 +98,18 @@ def test_a_late_retry_does_not_move_the_term_unless_the_first_owner_lags(respons
     wait(owners, 300, responsive)
 
     assert owners.run(retry, "abc").result == 1
+    assert claims(owners) == [1, 0, 0]
+
+
+@pytest.mark.parametrize("measured", ["a", "ac"], ids=["only the first owner is measured", "both are measured"])
+def test_a_delay_that_all_peers_may_share_does_not_move_the_term(measured):
+    owners = Owners()
+    owners.advance(200)
+    pong = Pong(0, ClockReading(owners.time_ms - 100, owners.now("a").wall_ms, False))
+    owners.deliver([(peer, "b", pong) for peer in measured])
+
+    owners.run(owners.put("b", b"x", attempt=1), "abc")
+
     assert claims(owners) == [1, 0, 0]
 
 

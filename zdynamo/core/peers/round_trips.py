@@ -8,10 +8,12 @@ that of other peers, so a delay that all peers share, as under overload, makes n
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 from zdynamo.core.component import Component
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.timers import NEVER
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Ping
 from zdynamo.protocol.statistics import RoundTrip
@@ -22,6 +24,13 @@ PROBE_MS = 10  # A peer is probed no sooner than this after its last pong.
 WINDOW_STEP_MS = 5  # Background copying keeps one more page in flight for each this much round trip.
 WINDOW_MAX = 16
 BUSY_WINDOW = 3  # For a near peer that responds late because of load. More pages would arrive in bursts.
+
+
+class PingTime(NamedTuple):
+    """How long a ping has taken, and when it was sent."""
+
+    duration_ms: int
+    sent_at_ms: int
 
 
 class RoundTrips(Component):
@@ -68,19 +77,33 @@ class RoundTrips(Component):
         """Return those of the peers that lag behind at least `needed` others. Call `probe` to keep this current."""
         if not 0 < needed < len(peers):
             return []
-        usual_ms = {peer: self.usual_ms(peer) for peer in peers}
-        latest_ms = {peer: self._latest_ms(peer, now_ms) for peer in peers}
-        shared_delay_ms = sorted(max(0, latest_ms[peer] - usual_ms[peer]) for peer in peers)[needed - 1]
-        return [peer for peer in peers if latest_ms[peer] > _near_limit_ms(usual_ms[peer]) + 2 * shared_delay_ms]
+        return [peer for peer in peers if self._count_faster(peer, peers, now_ms) >= needed]
+
+    def _count_faster(self, peer: NodeId, others: Iterable[NodeId], now_ms: int) -> int:
+        """Count the peers that are far less delayed. Their pings must be as recent, because all may have slowed."""
+        ping = self._slowest_ping(peer, now_ms)
+        excess_ms = ping.duration_ms - _near_limit_ms(self.usual_ms(peer))
+        if excess_ms <= 0:
+            return 0
+        recent = [other for other in others if other != peer and self._last_ping(other).sent_at_ms >= ping.sent_at_ms]
+        delays_ms = [self._slowest_ping(other, now_ms).duration_ms - self.usual_ms(other) for other in recent]
+        return sum(2 * delay_ms < excess_ms for delay_ms in delays_ms)
 
     def usual_ms(self, peer: NodeId) -> int:
         """Return the lowest round trip to any node of the peer's zone."""
         return self._lowest_ms.get(self._zones.get(peer, ""), 0)
 
-    def _latest_ms(self, peer: NodeId, now_ms: int) -> int:
-        """Return the duration of the last ping, or the age of an unanswered probe if that is greater."""
-        unanswered_ms = now_ms - self._probed_at_ms[peer][0] if peer in self._probed_at_ms else 0
-        return max(unanswered_ms, self._samples_ms.get(peer, (0,))[-1])
+    def _last_ping(self, peer: NodeId) -> PingTime:
+        """Return the last ping that the peer has answered."""
+        if peer not in self._samples_ms:
+            return PingTime(duration_ms=0, sent_at_ms=-NEVER)
+        duration_ms = self._samples_ms[peer][-1]
+        return PingTime(duration_ms, self._measured_at_ms[peer] - duration_ms)
+
+    def _slowest_ping(self, peer: NodeId, now_ms: int) -> PingTime:
+        """Return the last ping, or an unanswered probe that has already taken longer."""
+        probed_at_ms, _ = self._probed_at_ms.get(peer, (now_ms, now_ms))
+        return max(self._last_ping(peer), PingTime(now_ms - probed_at_ms, probed_at_ms))
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         placement.drop_former_members(self._probed_at_ms)
