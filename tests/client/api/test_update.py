@@ -370,3 +370,14 @@ def test_a_resolver_error_before_the_write_propagates_unchanged():
         update(adding("tea"), register.serve, resolver=broken).finish()
 
     assert register.writes == 2
+
+
+def test_only_the_first_read_waits_for_the_window():
+    register = Register(1)
+    options = {"merges": lambda: False, "chance": lambda: 0.0, "now_ms": lambda: 0, "deadline_ms": LEFT_MS}
+    steps = Update(key="k", bucket="default", function=lambda value: 2, resolver=no_resolver, **options).steps()
+
+    read = next(steps)
+    write = steps.send(register.serve(read.request))
+
+    assert (read.skips_queue, write.skips_queue) == (False, True)

@@ -4,6 +4,7 @@ import asyncio
 
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
+from zdynamo.client.engine.flow.control import CALLS_MAX
 from zdynamo.redis.session.shedding import DOUBLING_MS, SHEDDING_MS, Shedder
 from zdynamo.system.monotonic import now_ms
 
@@ -36,3 +37,21 @@ async def test_a_long_turn_refuses_data_commands_in_order_and_keeps_blocks_whole
 
         assert (first, block) == (1, [2])
         assert "TRYAGAIN" in str(refused)
+
+
+@in_event_loop
+async def test_a_full_client_finishes_a_read_modify_write_but_refuses_new_commands_and_starts_shedding(cluster):
+    async with unbound_server(cluster) as server:
+        peer = Peer(server)
+        peer.send("SET shed-warm 1 EX 100")
+        await peer.replies()
+        peer.send("HSET shed-hash field 1")
+        await asyncio.sleep(0)  # The read starts.
+        server.gateway.client._driver()._core._flow._free_calls -= CALLS_MAX
+
+        peer.send("HSET shed-other field 1")
+        started, refused = await peer.replies()
+
+        assert started == 1
+        assert "TRYAGAIN" in str(refused)
+        assert server.gateway.shedder.is_active

@@ -11,7 +11,7 @@ from typing import Any
 
 from zdynamo.client.engine.calls import Batch, Call, Timed
 from zdynamo.client.engine.events import Complete, Effect
-from zdynamo.client.engine.flow.queues import Queue, Waiter
+from zdynamo.client.engine.flow.queues import MARGIN_LATENCIES, Queue, Waiter
 from zdynamo.client.engine.flow.window import STALLED_MS, Window
 from zdynamo.client.engine.limits import value_bytes_of
 from zdynamo.client.engine.outcomes import FULL, NOT_STARTED, Outcome
@@ -91,7 +91,8 @@ class FlowControl:
             if self._window.load >= self._window.size and queue.load >= RESERVED_PLACES:
                 break
             waiter = next(iter(queue.waiters))
-            if waiter.due_ms - self.now_ms < 2 * self._window.latency_ms and self._is_overdue(queue, waiter):
+            is_urgent = waiter.due_ms - self.now_ms < MARGIN_LATENCIES * self._window.latency_ms
+            if is_urgent and self._is_overdue(queue, waiter):
                 effects += self.expire(waiter)
                 continue
             size = waiter.value_bytes if isinstance(waiter, Call) else value_bytes_of(waiter.next_request)

@@ -6,6 +6,7 @@ from typing import Any
 from zdynamo.client.engine.calls import Batch, Call
 
 RECENT_MS = 1_000  # A queue remembers its rate and its last refusal for about this long.
+MARGIN_LATENCIES = 2  # A call with this many times the current latency left may always start.
 
 Waiter = Call[Any] | Batch[Any]
 
@@ -48,7 +49,7 @@ class Queue:
         queue has other uses for each place, and takes less risk.
         """
         if now_ms < self._overloaded_until_ms:
-            return waiter.due_ms - now_ms - min(2 * latency_ms, 0.9 * waiter.deadline_ms)
+            return waiter.due_ms - now_ms - min(MARGIN_LATENCIES * latency_ms, 0.9 * waiter.deadline_ms)
         return waiter.due_ms - now_ms - min(1.25 * latency_ms, waiter.deadline_ms / 2)
 
     def is_too_long_for(self, waiter: Waiter, latency_ms: float, now_ms: int) -> bool:
