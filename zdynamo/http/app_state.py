@@ -7,6 +7,7 @@ from zdynamo.client.engine.limits import DEFAULTS
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.redis_metrics import Metrics
+from zdynamo.gateway.shedding import Shedder
 from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.http.broadcaster import Broadcaster
@@ -54,6 +55,7 @@ class AppState:
         self.report_at_s = 0.0  # No traceback is logged before this monotonic time.
         self.unsent_bytes = 0
         self.stalls = StallDetector()
+        self.shedder = Shedder()
         self.bodies_bytes = 0  # Memory reserved for request bodies.
         self.converting = asyncio.Lock()  # Large bodies are converted one at a time, because that needs much memory.
         self.lock_waiters = 0  # Requests that are waiting for a lock.

@@ -4,8 +4,9 @@ import json
 from typing import Any
 
 import pytest
-from support.asgi import Http, HttpResponse, http_app
+from support.asgi import Http, HttpResponse, ask, http_app
 
+from zdynamo.system.monotonic import now_ms
 from zdynamo.testkit.cluster import InProcessCluster
 
 MANY = "/v1/buckets/many/keys"
@@ -139,3 +140,16 @@ def test_reads_keep_their_order_across_batches_and_an_outage_uses_the_timeout_on
 
     assert [answer["value"] for answer in healthy] == list(range(50))
     assert (failed[0]["status"], failed[-1]["status"]) == (504, 429)
+
+
+def test_an_overloaded_gateway_refuses_a_whole_request_late_in_a_turn(http):
+    async def ask_late():
+        began_ms = now_ms() - 60_000
+        http.state.shedder.on_refusal(began_ms)
+        http.state.shedder.should_shed(1_000, began_ms)
+        return await ask(http.app, "POST", MANY, {"operations": [{"op": "put", "key": "shed", "value": 1}]}, {})
+
+    refused = http.run(ask_late())
+
+    assert refused.status_and_code == (429, "overloaded")
+    assert many(http, {"op": "get", "key": "shed"}).json["answers"][0]["status"] == 404

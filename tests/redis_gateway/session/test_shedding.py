@@ -5,18 +5,18 @@ import asyncio
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
 from zdynamo.client.engine.flow.control import CALLS_MAX
-from zdynamo.redis.session.shedding import DOUBLING_MS, SHEDDING_MS, Shedder
+from zdynamo.gateway.shedding import DOUBLING_MS, SHEDDING_MS, Shedder
 from zdynamo.system.monotonic import now_ms
 
 
 @in_event_loop
 async def test_turns_are_short_after_a_refusal_and_then_grow_until_shedding_ends():
-    shedder = Shedder(timeout_ms=1_000)
+    shedder = Shedder()
     shedder.on_refusal(0)
     started = []
 
     for at_ms in (0, DOUBLING_MS, SHEDDING_MS):
-        started.append(sum(not shedder.should_shed(at_ms + elapsed_ms) for elapsed_ms in range(500)))
+        started.append(sum(not shedder.should_shed(1_000, at_ms + elapsed_ms) for elapsed_ms in range(500)))
         await asyncio.sleep(0)
 
     assert started == [11, 21, 500]
@@ -30,7 +30,7 @@ async def test_a_long_turn_refuses_data_commands_in_order_and_keeps_blocks_whole
         began_ms = now_ms() - server.gateway.settings.timeout_ms
         peer.send("INCR shed")
         server.gateway.shedder.on_refusal(began_ms)
-        server.gateway.shedder.should_shed(began_ms)
+        server.gateway.shedder.should_shed(1_000, began_ms)
 
         peer.send("INCR shed", "MULTI", "INCR shed", "EXEC")
         first, refused, _, _, block = await peer.replies()

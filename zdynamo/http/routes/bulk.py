@@ -14,12 +14,12 @@ from zdynamo.client.api.linearizable import make_compare_and_delete, make_compar
 from zdynamo.client.api.validation import make_delete, make_get, make_put
 from zdynamo.client.base import DEADLINE_MS
 from zdynamo.client.engine.outcomes import NOT_STARTED, Outcome, answer_of
-from zdynamo.errors import ZdynamoError
+from zdynamo.errors import Overloaded, ZdynamoError
 from zdynamo.http.app_state import SMALL_BYTES_MAX
 from zdynamo.http.framework.media import json_of, stored_json
 from zdynamo.http.framework.operation import Answer, Body, operation
 from zdynamo.http.framework.parameters import EXACT, KEEP_TTL, PR, PW, TIMEOUT, TTL, R, W
-from zdynamo.http.framework.problems import Problem, malformed, not_found, problem_of
+from zdynamo.http.framework.problems import Problem, busy, malformed, not_found, problem_of
 from zdynamo.http.framework.request import Request, parse_context
 from zdynamo.http.framework.responses import JSON, stream_if_large
 from zdynamo.http.routes.conditions import keeps_ttl
@@ -89,6 +89,8 @@ async def bulk(request: Request) -> Response:
         raise malformed(f"the request has {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
     if len({each.key for each in operations}) < len(operations):
         raise malformed("a key is repeated: operations are unordered, so send each key once")
+    if request.state.shedder.should_shed(request.deadline_ms or DEADLINE_MS, now_ms()):
+        raise busy("this gateway is overloaded, and has started no operation: send fewer concurrent requests")
     types = {each.key: await data_type_of(each.update, request) for each in operations if each.update is not UNSET}
     requests = await request.convert(
         lambda: [_request(each, request, bucket, types, f"operations[{at}]") for at, each in enumerate(operations)]
@@ -215,6 +217,8 @@ def _answer(request: Request, key: str, outcome: Outcome | Problem | KeyAnswer, 
             return KeyAnswer(key, 300, **fields, siblings=[sibling_document(sibling) for sibling in found.siblings])
         return KeyAnswer(key, 200, **fields, value=json_of(value, exact=bool(request.query.get("exact"))))
     except (Problem, ZdynamoError) as error:
+        if isinstance(error, Overloaded):
+            request.state.shedder.on_refusal(now_ms())
         problem = error if isinstance(error, Problem) else problem_of(error, is_write=is_write)
         return KeyAnswer(key, problem.status, error=problem.error)
 

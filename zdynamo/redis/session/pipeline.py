@@ -217,7 +217,7 @@ class Pipeline:
         session = self.session
         if name not in COMMANDS or session.block or session.subscriptions or not session.is_authenticated:
             return False
-        if not self._gateway.shedder.should_shed(now_ms()):
+        if not self._gateway.shedder.should_shed(self._gateway.settings.timeout_ms, now_ms()):
             return False
         self._gateway.metrics.command(name, "unavailable")
         self._jobs.append(Job(offset, 0, reply=SHED))

@@ -11,6 +11,7 @@ from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.gateway.server import limit_connections
+from zdynamo.gateway.shedding import Shedder
 from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.redis.commands import Arguments
@@ -24,7 +25,6 @@ from zdynamo.redis.scripting.scripts import Scripts
 from zdynamo.redis.sentinel.events import Subscriptions
 from zdynamo.redis.sentinel.monitor import SentinelMonitor
 from zdynamo.redis.session.buffers import BufferBudget
-from zdynamo.redis.session.shedding import Shedder
 
 CONNECTIONS_MAX = 10_000  # A further connection gets an error and is closed.
 STRICT = "CROSSSLOT redis.strict forbids {} with several keys, which is not atomic: use one key at a time"
@@ -48,7 +48,7 @@ class Gateway:
         self.isolation = IsolationMonitor(client, settings.timeout_ms)
         self.sentinel = SentinelMonitor(settings.gateways, metrics, log)
         self.stalls = StallDetector()
-        self.shedder = Shedder(settings.timeout_ms)
+        self.shedder = Shedder()
         self.buffers = BufferBudget()
         self.extra_jobs = 0  # The commands in progress that count towards no connection's window.
         self.connections_max = limit_connections(CONNECTIONS_MAX)
