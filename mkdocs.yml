@@ -88,6 +88,7 @@ nav:
       - operations/deploy.md
       - operations/kubernetes.md
       - operations/data-size.md
+      - operations/disk-damage.md
       - operations/scale-and-replace.md
       - operations/sites.md
       - operations/multi-core.md

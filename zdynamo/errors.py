@@ -24,7 +24,7 @@ class StoreFailed(StoreError):
 
 
 class StoreDamaged(StoreError):
-    """The data directory is damaged. The message describes the damage and how to rebuild the store."""
+    """The data directory is damaged. The message describes the damage and the remedy."""
 
 
 class CheckpointFailed(StoreError):

@@ -195,6 +195,38 @@ groups:
           summary: "the event loop of {{ $labels.instance }} is saturated"
           action: Spread clients over all nodes, or add nodes.
 
+      - alert: ZdynamoStoreSalvaged
+        expr: zdynamo_store_recent_salvages > 0 unless zdynamo_store_recent_salvages offset 1d > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has salvaged a damaged store"
+          action: Check the disk. The node recovers the unreadable keys from the other replicas.
+
+      - alert: ZdynamoDiskFailing
+        expr: zdynamo_store_recent_salvages > 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has salvaged its store {{ $value }} times in 30 days"
+          action: Replace the disk. After three salvages in a day, the node refuses the next one.
+
+      - alert: ZdynamoDamagedStoreKept
+        expr: zdynamo_store_damaged_kept > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "a damaged store on {{ $labels.instance }} may have the last copy of some writes"
+          action: Verify your data. Until then, keep the directory that zdynamo status names.
+
+      - alert: ZdynamoScrubOverdue
+        expr: zdynamo_scrub_overdue > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has completed no scrub for twice the interval"
+          action: Check that the node stays up, and that storage.scrub_interval_ms suits the size of its store.
+
       - alert: ZdynamoDiskSlow
         expr: avg_over_time(zdynamo_store_slow[5m]) > 0.5
         for: 2m

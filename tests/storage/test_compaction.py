@@ -10,6 +10,7 @@ from random import Random
 import pytest
 from harness.cluster import wait_until
 
+from zdynamo.errors import StoreDamaged
 from zdynamo.storage.compaction_plan import END, Table, space_needed, split
 from zdynamo.storage.compactor import LEVEL0_FILES_MAX, Compactor
 from zdynamo.storage.memory import MemoryStore
@@ -142,6 +143,9 @@ def test_a_compaction_that_meets_a_damaged_table_does_not_report_success(folder)
         commit_until(store, lambda: store.compaction.manual == "finished")
 
         assert "RocksDB reported an error" in store.compaction.manual_error
+        store.put(b"key", b"value")
+        with pytest.raises(StoreDamaged, match="salvages"):
+            store.commit()
 
 
 def test_closing_during_a_compaction_loses_nothing(folder):

@@ -480,7 +480,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_opening_a_damaged_store_fails_with_rebuild_instructions(tmp_path: Path, damage: str) -> None:
+def test_opening_a_damaged_store_fails_with_instructions(tmp_path: Path, damage: str) -> None:
     folder = filled(tmp_path / "store")
     DAMAGES[damage](folder)
 
@@ -488,7 +488,7 @@ def test_opening_a_damaged_store_fails_with_rebuild_instructions(tmp_path: Path,
         on_disk(folder)
 
     assert str(folder) in str(raised.value)
-    assert f"move {folder} elsewhere and restart this node" in str(raised.value)
+    assert "keep the directory and restart this node" in str(raised.value)
     assert "\n" not in str(raised.value)
 
 

@@ -91,6 +91,11 @@ class Owners:
         self.stores[name] = SimulatedStore()
         self._start(name, had_data=True)
 
+    def salvage(self, name, start, end):
+        """Restart a node without the stored keys in [start, end)."""
+        self.stores[name].salvage(start, end)
+        self._start(name, had_data=True)
+
     def roll_back(self, name, copy):
         """Restart a node from an earlier copy of its store in another directory."""
         self.stores[name] = copy.copy("another place")

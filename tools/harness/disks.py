@@ -14,3 +14,10 @@ def records_on(data: Path) -> dict[bytes, bytes]:
         return {key: stored[BIRTH_BYTES:] for key, stored in store.scan(b"", OWN_KEYS)}
     finally:
         store.close()
+
+
+def invert_byte(file: Path, offset: int) -> None:
+    """Damage one byte of a file in place. A negative offset counts from the end."""
+    content = bytearray(file.read_bytes())
+    content[offset] ^= 0xFF
+    file.write_bytes(content)

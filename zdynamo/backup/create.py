@@ -189,9 +189,11 @@ class _BackupWriter:
             except StoreDamaged as error:
                 for copy in self._folder.glob(f"*{UNFINISHED}/{node.id}"):  # The next backup must not reuse these.
                     shutil.rmtree(copy)
+                report = Checkpoint(UNSENT, "", self._id, "drop", is_damaged=True)
+                await self._client.ask(report, at=node.addresses.client)
                 raise BackupError(
-                    f"the store of {node.name} is damaged ({error}): stop that node or rebuild its store, and repeat "
-                    "the backup; earlier backups are unchanged"
+                    f"the store of {node.name} is damaged ({error}): repeat the backup after that node has salvaged "
+                    "its store; earlier backups are unchanged"
                 ) from None
             self._progress(advance=manifest.size_of([node]))
 

@@ -151,6 +151,10 @@ class StorageSettings(Section):
     """Minimum free disk space in bytes. Below this, the node stores only deletes. A value below 128 MiB is raised to
     128 MiB."""
 
+    scrub_interval_ms: Annotated[int, Meta(ge=0)] = 30 * 86_400_000
+    """Longest pause in milliseconds between scrubs, which read the whole store to find damage. The default is 30 days.
+    If zero, no scrubs are scheduled."""
+
     memory_bytes: Annotated[int, Meta(ge=0)] = 0
     """RocksDB memory budget in bytes, at least 32 MiB. If zero, it is 1/16 of the machine's memory or of the process's
     cgroup limit, from 32 to 256 MiB. Write buffers use 24 MiB, and the rest caches data, indexes and filters. Indexes

@@ -46,6 +46,9 @@ from zdynamo.core.events import (
 )
 from zdynamo.core.handoff.eligibility import HintEligibility
 from zdynamo.core.handoff.replay import Handoff
+from zdynamo.core.integrity.metadata_repair import repair_metadata
+from zdynamo.core.integrity.salvages import Salvages
+from zdynamo.core.integrity.scrub import Scrub
 from zdynamo.core.linearizable.acceptor import Acceptor
 from zdynamo.core.linearizable.catch_up import CatchUp
 from zdynamo.core.linearizable.proposer import Proposer
@@ -127,11 +130,12 @@ class Node:
         self._clock.update(now)
         self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
         self.clock_monitor = ClockMonitor(self._clock, self._peer_timeouts.round_trips)
+        self.buckets = Buckets(buckets, limits)
+        repair_metadata(store, self.buckets)
         self._startup = StartupCheck(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
         self._handshakes = Handshakes(self.counters)
         self._fence = Fence()
         self._response_times = ResponseTimes()
-        self.buckets = Buckets(buckets, limits)
         self._components = self._build_components(self.buckets, random, now)
         self._steps = self._steps_by_event()
         self._handlers: Handlers = {peer.Forward: self._on_forward, peer.Hello: self._on_hello}
@@ -150,6 +154,8 @@ class Node:
             self.store, dots=dots, clock=self._clock, buckets=buckets, limits=self.limits,
             loss=self._startup.loss_reason, handoff_timer=handoff_timer, reaping_timer=reaping_timer,
         )  # fmt: skip
+        replica.partitions.recover_gaps(self._startup.gaps)
+        replica.votes.on_salvaged(self._startup.gaps)
         pending = self._pending = Pending(random.getrandbits(48), throttle, self._requests_timer, self.congestion)
         context = NodeContext(
             replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._peer_timeouts,
@@ -165,7 +171,9 @@ class Node:
             *(self._peer_timeouts, self._response_times),
             transfers,
             eligibility,
-            Checkpoints(context),
+            scrub := Scrub(context, now),
+            Salvages(context),
+            Checkpoints(context, on_damage=scrub.start),
             AntiEntropy(context, transfers.on_peer_round, random.getrandbits(48)),
             *(self._reaper, self._reaper.purge, BucketDrops(context, self._reaper.purge)),
             self._reindexing,

@@ -28,6 +28,7 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     buckets: Literal["any", "named"] = "any"  # Which buckets accept puts.
     redis_buckets: tuple[str, ...] = ()  # The buckets that the node's Redis port creates at each start.
     background_bytes_per_s: int = 32 * 2**20
+    scrub_interval_ms: int = 0  # If zero, no scrubs are scheduled.
     reap_interval_ms: int = 10_000
     receipt_ms: int = (
         60_000  # How long a register remembers a request, and a tombstone that recognizes retries is kept.

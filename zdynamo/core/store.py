@@ -27,6 +27,27 @@ class CompactionStatus(Struct):
     manual_error: str = ""
 
 
+class DamagedStores:
+    """The stores that salvages have replaced. An engine without files has none, and uses this class as it is."""
+
+    salvaged_at_ms: tuple[int, ...] = ()  # The wall times of the latest salvages.
+    is_pending = False  # The last damaged store awaits `keep` or `delete`.
+
+    def count_since(self, wall_ms: int) -> int:
+        """Return the number of salvages after a wall time."""
+        return sum(at_ms > wall_ms for at_ms in self.salvaged_at_ms)
+
+    def kept(self) -> list[str]:
+        """Return the paths of the stores that were left to an operator."""
+        return []
+
+    def keep(self) -> None:
+        """Leave the pending store, if any, to an operator. Raises: StoreFailed."""
+
+    def delete(self) -> None:
+        """Delete the pending store in the background."""
+
+
 class Store(Protocol):
     """An ordered byte map with staged writes, owned by one thread. Reads and scans see staged writes."""
 
@@ -41,6 +62,7 @@ class Store(Protocol):
     # which the engine does not know without a read. The engine subtracts the bytes that it has reclaimed.
     garbage: defaultdict[bytes, int]
     compaction: CompactionStatus
+    damaged_stores: DamagedStores
 
     def get(self, key: bytes) -> bytes | None: ...
 
@@ -143,5 +165,6 @@ class Store(Protocol):
 
 
 OWN_KEYS = b"\xff\xff"  # Key prefix of node metadata. No partition has this prefix.
+KEYS_END = OWN_KEYS + b"\xff"  # Sorts after every key.
 # An engine stores this key if committed writes are missing. `StartupCheck` removes it and starts a recovery.
 LOST_WRITES_KEY = OWN_KEYS + b"lost writes"

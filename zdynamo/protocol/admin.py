@@ -124,6 +124,7 @@ class Checkpoint(Struct, array_like=True, tag=9, frozen=True):
     step: Literal["hold", "make", "drop"]
     token: bytes = b""
     level: int = 2  # the highest feature level whose layouts the client can store in a manifest
+    is_damaged: bool = False  # with `drop`: the copy failed verification, so the node scrubs; ignored before 0.5
 
 
 class ReadCheckpoint(Struct, array_like=True, tag=10, frozen=True):

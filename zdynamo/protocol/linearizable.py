@@ -94,6 +94,8 @@ class FetchRegisters(Struct, array_like=True, tag=53, frozen=True):
     is_forced: bool = False  # For `zdynamo bucket recover`. The receiver responds as a voter even if it is not one.
     ranges: RangeDigests = ()  # This and the next field are as in `FetchPartition`. Releases before 0.4 ignore them.
     bytes_max: int = 128 * 2**10
+    # If set, the sender lacks only these key ranges, so an owner that lacks only others responds as a voter.
+    gaps: tuple[tuple[bytes, bytes], ...] = ()  # Releases before 0.5 ignore it.
 
 
 class RegisterPage(Struct, array_like=True, tag=54, frozen=True):

@@ -148,7 +148,9 @@ class DataDirectory:
             remedy = "check its permissions and the disk"
             raise ConfigError(f"node.data: {file} cannot be read ({error.strerror}): {remedy}") from None
         except (msgspec.DecodeError, ValueError) as error:
-            remedy = f"restore it, or move {self.path} away and start the node empty at its address"
+            remedy = f"restore it, or keep {self.path} and, if all other nodes are healthy, use a new directory"
+            if name == STORE_FORMAT:
+                remedy = "delete only this file, which the node then recreates"
             raise StoreDamaged(f"{file} is damaged ({error}): {remedy}") from None
 
     def _migrate(self, saved: SavedMembership, store: Store, log: Log) -> None:

@@ -187,10 +187,18 @@ class Server:
         directory = self._directory or (MemoryDirectory() if storage.engine == "memory" else DataDirectory(path))
         self._cleanup.callback(directory.close)
         saved = directory.load()
-        store = self._store or open_store(storage, path / "store")
+        log = self._create_log(self._name)
+        store = self._store or open_store(
+            storage,
+            path / "store",
+            is_replicated=bool(
+                saved.constants and saved.constants.n > 1 and saved.layout and len(saved.layout.members) > 1
+            ),
+            on_salvage=lambda step: log.note("warning", "store.salvaging", {"step": step}),
+        )
         self._cleanup.callback(store.close)
         if isinstance(directory, DataDirectory):
-            directory.prepare(saved, store, self._create_log(self._name))
+            directory.prepare(saved, store, log)
         return directory, saved, store
 
     def _open_export(self) -> "TracerProvider | None":

@@ -59,6 +59,7 @@ def limits_of(config: Config) -> NodeLimits:
         w=quorum.w,
         replica_timeout_ms=quorum.replica_timeout_ms,
         reap_interval_ms=config.storage.reap_interval_ms,
+        scrub_interval_ms=config.storage.scrub_interval_ms,
         repair_interval_ms=config.repair.interval_ms,
         redis_buckets=REDIS_BUCKETS if "redis" in sidecar_ports(config) else (),
         **limits,

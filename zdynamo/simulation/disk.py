@@ -4,15 +4,17 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
+from msgspec import msgpack
+
 from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.core.membership.events import SavedMembership
-from zdynamo.core.store import OWN_KEYS
+from zdynamo.core.replica.damage import Damage
+from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
 from zdynamo.errors import StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.memory import MemoryStore
 
 DISK_FAILED = "the simulated disk has failed"
-KEYS_END = b"\xff" * 64  # Sorts after every key.
 POLL_MS = 200  # A running fsync notices within this time that its disk has recovered.
 
 Watch = Callable[[dict[bytes, bytes | None]], None]  # Receives the changes of each commit. None marks a deletion.
@@ -134,6 +136,14 @@ class SimulatedStore(MemoryStore):
         for replaced in reversed(lost):
             self._staged.update(replaced)
             super().commit()
+
+    def salvage(self, start: bytes, end: bytes) -> None:
+        """Lose the keys in [start, end), as the salvage of a store with that unreadable range does."""
+        self._staged = {key: None for key, _ in self._scan(start, end)}
+        self._staged[LOST_WRITES_KEY] = msgpack.encode(Damage(((start, end),), self.place, is_confined=True))
+        self.place = f"salvage of {self.place}"
+        super().commit()
+        self.sync()
 
     def make_checkpoint(self) -> tuple[CheckpointFile, ...]:
         self.checkpoint = self.copy(f"copy of {self.place}")

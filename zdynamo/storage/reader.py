@@ -13,7 +13,7 @@ from typing import cast
 
 from rocksdict import Rdict
 
-from zdynamo.errors import StoreDamaged
+from zdynamo.errors import StoreError
 from zdynamo.storage.row_cache import CAPACITY_BYTES, RowCache
 
 THREADS = 16  # Concurrent disk reads. The threads start when they are first needed.
@@ -31,7 +31,7 @@ class Reader:
         self,
         database: Rdict,
         *,
-        damaged: Callable[[Exception], StoreDamaged],
+        damaged: Callable[[Exception], StoreError],
         clock: Callable[[], float],
         cache_bytes: int = CAPACITY_BYTES,
     ) -> None:

@@ -5,22 +5,26 @@ survives a process crash. Fsync uses `flush_wal`, which releases the GIL; `write
 """
 
 import contextlib
+import errno
 import shutil
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
+from msgspec import msgpack
 from rocksdict import Checkpoint, ReadOptions, WriteBatch
 
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS, SyncSchedule
+from zdynamo.core.replica.damage import Damage, load_damage
 from zdynamo.core.store import LOST_WRITES_KEY
-from zdynamo.errors import CheckpointFailed, StoreDamaged, StoreFailed
+from zdynamo.errors import CheckpointFailed, StoreError, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
+from zdynamo.storage.damage import DamagedDirectories, mark_damaged
 from zdynamo.storage.reader import Reader
-from zdynamo.storage.rocksdb_directory import open_database, remedy
+from zdynamo.storage.rocksdb_directory import is_environment_error, open_database
 from zdynamo.storage.row_cache import row_cache_bytes
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
@@ -32,6 +36,8 @@ from zdynamo.system.machine import machine_boot
 WRITE_FREE_MIN = 48 * 2**20  # With fewer free bytes a flush might fail, which stops RocksDB permanently.
 
 PART_BYTES = 2**19  # Checkpoint bytes per response. Reading them takes about as long as a batch of small requests.
+
+READ_ERRORS = ("Corruption", "While pread")  # A compaction that meets one makes all later writes fail with it.
 
 SIZES = ("total-sst-files-size", "size-all-mem-tables")
 
@@ -63,6 +69,7 @@ class RocksStore(StagingStore):
         self._checkpoint = folder.with_name("checkpoint")
         self._disk_free_min = disk_free_min
         self._database = open_database(folder, memory_bytes)
+        self.damaged_stores = DamagedDirectories(folder)
         self._reader = Reader(
             self._database, damaged=self._damaged, clock=clock, cache_bytes=row_cache_bytes(memory_bytes)
         )
@@ -82,7 +89,8 @@ class RocksStore(StagingStore):
         self._clock = clock
         self._compactor = Compactor(self, self._database, self._checkpoint)
         if has_lost_writes:
-            self.put(LOST_WRITES_KEY, b"", synced=True)
+            gaps = (load_damage(self) or Damage()).gaps
+            self.put(LOST_WRITES_KEY, msgpack.encode(Damage(gaps)), synced=True)
             self.commit()
 
     def commit(self) -> None:
@@ -184,6 +192,8 @@ class RocksStore(StagingStore):
                 opened.seek(offset)
                 return opened.read(PART_BYTES)
         except (OSError, ValueError) as error:
+            if isinstance(error, OSError) and error.errno == errno.EIO:
+                raise self._damaged(error) from None
             raise CheckpointFailed(f"{self._checkpoint / file} cannot be read ({error})") from None
 
     def drop_checkpoint(self) -> None:
@@ -238,10 +248,17 @@ class RocksStore(StagingStore):
         try:
             step()
         except Exception as error:
-            raise StoreFailed(f"{self._folder} could not be synced ({error}): repair or replace the disk") from None
+            raise self._failed(error, f"could not be synced ({error}): repair or replace the disk") from None
 
-    def _write_failed(self, error: Exception) -> StoreFailed:
-        return StoreFailed(f"{self._folder} could not be written ({error}): free space or repair the disk")
+    def _write_failed(self, error: Exception) -> StoreError:
+        return self._failed(error, f"could not be written ({error}): free space or repair the disk")
 
-    def _damaged(self, error: Exception) -> StoreDamaged:
-        return StoreDamaged(f"{self._folder} cannot be read ({error}): {remedy(self._folder)}")
+    def _failed(self, error: Exception, problem: str) -> StoreError:
+        if any(cause in str(error) for cause in READ_ERRORS):
+            return self._damaged(error)
+        return StoreFailed(f"{self._folder} {problem}")
+
+    def _damaged(self, error: Exception) -> StoreError:
+        if is_environment_error(str(error)):
+            return StoreFailed(f"{self._folder} cannot be read ({error}): fix the cause and restart this node")
+        return mark_damaged(self._folder, f"cannot be read ({error})")

@@ -2,12 +2,14 @@
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 from rocksdict import AccessType, BlockBasedIndexType, BlockBasedOptions, Cache, DBRecoveryMode, Options, Rdict
 
 from zdynamo.config.options import MEMORY_BYTES_MIN
-from zdynamo.errors import ConfigError, StoreDamaged
+from zdynamo.errors import ConfigError
+from zdynamo.storage.damage import has_damaged_length, mark_damaged
 from zdynamo.storage.row_cache import CAPACITY_BYTES, row_cache_bytes
 from zdynamo.system.machine import machine_boot
 from zdynamo.system.processes import store_files_max
@@ -27,7 +29,17 @@ METADATA_BLOCK_BYTES = 4096  # Indexes and filters are partitioned, so that thos
 DATA_BLOCK_BYTES = 4096  # RocksDB's default. A block is larger if its last value is.
 CLOCK_CACHE_BYTES_MAX = 8 * 2**30  # Above this size, each of an LRU cache's 64 shards has room for the largest value.
 BOOT_FILE = "BOOT"  # Contains the machine's boot ID from when the store was last opened.
-UNUSABLE = ("/LOCK:", "Permission denied", "Read-only file system", "No space left", "Too many open files")
+UNUSABLE = (
+    "/LOCK:",
+    "Permission denied",
+    "Read-only file system",
+    "No space left",
+    "Too many open files",
+    "Cannot allocate memory",
+    "quota exceeded",
+    "Operation not permitted",
+    "File too large",
+)
 
 
 def open_database(folder: Path, memory_bytes: int) -> Rdict:
@@ -35,13 +47,33 @@ def open_database(folder: Path, memory_bytes: int) -> Rdict:
     try:
         if not folder.exists() or not any(folder.iterdir()):
             _create(folder, memory_bytes)
-        boot = machine_boot().encode()
-        known = (folder / BOOT_FILE).read_bytes() if (folder / BOOT_FILE).exists() else b""
-        database = _open(folder, _options(memory_bytes, rebooted=not boot or boot != known))
-        (folder / BOOT_FILE).write_bytes(boot)
+        _check_manifests(folder)
+        database = _open(folder, _options(memory_bytes, rebooted=_has_rebooted(folder)))
+        (folder / BOOT_FILE).write_bytes(machine_boot().encode())
     except OSError as error:
         raise _unusable(folder, error.strerror or str(error)) from None
     return database
+
+
+def open_read_only(folder: Path, memory_bytes: int, *, skip_damage: bool) -> Rdict:
+    """Open a store for a salvage. Raises ConfigError or StoreDamaged.
+
+    With `skip_damage`, RocksDB omits the log entries and tables that it cannot load, without reporting them.
+    """
+    options = _options(memory_bytes, rebooted=_has_rebooted(folder))
+    if skip_damage:
+        options.set_paranoid_checks(False)
+        options.set_wal_recovery_mode(DBRecoveryMode.skip_any_corrupted_record())
+    _check_manifests(folder)
+    return _open(folder, options, read_only=True)
+
+
+def rebuild_manifest(folder: Path, memory_bytes: int) -> None:
+    """Replace the MANIFEST with one that lists the tables in the directory. Raises ConfigError or StoreDamaged."""
+    try:
+        Rdict.repair(str(folder), _options(memory_bytes, rebooted=True))
+    except Exception as error:
+        raise _open_error(folder, error) from None
 
 
 def default_memory_bytes(available_bytes: int) -> int:
@@ -54,11 +86,12 @@ def is_environment_error(message: str) -> bool:
     return any(cause in message for cause in UNUSABLE)
 
 
-def remedy(folder: Path) -> str:
-    return (
-        f"to rebuild it from the other replicas, move {folder} elsewhere and restart this node; "
-        "it then recovers its records automatically"
-    )
+def _has_rebooted(folder: Path) -> bool:
+    """Return False if the store was last opened since the machine booted."""
+    try:
+        return not machine_boot() or machine_boot().encode() != (folder / BOOT_FILE).read_bytes()
+    except OSError:
+        return True
 
 
 def _create(folder: Path, memory_bytes: int) -> None:
@@ -78,15 +111,25 @@ def _create(folder: Path, memory_bytes: int) -> None:
         os.close(parent)
 
 
-def _open(folder: Path, options: Options) -> Rdict:
+def _check_manifests(folder: Path) -> None:
+    for manifest in folder.glob("MANIFEST-*"):
+        with suppress(OSError):  # RocksDB reports the same error.
+            if has_damaged_length(manifest):
+                raise mark_damaged(folder, f"is damaged (a record in {manifest.name} has the wrong length)")
+
+
+def _open(folder: Path, options: Options, *, read_only: bool = False) -> Rdict:
+    access = AccessType.read_only(False) if read_only else AccessType.read_write()
     try:
         # Without `column_families`, an existing store keeps its original cache size and has no Bloom filters.
-        return Rdict(str(folder), options, {"default": options}, AccessType.read_write())
+        return Rdict(str(folder), options, {"default": options}, access)
     except Exception as error:  # rocksdict raises nothing narrower
-        reason = " ".join(str(error).split())
-        if is_environment_error(reason):
-            raise _unusable(folder, reason) from None
-        raise StoreDamaged(f"{folder} is damaged ({reason}): {remedy(folder)}") from None
+        raise _open_error(folder, error) from None
+
+
+def _open_error(folder: Path, error: Exception) -> Exception:
+    reason = " ".join(str(error).split())
+    return _unusable(folder, reason) if is_environment_error(reason) else mark_damaged(folder, f"is damaged ({reason})")
 
 
 def _options(memory_bytes: int, *, rebooted: bool) -> Options:

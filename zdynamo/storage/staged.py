@@ -7,7 +7,7 @@ from heapq import merge
 from operator import itemgetter
 
 from zdynamo.core.durability.schedule import SyncSchedule
-from zdynamo.core.store import OWN_KEYS, CompactionStatus, DiskSpace
+from zdynamo.core.store import OWN_KEYS, CompactionStatus, DamagedStores, DiskSpace
 
 
 class StagingStore(ABC):
@@ -24,6 +24,7 @@ class StagingStore(ABC):
         self.commits = 0
         self.garbage = defaultdict[bytes, int](int)
         self.compaction = CompactionStatus()
+        self.damaged_stores = DamagedStores()
         self._staged: dict[bytes, bytes | None] = {}  # None marks a deletion.
         self._synced = False  # True if the next commit must fsync.
         self._barrier = -1  # While `commits` has this value, no message may precede the commit.

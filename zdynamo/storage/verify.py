@@ -9,6 +9,7 @@ from pathlib import Path
 from rocksdict import AccessType, Options, Rdict
 
 from zdynamo.errors import StoreDamaged
+from zdynamo.storage.damage import has_damaged_length
 from zdynamo.storage.rocksdb_directory import is_environment_error, table_options
 
 OPEN_FILES_MAX = 64
@@ -25,6 +26,9 @@ def verify_checkpoint(checkpoint: Path, files: Collection[str], scratch: Path) -
         StoreDamaged: The checkpoint is damaged. The message contains only the cause.
         OSError: The checkpoint could not be verified.
     """
+    for name in files:
+        if name.startswith("MANIFEST-") and has_damaged_length(checkpoint / name):
+            raise StoreDamaged(f"a record in {name} has the wrong length")
     with tempfile.TemporaryDirectory(prefix="zdynamo-verify-", dir=_temporary_directory(scratch)) as links:
         for name in files:
             if name == REWRITTEN_FILE:

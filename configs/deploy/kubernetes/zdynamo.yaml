@@ -173,7 +173,8 @@ spec:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 5
             timeoutSeconds: 5
-            failureThreshold: 60
+            # Six hours, because the salvage of a damaged store copies all data before the node responds.
+            failureThreshold: 4320
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10

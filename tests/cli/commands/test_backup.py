@@ -4,6 +4,7 @@ import errno
 import json
 import os
 import shutil
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from zdynamo import Client
 from zdynamo.backup.manifest import digest_of
 from zdynamo.core.membership.restored import backed_up
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
+from zdynamo.server.threads.router import NodeFailed
 
 CONFIG = """
 node = {name = "a", host = "ipc://a", data = "a"}
@@ -48,7 +50,8 @@ def client():
             wait_until(lambda: client.put("key", "value"))
             yield client
     finally:
-        server.stop()
+        with pytest.raises(NodeFailed, match="salvages") if Path("a/store/DAMAGED").exists() else nullcontext():
+            server.stop()
 
 
 @pytest.fixture
@@ -95,6 +98,7 @@ def test_a_backup_of_a_corrupt_table_fails_and_keeps_the_previous_backup(client)
     failed = run("backup", "backups", "--keep=1", "--full-speed")
 
     assert (failed.returncode, "the store of a is damaged" in failed.stderr) == (1, True)
+    wait_until(Path("a/store/DAMAGED").exists)
     assert run("restore", "backups", "--check").stdout.startswith(f"{good} is intact")
 
 

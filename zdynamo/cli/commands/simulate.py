@@ -31,7 +31,7 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "kill, kill-in-turn, pause, pause-in-turn, pause-all, outage, restart, slow-start,"
     " join, leave, remove, replace, replaced-wakes, reweigh,"
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
-    "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
+    "broken-disk, power-cut, truncated-log, unreadable-range, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
     "stall-accept, vote-and-lose-disk, blackout, lost-majority, site-outage, site-isolate, site-loss, reprioritize, "
     "minority-clocks, "
     "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all, "

@@ -195,6 +195,10 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
     yield "durability", node.durability
     yield "uptime", short_duration(node.uptime_ms)
     yield from zip(("keys (estimate)", "on disk", "free"), _sizes(node.statistics.store), strict=True)
+    if "scrub.age_s" in node.counters:
+        remaining = node.counters["scrub.remaining"]
+        progress = f" (running, {remaining} partitions left)" if remaining else ""
+        yield "scrub age", short_duration(1000 * node.counters["scrub.age_s"]) + progress
     if rate := throttle_of(node):
         yield "throttle", f"{short_bytes(rate)}/s"
     load = load_between(None, node)

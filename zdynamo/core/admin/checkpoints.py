@@ -9,6 +9,8 @@ exists. Every write that W replicas had acknowledged by then is in W checkpoints
 moment.
 """
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from zdynamo.core.component import Handlers
@@ -47,8 +49,9 @@ GONE = "the checkpoint has expired, the node has restarted or another backup has
 class Checkpoints(Service):
     """Serves the checkpoint requests of one backup at a time."""
 
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, *, on_damage: Callable[[Now], None]) -> None:
         super().__init__(context)
+        self._on_damage = on_damage
         self._timer = context.timers.add(self.on_timeout)
         self._backup = ""
         self._busy_until_ms = 0
@@ -84,6 +87,8 @@ class Checkpoints(Service):
         return []
 
     def _step(self, request: Checkpoint, placement: Placement, now: Now) -> ClientAnswer:
+        if request.is_damaged:
+            self._on_damage(now)
         if request.step == "hold":
             if refusal := _too_old(request.level, placement.view.layout):
                 return Refused(request.request, refusal)

@@ -4,6 +4,9 @@ The owner copies a partition's registers, promise and horizon from a majority of
 itself. Every source must be a voter under the same layout. The sources then overlap every quorum that has granted a
 term or accepted a register, including quorums that counted a lost vote of this node.
 
+The argument holds for each key separately. After a salvage, owners whose gaps do not overlap are therefore sources for
+each other, although none of them votes.
+
 An ordinary partition transfer is not enough, because it may rely on one predecessor or on sources that are themselves
 incomplete.
 """
@@ -17,6 +20,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
 from zdynamo.core.pending import Operation
 from zdynamo.core.records.terms import term_after_loss
+from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
@@ -24,7 +28,7 @@ from zdynamo.core.store import Store
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.core.transfer.ranges import Entry, digest_ranges, read_page
-from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, is_storage_key, partition_range
+from zdynamo.keyspace import PREFIX_BYTES, bucket_range, is_in_partition, is_storage_key, partition_range
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import Readmit
 from zdynamo.protocol.linearizable import TERM_MAX, FetchRegisters, RegisterPage
@@ -109,6 +113,9 @@ class CatchUp(Service):
         """Respond with a page, which is empty and marked as such if this node is not a voting owner."""
         number = message.partition
         is_source = number in placement.read_here and self._votes.can_vote(number, placement)
+        if message.gaps and number in placement.read_here and (gaps := self._votes.gaps(number)):
+            is_current = self._votes.is_admitted(placement) and placement.view.is_verified
+            is_source = is_current and not intersect(gaps, message.gaps)
         if message.is_forced and 0 <= number < placement.partitions:
             is_source = self._partitions[number].state != "quarantining"
         if message.layout != placement.layout or not is_source:
@@ -178,12 +185,19 @@ class CatchUp(Service):
         stored = scan_buckets(self._store, number, self._buckets.register_buckets, after)
         ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle.transfers)
         is_forced = number in self._forced
-        return [
-            Send(source, FetchRegisters(copy.number, placement.layout, number, after, is_forced, ranges, page_bytes))
-        ]
+        gaps = self._register_gaps(number)
+        request = FetchRegisters(copy.number, placement.layout, number, after, is_forced, ranges, page_bytes, gaps)
+        return [Send(source, request)]
+
+    def _register_gaps(self, number: int) -> KeyRanges:
+        """Return the parts of a partition's gaps that lie in linearizable buckets."""
+        buckets = sorted(self._buckets.register_buckets)
+        return intersect(self._votes.gaps(number), (bucket_range(number, bucket) for bucket in buckets))
 
     def _sources(self, number: int, placement: Placement) -> tuple[tuple[NodeId, ...], int]:
         """Return the live owners to copy a partition from, and the number of complete copies needed."""
+        if self._votes.gaps(number) and not self._register_gaps(number):
+            return (), 0
         if number not in self._forced:
             return placement.readers_up[number], majority_of(placement.readers[number])
         remaining = set(placement.writers[number]).difference(placement.view.removed, [placement.me])
@@ -191,6 +205,7 @@ class CatchUp(Service):
 
     def _complete(self, number: int, placement: Placement) -> list[Effect]:
         if number in self._forced:  # End the term that a survivor may hold.
+            self._store.damaged_stores.keep()
             wall_ms = self._clock.wall_ms
             term = max(self._forced[number], term_after_loss(self._votes.promised(number), wall_ms, wall_ms))
             self._votes.promise(number, min(TERM_MAX, term))

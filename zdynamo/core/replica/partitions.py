@@ -24,8 +24,9 @@ from typing import Literal
 
 from msgspec import Struct, msgpack
 
+from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.replica.merkle import MerkleTree
-from zdynamo.core.replica.startup_check import POWER_CUT
+from zdynamo.core.replica.startup_check import DAMAGED, POWER_CUT
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.keyspace import PREFIX_BYTES, partition_range
@@ -320,6 +321,12 @@ class Partitions(dict[int, Partition]):
             partition.start_recovery(TAKES_OVER)
         elif started_in:
             partition.complete_takeover()
+
+    def recover_gaps(self, gaps: KeyRanges) -> None:
+        """Start recovery of the partitions in which a salvage has lost records."""
+        for number in self._node_state.owned:
+            if intersect(gaps, [partition_range(number)]):
+                self[number].start_recovery(DAMAGED)
 
     def recover_owned(self, reason: str) -> None:
         """Start recovery of every owned partition."""

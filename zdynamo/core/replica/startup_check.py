@@ -11,6 +11,7 @@ One case is not detected: a copy from after the last start that is restored in p
 from msgspec import Struct, msgpack
 
 from zdynamo.core.records.dots import COUNTER_KEY
+from zdynamo.core.replica.damage import load_damage
 from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Store
 
 KEY = OWN_KEYS + b"session"
@@ -20,6 +21,7 @@ OLD_STORE = "its store is an old copy"
 OLD_DIRECTORY = "its data folder is an old copy"
 COPIED = "its store was copied or moved: it may be an old copy"
 LOST_WRITES = "its store lost committed writes: check the disk"
+DAMAGED = "part of its store was damaged"
 POWER_CUT = "its machine went down before all was on disk"
 
 
@@ -43,6 +45,8 @@ class StartupCheck:
         """
         self._store = store
         self._session = _load_session(store)
+        self._damage = load_damage(store)
+        self.gaps = self._damage.gaps if self._damage else ()  # The key ranges that a salvage has lost.
         self.loss_reason = self._find_loss(generation, machine, place, had_data)  # Why writes may be missing, or empty.
         self._session.generation = max(self._session.generation, generation + 1)
         self._session.machine, self._session.clean = machine, False
@@ -76,9 +80,11 @@ class StartupCheck:
             return LOST_DISK if had_data else ""
         if session.generation < generation:
             return OLD_STORE
+        if self._damage:
+            place = self._damage.place or place
         if place and session.place and place != session.place:
             return COPIED
-        if store.get(LOST_WRITES_KEY) is not None:
+        if self._damage and not self._damage.is_confined:
             return LOST_WRITES
         rebooted = not machine or machine != session.machine
         unsynced = store.durable and not session.fsyncs_always

@@ -7,6 +7,9 @@ An owner votes in a partition if both conditions hold:
 - Its copy is *complete*: the owner has caught up from a majority of voters (`linearizable/catch_up.py`) and has voted
   ever since. An incoming owner votes before it is complete, because rounds then also need a majority of the old owners.
 
+A salvaged store knows which registers it may have lost. It draws a new voter ID too, but only the partitions with a
+*gap* become incomplete, and they still count as complete for the keys outside their gaps.
+
 Every change is fsynced regardless of the durability setting, so a power cut does not affect voting.
 """
 
@@ -16,12 +19,14 @@ from collections.abc import Callable
 from msgspec import Struct, msgpack
 
 from zdynamo.core.records.register import Register
+from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, Store
-from zdynamo.keyspace import PREFIX_BYTES
+from zdynamo.keyspace import PREFIX_BYTES, partition_range
 
 VOTER_KEY = OWN_KEYS + b"incarnation"  # Stores the voter ID. Existing stores depend on this spelling.
+SALVAGE_KEY = OWN_KEYS + b"salvaged votes"
 PARTITION_KEY = OWN_KEYS + b"promise"  # Followed by the partition number.
 
 
@@ -36,6 +41,15 @@ class PartitionVote(Struct, array_like=True):
 class _Voter(Struct, array_like=True):
     voter_id: int
     layout: int = 0  # The last layout applied to the partitions.
+
+
+class _Salvage(Struct, array_like=True):
+    """What remains valid after a salvage. Releases before 0.5 ignore it, and copy whole partitions from voters."""
+
+    voter: _Voter | None = None  # If the stored voter differs, such a release has made this state obsolete.
+    former_ids: tuple[int, ...] = ()  # Voter IDs whose votes are intact outside the gaps.
+    gaps: dict[int, KeyRanges] = {}  # By partition.
+    majorities: dict[int, int] = {}  # The `PartitionVote.majority` that those partitions would have without gaps.
 
 
 class Votes:
@@ -55,6 +69,7 @@ class Votes:
             self._partitions[int.from_bytes(key[-PREFIX_BYTES:], "big")] = msgpack.decode(encoded, type=PartitionVote)
         saved = store.get(VOTER_KEY)
         self._voter = msgpack.decode(saved, type=_Voter) if saved else self._draw_voter_id()
+        self._salvage = self._load_salvage()
         if saved and has_lost_votes:
             self.reincarnate()
 
@@ -75,6 +90,10 @@ class Votes:
     def is_complete(self, partition: int) -> bool:
         return self._partitions[partition].majority > 0
 
+    def gaps(self, partition: int) -> KeyRanges:
+        """Return the lost key ranges of a copy that is otherwise complete, or () for any other copy."""
+        return self._salvage.gaps.get(partition, ())
+
     def is_admitted(self, placement: Placement) -> bool:
         """Return True if the layout names this store's voter ID."""
         return (placement.me, self.voter_id) in placement.view.layout.voter_ids
@@ -91,7 +110,7 @@ class Votes:
         if not self._is_active:
             return []
         owned = (number for number in range(placement.partitions) if _is_acceptor(number, placement))
-        return [number for number in owned if not self.is_complete(number)]
+        return [number for number in owned if not (self._is_admitted and self.is_complete(number))]
 
     def not_voting(self, placement: Placement) -> tuple[int, ...]:
         """Return the partitions in which this node must catch up or be admitted before it votes."""
@@ -113,6 +132,8 @@ class Votes:
     def complete(self, partition: int, placement: Placement) -> None:
         """Record that the local copy has every register, promise and horizon that a majority has."""
         self._mark(partition, majority_of(placement.readers[partition]))
+        self._forget_gaps(partition)
+        self._save_salvage()
 
     def can_reap(self, partition: int, register: Register, placement: Placement) -> bool:
         """Return True if this node may confirm a register for reaping.
@@ -132,19 +153,44 @@ class Votes:
         if not self._placement or self._voter.layout == placement.layout:
             return
         for number in range(placement.partitions):
-            self._mark(number, self._majority_under(number, placement, before))
+            majority = self._majority_under(number, placement, before)
+            if majority and self.gaps(number):
+                self._salvage.majorities[number] = majority
+            else:
+                self._forget_gaps(number)
+                self._mark(number, majority)
+        if self._is_admitted:
+            self._salvage.former_ids = ()
         self._voter.layout = placement.layout
         self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
+        self._save_salvage()
+
+    def on_salvaged(self, gaps: KeyRanges) -> None:
+        """Withdraw the votes in the key ranges that a salvage has lost. Call this before the first `adopt`."""
+        lost = {number: part for number in self._partitions if (part := intersect(gaps, [partition_range(number)]))}
+        if not lost:
+            return
+        for number, part in lost.items():
+            if majority := self._saved_majority(number):
+                self._salvage.gaps[number] = self.gaps(number) + part
+                self._salvage.majorities[number] = majority
+                self._mark(number, 0)
+        self._salvage.former_ids += (self.voter_id,)
+        self._voter.voter_id = self._draw_voter_id().voter_id
+        self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
+        self._save_salvage()
 
     def on_round_jump(self, partition: int, placement: Placement, *, has_records: bool) -> None:
         """Handle proof that the local copy missed a whole tombstone GC pass. The caller quarantines its records."""
         self.round_jumps[partition] += 1
-        if self.is_complete(partition) or (has_records and self.can_vote(partition, placement)):
+        if self._saved_majority(partition) or (has_records and self.can_vote(partition, placement)):
             self.reincarnate()
 
     def reincarnate(self) -> None:
         """Stop voting until the node has been readmitted and has caught up, because votes may have been lost."""
         self._voter, self._is_admitted = self._draw_voter_id(), False
+        self._salvage = _Salvage(self._salvage.voter)
+        self._save_salvage()
         for number in self._partitions:
             self._mark(number, 0)
         if self._store.get(VOTER_KEY) is not None:
@@ -155,15 +201,38 @@ class Votes:
 
     def _majority_under(self, number: int, placement: Placement, before: Placement | None) -> int:
         """Return `PartitionVote.majority` under a new layout."""
-        saved, majority = self._partitions[number].majority, majority_of(placement.readers[number])
+        saved, majority = self._saved_majority(number), majority_of(placement.readers[number])
         if not _is_acceptor(number, placement):
             return 0
         if not self._is_active:  # No register exists yet, and activation will name the current voter ID.
             return majority
         if placement.takes_over(number) and not (before and placement.continues_move(number, before)):
             return 0
+        named = placement.view.layout.voter_ids
+        is_known = self._is_admitted or any((placement.me, each) in named for each in self._salvage.former_ids)
         # A smaller majority, after a forced removal, need not overlap the majorities that accepted earlier writes.
-        return majority if self._is_admitted and 0 < saved <= majority else 0
+        return majority if is_known and 0 < saved <= majority else 0
+
+    def _saved_majority(self, number: int) -> int:
+        return self._salvage.majorities.get(number, self._partitions[number].majority)
+
+    def _forget_gaps(self, number: int) -> None:
+        self._salvage.gaps.pop(number, None)
+        self._salvage.majorities.pop(number, None)
+
+    def _load_salvage(self) -> _Salvage:
+        saved = self._store.get(SALVAGE_KEY)
+        salvage = msgpack.decode(saved, type=_Salvage) if saved else _Salvage()
+        is_current = salvage.voter == self._voter and not any(map(self.is_complete, salvage.gaps))
+        return salvage if is_current else _Salvage(salvage.voter)
+
+    def _save_salvage(self) -> None:
+        if self._salvage.gaps or self._salvage.former_ids:
+            self._salvage.voter = self._voter
+            self._store.put(SALVAGE_KEY, msgpack.encode(self._salvage), synced=True)
+        elif self._salvage.voter:
+            self._salvage.voter = None
+            self._store.delete(SALVAGE_KEY)
 
     def _draw_voter_id(self) -> _Voter:
         self._nonce += 1

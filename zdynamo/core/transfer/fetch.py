@@ -311,6 +311,8 @@ class PartitionTransfers(Service):
         unproven = {
             each.name for each in settings if partition.owned and not self._is_enough(partition, placement, each.w)
         }
+        if unproven:
+            self._store.damaged_stores.keep()
         self._queue.remove(partition)
         self.taking_over -= bool(partition.taken_under)
         alone = partition.owned and not any(each.whole for each in _other_transfers(partition, placement))

@@ -116,6 +116,11 @@ METRICS: dict[str, Metric] = {
     ),
     "store.slow": Metric("store_slow", "1 if three of the last five fsyncs took over 100 ms, or one has run for 1 s."),
     "store.messages_held": Metric("store_messages_held_total", "Messages withheld because an fsync was overdue."),
+    "store.salvages": Metric("store_recent_salvages", "Salvages of a damaged store in the last 30 days."),
+    "store.damaged_kept": Metric("store_damaged_kept", "Damaged stores that may have the last copy of a write."),
+    "scrub.age_s": Metric("scrub_age_seconds", "Time since the last complete scrub, or since scrubs were enabled."),
+    "scrub.overdue": Metric("scrub_overdue", "1 if no scrub has completed for twice the scrub interval."),
+    "scrub.remaining": Metric("scrub_remaining_partitions", "Partitions that the running scrub has yet to read."),
     "store.compaction_blocked": Metric(
         "store_compaction_blocked", "1 if low free space, a backup or an error prevents a compaction."
     ),

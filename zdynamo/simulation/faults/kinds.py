@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal, get_args
 
-from zdynamo.core.store import LOST_WRITES_KEY
+from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
 from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.pieces import PIECE_BYTES
@@ -18,6 +18,7 @@ from zdynamo.simulation.node import PausePoint
 REJOIN_RATIO = 0.5  # The share of stale copies restored with `zdynamo restore --rejoin`, not as plain directories.
 MEMBERS_MAX = 10  # After the first join of a run, no node joins a cluster of this size.
 START_DELAYS_MS = (5_000,) * 9 + (60_000,)  # Upper limits. The long ones are costly to simulate.
+METADATA_RATIO = 0.4  # The share of unreadable ranges that may include metadata.
 JOINING = "joining"
 CHANGE_RETRY_MS = 1_000
 ALL_PAUSED = "all paused"
@@ -395,6 +396,20 @@ def _truncate_log(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault(description, lost_ms + faults.span(2_000, 4_000), end)
 
 
+def _unreadable_range(faults: FaultSchedule) -> ActiveFault:
+    """Stop a node, which restarts with a salvaged store that lacks a range of records or metadata."""
+    name = faults.victim(losing=True)
+    faults.lose(name)
+    faults.simulation.kill(name)
+    store = faults.simulation.disks[name].store
+    limit = KEYS_END if faults.random.random() < METADATA_RATIO else OWN_KEYS
+    bounds = [b"", *(key for key, _ in store.scan(b"", limit)), limit]
+    first, last = sorted(faults.random.sample(range(len(bounds)), 2))
+    store.salvage(bounds[first], bounds[last])
+    description = f"{name} loses {last - first} entries{', including metadata' * (bounds[last] > OWN_KEYS)}"
+    return ActiveFault(description, faults.span(50, 3_000), partial(faults.up, name))
+
+
 def _lost_disk(faults: FaultSchedule) -> ActiveFault:
     name = faults.victim(losing=True)
     faults.lose(name)
@@ -497,6 +512,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "broken-disk": _broken_disk,
     "power-cut": _power,
     "truncated-log": _truncate_log,
+    "unreadable-range": _unreadable_range,
     "lost-disk": _lost_disk,
     "old-copy": _stale_directory,
     "snapshot": _snapshot,

@@ -1,0 +1,47 @@
+"""Scrubs, and the recovery of salvaged stores, in a simulated cluster."""
+
+import pytest
+from support.scenarios import cluster, put, request_id, send_request, stored_values
+
+from zdynamo.core.replica.tombstones import BY_KEY, EXPIRING
+from zdynamo.core.settings import NodeLimits
+from zdynamo.core.store import KEYS_END, OWN_KEYS
+from zdynamo.keyspace import partition_range
+from zdynamo.protocol.client import DescribeNode
+
+KEYS = [b"%d" % number for number in range(12)]
+
+
+@pytest.mark.parametrize(
+    ("gap", "recovering"),
+    [(partition_range(1), [1]), ((BY_KEY, EXPIRING + b"\xff"), []), ((OWN_KEYS + b"p", KEYS_END), [0, 1, 2, 3])],
+    ids=["records", "index", "rounds"],
+)
+def test_only_affected_partitions_recover_and_the_tombstone_index_stays_exact(gap, recovering):
+    simulation = cluster(partitions=4)
+    for key in KEYS:
+        put(simulation, "a", key, b"v", w=3, ttl_ms=600_000)
+    simulation.kill("a")
+    simulation.disks["a"].store.salvage(*gap)
+
+    node = simulation.start("a").node
+    simulation.run_until(lambda: node.placement is not None)
+    assert node.replica.partitions.recovering == recovering
+
+    simulation.run(2_000)
+    assert all(stored_values(simulation, "a", key) == {b"v"} for key in KEYS)
+    assert (node.replica.partitions.recovering, node.replica.tombstones.queued) == ([], len(KEYS))
+
+
+def test_the_schedule_of_scrubs_survives_restarts():
+    simulation = cluster(names=("a",), partitions=4, limits=NodeLimits(scrub_interval_ms=8_000))
+    ages = []
+
+    for _ in range(4):
+        simulation.kill("a")
+        simulation.start("a")
+        simulation.run(2_500)
+        ages.append(send_request(simulation, "a", DescribeNode(request_id(), "")).counters["scrub.age_s"])
+
+    assert 5 <= max(ages) <= 8
+    assert ages[-1] < max(ages)

@@ -1,0 +1,160 @@
+"""Nodes with real RocksDB stores, on a simulated network, repair damaged bytes in any file of a store.
+
+Set DAMAGE_RUNS to the number of random runs.
+"""
+
+import os
+from collections import Counter
+from contextlib import closing
+from random import Random
+
+import pytest
+from harness.disks import invert_byte
+from msgspec.structs import replace
+
+from zdynamo.config.options import MEMORY_BYTES_MIN
+from zdynamo.core.replica.startup_check import trust
+from zdynamo.core.store import KEYS_END
+from zdynamo.errors import StoreDamaged
+from zdynamo.simulation.disk import SimulatedStore
+from zdynamo.storage.rocksdb import RocksStore
+from zdynamo.storage.salvage import Salvage
+from zdynamo.system.machine import directory_id
+from zdynamo.testkit import Shape, SimulatedCluster
+
+pytestmark = pytest.mark.slow
+
+FILES = ("*.sst", "*.log", "MANIFEST-*", "*.sst", "[BCIOWr]*")
+KEYS = [f"k{number}" for number in range(60)]
+
+
+class RealStore(RocksStore):
+    """A RocksDB store with the additional attributes that a simulated node uses."""
+
+    has_staged = SimulatedStore.has_staged
+    staged_changes = SimulatedStore.staged_changes
+    discard_staged = SimulatedStore.discard_staged
+
+    def __init__(self, folder):
+        list(Salvage(folder, MEMORY_BYTES_MIN, is_replicated=True).steps())
+        super().__init__(folder, durability="never", disk_free_min=0)
+        self.place = directory_id(folder)
+
+    def reopen(self, now_ms, *, sync_ms):
+        self.syncs.now_ms = now_ms
+
+
+class Supervised:
+    """A cluster whose nodes are restarted when they meet damage."""
+
+    def __init__(self, parent, seed, partitions):
+        self.random = Random(seed)
+        self.sim = SimulatedCluster(seed, Shape(partitions=partitions))
+        self.disks = self.sim.simulation.disks
+        self.folders = {name: parent / name / "store" for name in self.sim.names}
+        self.exits = Counter()
+        self.db = self.sim.client()
+        self.db.create_bucket("exact", consistency="linearizable")
+        for conflict in ("lww", "counter", "set", "map"):
+            self.db.create_bucket(conflict, conflict=conflict)
+        self.write(KEYS)
+        self.sim.simulation.limits = replace(self.sim.simulation.limits, scrub_interval_ms=2_000)
+        for name, folder in self.folders.items():
+            self.sim.stop(name)
+            with closing(RealStore(folder)) as store:
+                for key, value in self.disks[name].store.scan(b"", KEYS_END):
+                    store.put(key, value)
+                trust(store)
+                store.commit()
+        self.settle()
+
+    def write(self, keys):
+        for bucket in ("default", "lww", "exact"):
+            self.db.put_many({key: self.random.randbytes(600) for key in keys}, bucket=bucket)
+            self.db.delete_many(keys[::4], bucket=bucket)
+        for key in keys[:3]:
+            self.db.counter_add(key, 1, bucket="counter")
+            self.db.set_update(key, add=[str(self.random.random())], bucket="set")
+            self.db.map_update(key, {"field": self.random.random()}, bucket="map")
+
+    def read(self):
+        buckets = ("default", "lww", "exact", "counter", "set", "map")
+        found = {bucket: self.db.get_many(KEYS, bucket=bucket) for bucket in buckets}
+        return {
+            (bucket, key): (got.value, got.version) for bucket in buckets for key, got in found[bucket].items() if got
+        }
+
+    def kill(self, name):
+        """Leave the files as kill -9 does, without the flush of closing."""
+        if name in self.sim.simulation.nodes:
+            self.sim.kill(name)
+        files = {file: file.read_bytes() for file in self.folders[name].iterdir()}
+        self.disks[name].store.close()
+        for file in self.folders[name].iterdir():
+            file.unlink()
+        for file, content in files.items():
+            file.write_bytes(content)
+
+    def supervise(self, action, down=""):
+        while max(self.exits.values(), default=0) <= 2:
+            try:
+                for name in sorted(self.folders.keys() - self.sim.simulation.nodes.keys() - {down}):
+                    self.disks[name].store = RealStore(self.folders[name])
+                    self.sim.start(name)
+                return action()
+            except StoreDamaged as error:
+                (name,) = (name for name, folder in self.folders.items() if str(folder) in str(error))
+                self.exits[name] += 1
+            self.kill(name)
+        raise AssertionError(f"too many exits: {self.exits}")
+
+    def settle(self):
+        self.supervise(lambda: (self.sim.run(4_000), self.sim.wait_until_ready(), self.sim.run(1_100)))
+
+    def close(self):
+        self.sim.close()
+        for disk in self.disks.values():
+            disk.store.close()
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("DAMAGE_RUNS", "3"))))
+def test_a_random_damaged_byte_changes_no_value_deletion_or_version(tmp_path, seed):
+    with closing(Supervised(tmp_path, seed, partitions=4)) as cluster:
+        random = cluster.random
+        victim, stale, current = random.sample(cluster.sim.names, 3)
+        cluster.write(random.sample(KEYS, 20))
+        cluster.kill(victim)  # Its restart turns the log into a second table.
+        cluster.settle()
+        cluster.kill(stale)
+        cluster.write(random.sample(KEYS, 20))
+        expected = cluster.read()
+        cluster.kill(victim)
+        file = random.choice(sorted(cluster.folders[victim].glob(FILES[seed % len(FILES)])))
+
+        invert_byte(file, random.randrange(file.stat().st_size))
+        cluster.settle()
+
+        assert cluster.supervise(cluster.read) == expected
+        cluster.settle()
+        cluster.kill(current)
+        assert cluster.supervise(cluster.read, down=current) == expected
+        key = next(key for bucket, key in expected if bucket == "exact")
+        cluster.db.put(key, b"", bucket="exact")
+        assert cluster.db.get(key, bucket="exact").version > expected["exact", key][1]
+        assert not list(tmp_path.glob("*/store.kept-*"))
+        assert not cluster.disks[victim].store.damaged_stores.is_pending
+
+
+@pytest.mark.parametrize("partitions", [1, 16])
+def test_all_replicas_are_damaged_at_once_in_different_keys(tmp_path, partitions):
+    with closing(Supervised(tmp_path, 1, partitions)) as cluster:
+        expected = cluster.read()
+        for (name, folder), share in zip(cluster.folders.items(), (0.36, 0.48, 0.6), strict=True):
+            cluster.kill(name)
+            table = min(folder.glob("*.sst"))
+            invert_byte(table, int(share * table.stat().st_size))
+
+        cluster.settle()
+
+        assert cluster.read() == expected
+        assert list(cluster.exits.values()) == [1, 1, 1]

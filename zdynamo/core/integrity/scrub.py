@@ -1,0 +1,110 @@
+"""The scrub: a slow, periodic read of the whole store, in which the engine verifies its checksums.
+
+Without it, damage to cold data would accumulate until all replicas of a key were affected. Damage raises StoreDamaged,
+as it does for any other reader.
+"""
+
+from collections.abc import Iterator
+
+from msgspec import Struct, msgpack
+from xxhash import xxh3_64_intdigest
+
+from zdynamo.core.background.slices import Slice
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.events import Effect, LogEvent, Now
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.store import KEYS_END, OWN_KEYS
+from zdynamo.keyspace import PREFIX_BYTES
+
+KEY = OWN_KEYS + b"scrub"
+PAUSE_MS = 25  # The shortest pause between slices.
+BYTES_PER_MS = 8 * 2**10  # Large records extend the pause, to stay below this rate.
+POLL_MS = 60_000  # Longest wait for the next scrub, because the wall clock may be set meanwhile.
+SAVE_MS = 10_000  # A restart repeats at most this much of a scrub.
+JITTER = 0.25  # Each node shortens the interval by up to this share, so that nodes scrub at different times.
+
+
+class _Progress(Struct, array_like=True):
+    finished_at_ms: int  # The wall time at which the last scrub ended, or else at which scrubs were first scheduled.
+    next_key: bytes | None = None  # None between scrubs.
+
+
+class Scrub(Service):
+    """Schedules scrubs, and continues them after a restart."""
+
+    def __init__(self, context: NodeContext, now: Now) -> None:
+        super().__init__(context)
+        self._timer = context.timers.add(self._on_timer)
+        self._interval_ms = self._limits.scrub_interval_ms if self._store.durable else 0
+        self._save_at_ms = 0
+        saved = self._store.get(KEY)
+        self._progress = msgpack.decode(saved, type=_Progress) if saved else _Progress(now.wall_ms)
+        if self._interval_ms and not saved:
+            self._save(now)
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        if before is None and self._interval_ms:
+            self._timer.by(now.monotonic_ms)
+
+    def start(self, now: Now) -> None:
+        """Start a scrub, or continue an unfinished one."""
+        if self._progress.next_key is None:
+            self._progress.next_key = b""
+        self._timer.by(now.monotonic_ms)
+
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        if not self._interval_ms:
+            return {}
+        return {
+            "scrub.age_s": self._age_ms(now) // 1000,
+            "scrub.overdue": int(self._is_overdue(now)),
+            "scrub.remaining": self._remaining(placement),
+        }
+
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+        if self._is_overdue(now):
+            yield f"the scrub is overdue, with {self._remaining(placement)} partitions left to read"
+
+    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+        if self._progress.next_key is not None:
+            return self._read_slice(self._progress.next_key, now)
+        if not self._interval_ms:
+            return []
+        share = 1 - JITTER * xxh3_64_intdigest(placement.me.encode()) / 2**64
+        wait_ms = int(share * self._interval_ms) - self._age_ms(now)
+        if wait_ms > 0:
+            self._timer.set(now.monotonic_ms + min(wait_ms, POLL_MS))
+        else:
+            self.start(now)
+        return []
+
+    def _read_slice(self, start: bytes, now: Now) -> list[Effect]:
+        batch: Slice[tuple[bytes, bytes]] = Slice()
+        for key, value in batch.limit(self._store.scan(start, KEYS_END)):
+            batch.bytes += len(key) + len(value)
+        self._timer.set(now.monotonic_ms + PAUSE_MS + batch.bytes // BYTES_PER_MS)
+        if batch.resume_at is None:
+            self._progress = _Progress(now.wall_ms)
+            self._save(now)
+            return [LogEvent("scrub.finished", {})]
+        self._progress.next_key = batch.resume_at[0]
+        if now.monotonic_ms >= self._save_at_ms:
+            self._save(now)
+        return []
+
+    def _age_ms(self, now: Now) -> int:
+        """Return the time since the last scrub. A date in the far future must not postpone the next one."""
+        return abs(now.wall_ms - self._progress.finished_at_ms)
+
+    def _is_overdue(self, now: Now) -> bool:
+        return 0 < 2 * self._interval_ms < self._age_ms(now)
+
+    def _remaining(self, placement: Placement) -> int:
+        """Return the number of partitions left to read. The metadata counts as part of the last one."""
+        key = self._progress.next_key
+        return 0 if key is None else max(1, placement.partitions - int.from_bytes(key[:PREFIX_BYTES]))
+
+    def _save(self, now: Now) -> None:
+        self._save_at_ms = now.monotonic_ms + SAVE_MS
+        if self._store.disk_space != "none":
+            self._store.put(KEY, msgpack.encode(self._progress))
