@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.admin.zones import dominant_zone_warning
-from zdynamo.core.ring.layout import at_rest, change_to, needs_spreading, with_reads_moved
+from zdynamo.core.ring.layout import at_rest, change_to, needs_spreading, plan_change, with_reads_moved
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
@@ -64,8 +64,13 @@ def plan_rebalance(
     unavailable = [member.record.id for member in topology.members if member.state != "alive"]
     if targets is not None or layout.step == "rest":
         owning = target_owners(topology) if targets is None else targets
-        layout = change_to(owning, _final_layout(layout), topology.constants, unavailable, level=topology.level.active)
+        level = topology.level.active
+        layout = plan_change(
+            owning, _final_layout(layout), topology.constants, unavailable, removed=removed, level=level
+        )
     plan, final = _estimate(snapshot, layout, removed), _final_layout(layout)
+    if removed and layout.placement == "pending":
+        plan.warnings.append("this plan restores the lost replicas: a second rebalance then moves them to neighbours")
     if topology.level.active < EVEN_SPREAD_LEVEL and needs_spreading(final, EVEN_SPREAD_LEVEL):
         voters = final.voters
         owning = [member for member in final.members if member.id in voters]

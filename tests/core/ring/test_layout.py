@@ -15,6 +15,7 @@ from zdynamo.core.ring.layout import (
     is_valid_layout,
     needs_spreading,
     owners_min,
+    plan_change,
     roll_back,
     with_reads_moved,
     without,
@@ -258,3 +259,18 @@ def test_replicas_are_spread_evenly_only_from_feature_level_3() -> None:
     assert change_to(uneven.members, uneven, constants, level=2).owners == uneven.owners
     assert [needs_spreading(uneven, 2), needs_spreading(uneven, 3), needs_spreading(even, 3)] == [False, True, False]
     assert {"".join(sorted(owner[0] for owner in owners)) for owners in even.owners} == {"xxyyzz"}
+
+
+def test_all_members_restore_the_replicas_of_a_removed_owner_before_the_circle_closes() -> None:
+    constants = Constants(128, 3, HASH_VERSION, 1)
+    lost, *others = (LayoutMember(name, "", 1) for name in "abcdefghijkl")
+    before = first_layout([lost, *others], constants)
+
+    restoring = plan_change(others, before, constants, (), removed=[lost.id], level=4)
+    closing = plan_change(others, at_rest(with_reads_moved(restoring)), constants, (), removed=[lost.id], level=4)
+    leaving = plan_change(others, before, constants, (), removed=[], level=4)
+
+    moves = zip(restoring.places, restoring.others, strict=True)
+    assert max(Counter(member for old, new in moves for member in {*new} - {*old}).values()) <= 4
+    assert (restoring.placement, closing.placement, leaving.placement) == ("pending", "neighbours", "neighbours")
+    assert len(set(map(frozenset, with_reads_moved(closing).places))) <= 2 * len(others)

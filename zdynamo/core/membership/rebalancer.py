@@ -13,10 +13,10 @@ from zdynamo.core.membership.events import MembershipEffect
 from zdynamo.core.membership.layout_paxos import LayoutPaxos
 from zdynamo.core.ring.layout import (
     at_rest,
-    change_to,
     first_layout,
     needs_spreading,
     owners_min,
+    plan_change,
     roll_back,
     with_effective_zones,
     with_reads_moved,
@@ -260,7 +260,8 @@ class Rebalancer:
         """Return the first layout of the change, without the moves that depend on a full or stalled member."""
         stuck = self._obstacles.stuck
         away = stuck.union(self._down_since_ms)
-        plan = change_to(desired, self._layout, self._cluster.constants, away, level=self._level)
+        removed = self._cluster.table.removed
+        plan = plan_change(desired, self._layout, self._cluster.constants, away, removed=removed, level=self._level)
         blocked = _moves_involving(ring_of(plan), stuck, self._obstacles.stalled)
         return roll_back(blocked, plan, plan.number) if blocked else plan
 

@@ -37,6 +37,7 @@ from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL, NEWEST_LEVEL, PLACEMENT_L
 _encode = msgspec.msgpack.Encoder().encode
 
 NUMBER_MAX = 2**53  # Higher than any real layout number.
+RESTORE_SLOWDOWN_MAX = 1.75  # If closing the circle would delay lost replicas by more, it becomes a second change.
 
 Table = tuple[tuple[int, ...], ...]  # For each partition, indexes into the layout's members.
 
@@ -97,6 +98,35 @@ def change_to(
         return _successor(layout, "rest", members, new)
     readers = tuple(old[index] if moves else new[index] for index, moves in enumerate(others))
     return _successor(layout, "taking", members, readers, others)
+
+
+def plan_change(
+    desired: Iterable[LayoutMember],
+    layout: Layout,
+    constants: Constants,
+    away: Collection[NodeId],
+    *,
+    removed: Collection[NodeId],
+    level: int,
+) -> Layout:
+    """Like `change_to`, but first restore the replicas of `removed` owners if that is much faster on its own.
+
+    Closing a gap in the circle puts most of the copying on two nodes, whereas all nodes can share the lost replicas.
+    The placement then stays pending, so the next change restores the circle.
+    """
+    desired = tuple(desired)
+    direct = change_to(desired, layout, constants, away, level=level)
+    if direct.placement != "neighbours" or layout.voters.isdisjoint(removed):
+        return direct
+    shared = change_to(desired, replace(layout, placement="scattered"), constants, away, level=level)
+    is_faster = _received_max(direct) > RESTORE_SLOWDOWN_MAX * _received_max(shared)
+    return replace(shared, placement="pending") if is_faster else direct
+
+
+def _received_max(plan: Layout) -> int:
+    """Return the number of partitions that the busiest receiver copies, which determines the duration of a plan."""
+    moves = zip(plan.places, plan.others, strict=True)
+    return max(Counter(member for old, new in moves for member in new if member not in old).values(), default=0)
 
 
 @lru_cache(maxsize=16)  # The rebalancer asks at every tick, but layouts rarely change.
