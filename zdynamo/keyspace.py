@@ -5,13 +5,14 @@ import xxhash
 HASH_VERSION = 1  # Nodes verify that they use the same hash function.
 PARTITIONS_MAX = 32_768  # 15 bits. Storage keys from 0x8000 up are reserved for the node's internal data.
 BUCKET_BYTES_MAX = 255
+_LENGTH_BYTE = tuple(length.to_bytes() for length in range(BUCKET_BYTES_MAX + 1))  # Every request needs one.
 PREFIX_BYTES = 2
 DEFAULT_BUCKET = "default"
 
 
 def partition_of(bucket: bytes, key: bytes, partitions: int) -> int:
     """Return a key's partition, which is the top bits of `hash_of`. `partitions` must be a power of two."""
-    return xxhash.xxh3_64_intdigest(len(bucket).to_bytes() + bucket + key) * partitions >> 64
+    return xxhash.xxh3_64_intdigest(_LENGTH_BYTE[len(bucket)] + bucket + key) * partitions >> 64
 
 
 def hash_of(bucket: bytes, key: bytes) -> int:
@@ -29,7 +30,7 @@ def storage_key(bucket: bytes, key: bytes, partitions: int) -> bytes:
 
     Each partition is a contiguous key range, as is each bucket within a partition.
     """
-    named = len(bucket).to_bytes() + bucket + key
+    named = _LENGTH_BYTE[len(bucket)] + bucket + key
     return (xxhash.xxh3_64_intdigest(named) * partitions >> 64).to_bytes(PREFIX_BYTES, "big") + named
 
 

@@ -174,6 +174,7 @@ from zdynamo.protocol.peer import (
     ReplicaSurveyed,
     SiblingSummary,
     StoreHint,
+    StoreHints,
     StoreReplica,
     StoreReplicas,
     SurveyReplica,
@@ -426,6 +427,7 @@ PEER: dict[PeerMessage, str] = {
         "9318539ab030313233343536373839616263646566c3c303cfffffffffffffffff91930102cd012c91930708099198930102"
         "cd012ccf000001a3185c500000c3a17305c410000102030405060708090a0b0c0d0e0fc0a96220697320646f776ea163"
     ),
+    StoreHints(84, 9, 3, (BatchedRecord(1, b"k", b"r"),), ("b",)): "9642540903919401c4016bc40172c091a162",
     StoreHint(84, 4000, 300, 3, b"\x00\x01\x07defaultkey", b"record", ("fedcba9876543210",)): (
         "981954cd0fa0cd012c03c40d00010764656661756c746b6579c4067265636f726491b066656463626139383736353433323130"
     ),
@@ -640,7 +642,7 @@ def test_tags_never_change() -> None:
             "RecordsCompared": 45, "MemberStatusChange": 46, "StoreReplicas": 47, "FetchReplicas": 48,
             "ReplicasAgreed": 49, "Prepare": 50, "Accept": 51, "RegisterVote": 52, "FetchRegisters": 53,
             "RegisterPage": 54, "NotVoting": 55, "Ballots": 58, "BallotVotes": 59,
-            "SurveyReplica": 64, "ReplicaSurveyed": 65,
+            "SurveyReplica": 64, "ReplicaSurveyed": 65, "StoreHints": 66,
             "BucketStatusRequest": 57, "BucketStatusResponse": 56, "DropStatusRequest": 62, "DropStatusResponse": 63,
         },
     }  # fmt: skip

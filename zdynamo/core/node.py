@@ -90,7 +90,7 @@ STARTING = "this node is starting: try again, or use another node"
 STOPPING = "this node is stopping: use another node"
 TO_ROUTER = (peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
 RESPONSES_TO_ROUTER = (peer.Pong, layouts.LayoutStatusResponse)
-BATCHES = (peer.StoreReplicas, peer.FetchReplicas)
+BATCHES = (peer.StoreReplicas, peer.StoreHints, peer.FetchReplicas)
 NEED_DISK_SPACE = get_args(PassMessage | PartitionPage | SwapRecords | RecordsSwapped)
 
 

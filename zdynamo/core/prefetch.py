@@ -19,6 +19,7 @@ from zdynamo.protocol.peer import (
     Frame,
     ReplayHint,
     StoreHint,
+    StoreHints,
     StoreReplica,
     StoreReplicas,
 )
@@ -42,7 +43,7 @@ class KeysToRead(Struct, gc=False):
             for message in frame.messages:
                 if isinstance(message, StoreReplica | FetchReplica | StoreHint | ReplayHint | Prepare | Accept):
                     yield from _valid([message.key], self.placement)
-                elif isinstance(message, StoreReplicas | FetchReplicas | Ballots):
+                elif isinstance(message, StoreReplicas | StoreHints | FetchReplicas | Ballots):
                     yield from _valid([entry.key for entry in message.group], self.placement)
                 elif isinstance(message, Forward):
                     yield from _owned([message.message], self.placement)

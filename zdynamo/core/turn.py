@@ -10,6 +10,8 @@ If the disk is behind after the commit, acknowledgements wait for a later turn (
 The server and the simulator share this code, and each supplies its own sockets, disks and clocks.
 """
 
+from collections import defaultdict
+
 from msgspec import Struct, field
 
 from zdynamo.core.durability.held_effects import HeldEffects
@@ -44,13 +46,14 @@ from zdynamo.protocol.peer import (
     Hello,
     PeerMessage,
     StoreHint,
+    StoreHints,
     StoreReplica,
     StoreReplicas,
 )
 
 # The peer messages that may precede the commit. Never add a message that implies anything about the sender's disk.
 SENT_BEFORE_COMMIT = frozenset(
-    {StoreReplica, StoreReplicas, StoreHint, FetchReplica, FetchReplicas, Forward, Prepare, Accept, Ballots}
+    {StoreReplica, StoreReplicas, StoreHint, StoreHints, FetchReplica, FetchReplicas, Forward, Prepare, Accept, Ballots}
 )
 
 
@@ -159,12 +162,12 @@ class Turn:
 
 
 def _by_recipient(effects: list[Effect]) -> Outgoing:
-    out = Outgoing(effects)
+    out = Outgoing(effects, defaultdict(list), defaultdict(list))
     for effect in effects:
         if type(effect) is Send:
-            out.to_peers.setdefault(effect.to, []).append(effect.message)
+            out.to_peers[effect.to].append(effect.message)
         elif type(effect) is Reply:
-            out.to_clients.setdefault(effect.client, []).append(effect.answer)
+            out.to_clients[effect.client].append(effect.answer)
         elif type(effect) is ToRouter:
             out.to_router.append(effect)
         elif type(effect) is LogEvent:

@@ -16,7 +16,7 @@ LABELS = {
     "Forward": "forward", "Forwarded": "result",
     "StoreReplica": "write", "StoreReplicas": "write", "StoreHint": "write + hint", "ReplayHint": "missed write",
     "FetchReplica": "read", "FetchReplicas": "read", "ReplicaFetched": "copy",
-    "ReplicaStored": "ok", "ReplicasAgreed": "ok", "ReplicaRefused": "refused",
+    "StoreHints": "write + hint", "ReplicaStored": "ok", "ReplicasAgreed": "ok", "ReplicaRefused": "refused",
     "Prepare": "prepare", "Accept": "accept", "RegisterVote": "vote", "Ballots": "ballots", "BallotVotes": "votes",
     "CompareKeys": "which keys?", "LeafKeys": "key hashes", "SwapRecords": "repair", "RecordsSwapped": "repair",
     "FetchPartition": "fetch", "PartitionPage": "partition",

@@ -179,7 +179,7 @@ BatchNumber = Annotated[int, Meta(ge=0, le=2**62)]  # The batch's items use the 
 
 
 class BatchedRecord(Struct, array_like=True, frozen=True, gc=False):
-    """One record in a `StoreReplicas` batch."""
+    """One record in a `StoreReplicas` or `StoreHints` batch."""
 
     round: int
     key: bytes
@@ -296,6 +296,22 @@ class StoreHint(Struct, array_like=True, tag=25, frozen=True):
     targets: tuple[NodeId, ...]
 
 
+class StoreHints(Struct, array_like=True, tag=66, frozen=True):
+    """Store a batch of records on a fallback, as hints for the owners in `targets`."""
+
+    request: BatchNumber
+    deadline_ms: int
+    layout: int
+    group: tuple[BatchedRecord, ...]
+    targets: tuple[NodeId, ...]
+
+    def alone(self, place: int) -> StoreHint:
+        """Return the item at index `place` as an individual request. Items are numbered from `request + 1`."""
+        one = self.group[place]
+        header = self.request + 1 + place, self.deadline_ms, self.layout
+        return StoreHint(*header, one.round, one.key, one.record, self.targets)
+
+
 class ReplayHint(Struct, array_like=True, tag=26, frozen=True):
     """Deliver a hint to its owner.
 
@@ -350,6 +366,7 @@ PeerMessage = (
     | Inspect
     | Inspected
     | StoreHint
+    | StoreHints
     | ReplayHint
     | IndirectPing
     | IndirectPong

@@ -424,19 +424,6 @@ def test_a_recovering_coordinator_sends_no_digests() -> None:
     assert sent(node.submit(*gets(b"one", b"two")), FetchReplicas) == []
 
 
-def test_requests_are_not_batched_when_an_owner_is_lost() -> None:
-    node = LoneNode(view(others="bcd", layout="abcd"))
-    node.step(PeerUnreachable("b"))
-
-    names = [b"%d" % number for number in range(20)]
-    begun = node.submit(*puts(*names), *gets(*names))
-
-    batches = sent(begun, StoreReplicas) + sent(begun, FetchReplicas)
-    assert {frozenset(node.node.placement.writers_of(each.key)) for _, batch in batches for each in batch.group} == {
-        frozenset("acd")
-    }
-
-
 def test_a_full_disk_rejects_batched_puts() -> None:
     node = LoneNode()
     node.store.disk_space = "little"

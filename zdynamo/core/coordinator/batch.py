@@ -1,9 +1,9 @@
 """Batches: client requests that share one message to each replica, one response from each, and one quorum tracker.
 
 Every read and write is a batch, and a single request is a batch of one. Requests that arrive together share a batch if
-they have the same owners, all of which are up, and the same quorum. An entry is *split off* into a batch of one if a
-replica returns more than a plain acknowledgement for it, a peer fails or times out, or the layout changes. Fallbacks,
-rewrites and read repair therefore only handle batches of one.
+they have the same quorum and the same replicas, which may include fallbacks and the new owners of a moving partition.
+An entry is *split off* into a batch of one if a replica returns more than a plain acknowledgement for it, a peer fails
+or times out, or the layout changes. Failure handling, rewrites and read repair therefore only see batches of one.
 """
 
 from copy import copy
@@ -20,6 +20,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import OutcomeUnknown
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.levels import HINT_BATCHES_LEVEL
 from zdynamo.protocol.peer import DataAnswer, ReplicasAgreed
 
 BATCH_ENTRIES_MAX = 128  # Once a batch reaches either limit, the next request starts a new batch.
@@ -54,7 +55,7 @@ class Batch(Operation, Generic[E]):
     """Requests that wait for the same replicas. `key` is set only in a batch of one."""
 
     quorum: Any
-    peers: Nodes = ()  # The other owners, if further requests may join the batch.
+    group: int | None = None  # If further requests may join the batch, their value in `Ring.groups`.
     size_max = 0
     commits = 0  # `Store.commits` when the batch was sent. The next commit makes its local copies durable.
 
@@ -105,43 +106,56 @@ class Batcher(Generic[B]):
         self._limits = limits
         self._lost = timeouts.lost
         self.is_collecting = False  # This step has several requests, and ends with a call to `flush`.
-        self.open: dict[Nodes, B] = {}  # Only the newest batch for a set of peers grows, so writes stay in order.
+        self.open: dict[int, B] = {}  # Only the newest batch of a group grows, so writes stay in order.
         self.newest: Entry | None = None  # The last entry that was collected.
         self._unsent: list[B] = []
 
     def batch_for(self, entry: Entry, placement: Placement) -> B:
         """Return the open batch that an entry can join, or else a new batch."""
-        can_share = entry.is_batchable and self.is_collecting
-        peers = placement.peers[entry.partition] if can_share else ()
-        if self._lost and not self._lost.isdisjoint(peers):
-            peers = ()
-        batch = self.open.get(peers)
+        partition = entry.partition
+        if not (entry.is_batchable and self.is_collecting and partition in placement.read_here):
+            return self._kind(entry)
+        group = placement.ring.groups[partition]
+        batch = self.open.get(group)
         if batch is not None and batch.entry.quorum == entry.quorum:
             return batch
         batch = self._kind(entry)
+        peers = placement.peers[partition]
+        if not peers or self._lost:
+            peers = self._possible_replicas(partition, placement)
         if peers:
             backlog = max(map(self._pending.bytes_to.__getitem__, peers)) + sum([each.size for each in self._unsent])
             if backlog < self._limits.peer_bytes_max:
-                batch.peers, batch.size_max = peers, min(BATCH_BYTES_MAX, self._limits.peer_bytes_max - backlog)
+                batch.group = group
+                batch.size_max = min(BATCH_BYTES_MAX, self._limits.peer_bytes_max - backlog)
         return batch
+
+    def _possible_replicas(self, partition: int, placement: Placement) -> Nodes:
+        """Return the peers that may receive a batch, or () if each request must choose its own fallbacks."""
+        up = placement.writers_up[partition]
+        if len(up) + 1 == len(placement.writers[partition]) and self._lost.isdisjoint(up):
+            return up
+        fallbacks = placement.fallbacks(partition)
+        can_share = placement.ring.shares_fallbacks and placement.level >= HINT_BATCHES_LEVEL
+        return up + fallbacks if can_share or not fallbacks else ()
 
     def submit(self, batch: B, entry: Entry, placement: Placement, now: Now) -> list[Effect]:
         """Add an entry to its batch. Send the batch now if no other request can join, or else in `flush`."""
         index = len(batch.entries)
         batch.entries[index] = entry
         batch.size += entry.size
-        if not batch.peers:
+        if batch.group is None:
             return self._coordinator.send(batch, placement, now)
         self.newest = entry
         if not index:
-            self.open[batch.peers] = batch
+            self.open[batch.group] = batch
             self._unsent.append(batch)
         elif entry.deadline_at_ms < batch.deadline_at_ms:
             batch.deadline_at_ms = entry.deadline_at_ms
         elif entry.deadline_at_ms > batch.last_deadline_at_ms:
             batch.last_deadline_at_ms = entry.deadline_at_ms
         if batch.size >= batch.size_max or index + 1 >= BATCH_ENTRIES_MAX:
-            del self.open[batch.peers]
+            del self.open[batch.group]
         self._pending.unanswered += 1  # Unsent requests count against the admission limits.
         self._pending.bytes_in_flight += entry.size
         return []

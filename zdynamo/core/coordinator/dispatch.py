@@ -57,7 +57,7 @@ class Dispatcher(Service):
         self.heal = self._reads.heal
         retries = Retries(context, self._reads, self._writes)
         plain = PlainWrites(context, self._writes, retries)
-        self.lane = PlainLane(context, self._reads, self._writes, plain.overwrites, dots)
+        self.lane = PlainLane(context, self._reads, self._writes, plain.overwrites)
         convergent = ConvergentWrites(context, self._reads, self._writes, retries, dots)
         self._begin_write: dict[str, Callable[..., list[Effect]]] = {"plain": plain.begin}  # By kind of bucket.
         self._begin_write |= dict.fromkeys(DATA_TYPES, convergent.begin)

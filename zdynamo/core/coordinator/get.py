@@ -7,9 +7,9 @@ tombstones have been purged.
 After responding, a read *lingers* briefly for the remaining replicas. The merged record is then sent to the replicas
 that are behind (read repair).
 
-A busy coordinator queries only the R nearest owners at first, and the *spare* owners if one of those differs, fails or
-is slow. The choice rotates among equally near owners, so repeated reads of a key repair each of them. An owner
-that is recovering stays a spare, because each of its responses would split a batch and cause a repair.
+A busy coordinator queries only the R nearest owners at first, and the *spare* owners and fallbacks if one of those
+differs, fails or is slow. The choice rotates among equally near owners, so repeated reads of a key repair each of them.
+An owner that is recovering stays a spare, because each of its responses would split a batch and cause a repair.
 """
 
 from collections.abc import Callable
@@ -93,7 +93,7 @@ class Read(Batch[ReadEntry]):
     is_repair_only = False  # No client waits, and a dead record is also sent to replicas without a copy.
     expects_difference = False  # True if any entry does.
     buffered_bytes = 0
-    spares: Nodes = ()  # Owners beyond the quorum that have not been queried.
+    spares: Nodes = ()  # Owners and fallbacks beyond the quorum that have not been queried.
 
     def split(self, index: int) -> Self:
         part = super().split(index)
@@ -130,7 +130,7 @@ class Reads(Service):
             entry.is_batchable = False
         read = self.batcher.batch_for(entry, placement)
         read.expects_difference |= entry.expects_difference
-        if needs_peers and not read.peers:  # The read is sent now, and must not overtake earlier writes.
+        if needs_peers and read.group is None:  # The read is sent now, and must not overtake earlier writes.
             return self._flush_writes(placement, now) + self.batcher.submit(read, entry, placement, now)
         return self.batcher.submit(read, entry, placement, now)
 
@@ -167,9 +167,13 @@ class Reads(Service):
         replicas = self._choose_replicas(read, placement)
         if isinstance(replicas, QuorumNotMet):
             self._pending.bytes_in_flight -= read.buffered_bytes
-            return effects + read.entry.reject(replicas)
+            for entry in read.entries.values():
+                effects += entry.reject(replace(replicas, request=entry.request))
+            return effects
         if read.entry.is_batchable and not read.expects_difference:
             replicas, read.spares = self._reserve_spares(read, replicas, now.monotonic_ms)
+        if read.quorum.fallbacks and replicas and not read.spares:
+            self._counters["reads.sloppy"] += len(read.entries)
         is_hedged = read.spares and read.spares[0] not in self._recovering
         timeout_ms = HEDGE_MS if is_hedged else self._limits.replica_timeout_ms
         if read.spares and self._round_trips.far_ms:
@@ -231,8 +235,6 @@ class Reads(Service):
             return QuorumNotMet(entry.request, needed, available, f"down: {placement.names_of_down(owners)}")
         if needed == 1 and (entry.local.settled or (not is_strict and self._has_value(entry))):
             return ()
-        if fallbacks:
-            self._counters["reads.sloppy"] += 1
         return others + fallbacks
 
     def _reserve_spares(self, read: Read, replicas: Nodes, now_ms: int) -> tuple[Nodes, Nodes]:
@@ -240,7 +242,8 @@ class Reads(Service):
         if now_ms >= self._window_ends_at_ms:
             self._window_ends_at_ms, self._full_reads = now_ms + 1_000, self._limits.full_reads_per_s
         is_full_read, self._full_reads = self._full_reads > 0, self._full_reads - len(read.entries)
-        peers = read.placement.peers[read.entry.partition]
+        fallbacks = read.quorum.fallbacks
+        peers = tuple(sorted({*replicas} - {*fallbacks})) if read.entry.local.settled else ()
         is_healthy = peers and self._peer_timeouts.lost.isdisjoint(peers) and read.placement.suspects.isdisjoint(peers)
         if not is_healthy or read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN:
             return replicas, ()
@@ -257,7 +260,7 @@ class Reads(Service):
             rotated = self._round_trips.nearest_first(rotated)
             if read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN + 2 * self._round_trips.longest_ms(rotated):
                 return replicas, ()
-        return rotated[:count], rotated[count:] + recovering
+        return rotated[:count], rotated[count:] + fallbacks + recovering
 
     def _query(self, read: Read, replicas: Nodes, timeout_at_ms: int, now: Now) -> list[Effect]:
         """Count the local copy and send the request to the other replicas."""
@@ -295,7 +298,7 @@ class Reads(Service):
             self._merge(replica, replace(message, record=encoded), read)
         except Malformed:
             return self.on_failure(replica, read, placement, now)
-        return _query_spares(read, placement, now) + self._on_counted(replica, read, placement, now)
+        return self._query_spares(read, placement, now) + self._on_counted(replica, read, placement, now)
 
     def on_agreed(self, replica: NodeId, read: Read, placement: Placement, now: Now) -> list[Effect]:
         """Count a fully recovered owner that matches the coordinator's records and tombstone GC rounds for a batch."""
@@ -415,8 +418,10 @@ class Reads(Service):
             return []
         read.waiting.remove(replica)
         needs_more = not read.answered and read.quorum.votes(read.waiting) < read.quorum.needed
-        effects = self._query_fallback(read, placement, now) if unavailable and needs_more and not read.spares else []
-        return effects + _query_spares(read, placement, now) + self._advance(read, placement, now)
+        has_spare_owner = any(node in read.quorum.owners for node in read.spares)
+        needs_fallback = unavailable and needs_more and not has_spare_owner
+        effects = self._query_fallback(read, placement, now) if needs_fallback else []
+        return effects + self._query_spares(read, placement, now) + self._advance(read, placement, now)
 
     def on_timeout(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
         """Query more replicas in place of slow owners, fail the read at its deadline, or finish an answered read."""
@@ -427,7 +432,7 @@ class Reads(Service):
             if read.spares:
                 self._window_ends_at_ms, self._full_reads = now.monotonic_ms + 1_000, float("inf")  # A peer is slow.
                 self._pending.wait_until(read, now.monotonic_ms + self._limits.replica_timeout_ms)
-                return _query_spares(read, placement, now)
+                return self._query_spares(read, placement, now)
             if self._pending.wait_until(read, read.began_ms + self._peer_timeouts.timeout_ms(unresponsive, 0)):
                 return []
         effects = timed_out(unresponsive, read.began_ms, self._peer_timeouts, placement, now)
@@ -458,11 +463,12 @@ class Reads(Service):
         self._counters["reads.sloppy"] += 1
         return [Send(node, _request(read, placement, now))]
 
-
-def _query_spares(read: Read, placement: Placement, now: Now) -> list[Effect]:
-    spares, read.spares = read.spares, ()
-    read.waiting.update(spares)
-    return [Send(owner, _request(read, placement, now)) for owner in spares]
+    def _query_spares(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
+        spares, read.spares = read.spares, ()
+        read.waiting.update(spares)
+        if spares and read.quorum.fallbacks:
+            self._counters["reads.sloppy"] += 1
+        return [Send(node, _request(read, placement, now)) for node in spares]
 
 
 def _request(read: Read, placement: Placement, now: Now) -> FetchReplica | FetchReplicas:

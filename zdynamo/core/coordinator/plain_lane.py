@@ -4,27 +4,25 @@ The first request with some *options* takes the general path, which checks them.
 the *leader* of those options. A later request with the same options would pass the same checks, so it copies the
 leader's settings and joins the open batch for its own key.
 
-The lane changes nothing until it has decided to take a request, which then is an ordinary entry of a batch. Every
-other request, such as a put to a key that has siblings, takes the general path.
+The lane changes nothing until it has decided to take a request, which then is an ordinary entry of a batch, staged
+by `Writes` like any other. Every other request, such as a put to a key that has siblings, takes the general path.
 """
 
 from operator import attrgetter
 from typing import Any
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
+from zdynamo.core.coordinator.get import ReadEntry, Reads
 from zdynamo.core.coordinator.overwrite import Overwrites
 from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX
-from zdynamo.core.coordinator.put import ENTRY_BYTES, Write, WriteEntry, Writes
+from zdynamo.core.coordinator.put import NO_DOT, WriteEntry, Writes
 from zdynamo.core.events import Now
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import encode_context
-from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.record import Sibling
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import Get, Put
-from zdynamo.protocol.peer import BatchedRecord
 
 OWN_FIELDS = ("request", "key", "value", "context", "issued_ms")  # All other fields of a request are its options.
 OPTIONS_OF = {
@@ -35,13 +33,12 @@ OPTIONS_OF = {
 class PlainLane(Service):
     """Adds requests to the open batches of `Reads` and `Writes`."""
 
-    def __init__(self, context: NodeContext, reads: Reads, writes: Writes, overwrites: Overwrites, dots: Dots) -> None:
+    def __init__(self, context: NodeContext, reads: Reads, writes: Writes, overwrites: Overwrites) -> None:
         super().__init__(context)
         self.leaders: dict[tuple[Any, ...], Any] = {}  # Entries by options. Cleared at the end of the turn's requests.
         self._batchers: dict[type, Any] = {Get: reads.batcher, Put: writes.batcher}
         self._on_reported = overwrites.on_reported
-        self._horizon = writes.horizon_ms
-        self._dots = dots
+        self._writes = writes
         limits = self._limits
         self._value_bytes_max = min(BATCHED_VALUE_BYTES_MAX, limits.value_bytes_max, limits.value_warn_bytes - 1)
         if limits.siblings_warn <= 1:  # Even a single value is logged.
@@ -64,48 +61,42 @@ class PlainLane(Service):
             return False
         key = storage_key(request.bucket.encode(), request.key, placement.partitions)
         number, batcher = key[0] << 8 | key[1], self._batchers[kind]
-        batch: Read | Write | None = batcher.open.get(placement.peers[number])
+        batch = batcher.open.get(placement.ring.groups[number])
         if batch is None or batch.entry.quorum != leader.quorum or self._partitions[number].state != "settled":
             return False
         header = client, request.request, key, number, leader.deadline_at_ms, leader.quorum, leader.bucket_type
         if kind is Get:
             if client in self._congestion.clients.exhausted:
                 return False
-            entry: Any = ReadEntry(*header, False, False, True)
+            batcher.submit(batch, ReadEntry(*header, False, False, True), placement, now)
             self._counters["gets"] += 1
         else:
             entry = WriteEntry(*header, False, False, True)
-            if not self._stage(entry, request, leader.draft.expires_ms):
+            encoded = self._stage(entry, request, leader.draft.expires_ms)
+            if encoded is None:
                 return False
+            self._writes.submit(batch, entry, encoded, placement, now)
             self._counters["puts"] += 1
         self._counters["requests.plain_lane"] += 1
         self._peer_timeouts.requests += 1
-        batcher.submit(batch, entry, placement, now)
         return True
 
-    def _stage(self, entry: WriteEntry, put: Put, expires_ms: int) -> bool:
-        """Stage a put that has seen the key's only version, or has no context. Otherwise return False."""
+    def _stage(self, entry: WriteEntry, put: Put, expires_ms: int) -> bytes | None:
+        """Stage a put that has seen the key's only version, or has no context. Return its record, or else None."""
         key, request, local = entry.key, entry.request, self._replica.load(entry.key)
         seen, latest = local.record.clock, 0
         if len(put.value) > self._value_bytes_max:
-            return False
+            return None
         whole_bytes = self._limits.whole_context_bytes
         if put.context and put.context != encode_context(seen, key, local.record.siblings, whole_bytes):
-            return False
+            return None
         for old in local.record.siblings:
             if latest or not old.time or request in old.gone:  # The key has siblings, or the put may be a duplicate.
-                return False
+                return None
             if old.request >= request and old.request[: records.CLIENT_BYTES] == request[: records.CLIENT_BYTES]:
-                return False
+                return None
             latest = old.time
-        dot = self._dots.mint(local.birth)
-        entry.draft = Sibling(dot, self._clock.next(latest), expires_ms, False, put.content_type, put.value, request)
-        record = records.write(local.record, seen, entry.draft, self._horizon)
-        encoded, succession = self._replica.stage_successor(key, dot[1], record, local)
+        entry.draft = Sibling(NO_DOT, 0, expires_ms, False, put.content_type, put.value, request)
         entry.seen = seen if put.context else None
-        entry.staged = record
-        entry.context = record.clock
-        entry.sibling_count, entry.size = 1, len(encoded) + ENTRY_BYTES
-        entry.unsent = BatchedRecord(self._partitions[entry.partition].round, key, encoded, succession)
         entry.on_reported = self._on_reported
-        return True
+        return self._writes.add_version(entry, local, local.record, seen)

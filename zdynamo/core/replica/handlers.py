@@ -19,6 +19,7 @@ from zdynamo.protocol.peer import (
     ReplicasAgreed,
     ReplicaStored,
     StoreHint,
+    StoreHints,
     StoreReplica,
     StoreReplicas,
 )
@@ -44,6 +45,7 @@ class ReplicaHandlers(Component):
             StoreReplicas: self.store_batch,
             FetchReplicas: self.compare_batch,
             StoreHint: self.store_hint,
+            StoreHints: self.store_hint_batch,
             ReplayHint: self.replay,
             FetchReplica: self.fetch,
         }
@@ -105,10 +107,28 @@ class ReplicaHandlers(Component):
         return self.store(sender, message, placement, now)
 
     def store_hint(self, sender: NodeId, message: StoreHint, placement: Placement, now: Now) -> list[Effect]:
+        effects: list[Effect] = []
+        response = self._store_hinted(sender, message, placement, effects)
+        return [*effects, Send(sender, response)]
+
+    def store_hint_batch(self, sender: NodeId, message: StoreHints, placement: Placement, now: Now) -> list[Effect]:
+        """Store a batch of records as a fallback, and respond as `store_batch` does."""
+        apart: list[int] = []
+        effects: list[Effect] = []
+        for index in range(len(message.group)):
+            response = self._store_hinted(sender, message.alone(index), placement, effects)
+            if response != ReplicaStored(response.request):
+                apart.append(index)
+                effects.append(Send(sender, response))
+        return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *effects]
+
+    def _store_hinted(
+        self, sender: NodeId, message: StoreHint, placement: Placement, effects: list[Effect]
+    ) -> ReplicaStored | ReplicaRefused:
         """Store a record with hints. A fallback that can keep no hint refuses, as no owner would get the record."""
         key = message.key
         if not is_storage_key(key, placement.partitions):
-            return [Send(sender, ReplicaRefused(message.request, "malformed"))]
+            return ReplicaRefused(message.request, "malformed")
         hints, partition = self._replica.hints, self._replica.partitions.of(key)
         known = self._replica.partitions.can_store_hints(partition.number)
         writers = placement.writers[partition.number]
@@ -117,15 +137,15 @@ class ReplicaHandlers(Component):
         is_leaving = placement.view.me.status == "leaving"  # A leaving node could stop before the handoff.
         if not partition.owned and not (targets and known and not is_leaving):
             self._counters["hints.refused"] += 1
-            return [Send(sender, ReplicaRefused(message.request, "limit" if known else "recovering"))]
-        effects = self._on_peer_round(sender, partition.number, message.round, placement)
+            return ReplicaRefused(message.request, "limit" if known else "recovering")
+        effects += self._on_peer_round(sender, partition.number, message.round, placement)
         response = self._replica.merge(message.request, key, message.record, message.round)
         if isinstance(response, ReplicaRefused):
             effects += self._report_refusal(sender, response, placement)
         else:
             for target in targets:
                 hints.add(target, key, len(message.record))
-        return [*effects, Send(sender, response)]
+        return response
 
     def _store_entry(
         self, sender: NodeId, request: int, entry: OwnedRecord, placement: Placement, effects: list[Effect]

@@ -48,6 +48,7 @@ class Placement:
         self.relinquished = frozenset(filter(self._relinquishes, self.changing))  # Left without a successor.
         self.fences = self._fences(before)  # By partition, the oldest layout whose requests are accepted.
         self.forming = _forming_reason(view)  # Why the node does not serve data yet. Empty if it does.
+        self._fallbacks: dict[int, tuple[NodeId, ...]] = {}  # Filled on demand.
 
     @property
     def is_first(self) -> bool:
@@ -79,12 +80,18 @@ class Placement:
         return self.writers[partition_of_storage_key(key)]
 
     def fallbacks_of(self, key: bytes) -> tuple[NodeId, ...]:
-        """Return a storage key's fallbacks in preference order, excluding this node and down or leaving members."""
-        return tuple(
-            node
-            for node in self.ring.fallbacks(partition_of_storage_key(key))
-            if node != self.me and not self.is_down(node) and self.members[node].record.status != "leaving"
-        )
+        """Return the `fallbacks` of a storage key."""
+        return self.fallbacks(partition_of_storage_key(key))
+
+    def fallbacks(self, partition: int) -> tuple[NodeId, ...]:
+        """Return a partition's fallbacks in preference order, excluding this node and down or leaving members."""
+        if partition not in self._fallbacks:
+            self._fallbacks[partition] = tuple(
+                node
+                for node in self.ring.fallbacks(partition)
+                if node != self.me and not self.is_down(node) and self.members[node].record.status != "leaving"
+            )
+        return self._fallbacks[partition]
 
     def _pairs(self, partition: int) -> list[tuple[NodeId, NodeId]]:
         """Return (old owner, replacement) pairs for a partition that new owners are copying."""

@@ -1,9 +1,10 @@
 """The owners and fallbacks of each partition in a layout, as node IDs (paper 4.3)."""
 
-from functools import lru_cache
+from functools import cached_property, lru_cache
 
 import xxhash
 
+from zdynamo.core.ring.neighbours import circle_of
 from zdynamo.protocol.cluster import Layout, NodeId, Owners
 
 
@@ -22,7 +23,13 @@ class Ring:
                 tuple(dict.fromkeys((*owners, *self.changing.get(partition, ()))))
                 for partition, owners in enumerate(self.owners)
             )
+        lowest: dict[tuple[frozenset[NodeId], ...], int] = {}
+        self.groups = tuple(  # By partition, the lowest partition that has the same owners and makes the same move.
+            lowest.setdefault((frozenset(owners), frozenset(self.changing.get(partition, ()))), partition)
+            for partition, owners in enumerate(self.owners)
+        )
         self._incoming = self.changing if layout.step == "taking" else {}
+        self.shares_fallbacks = layout.placement != "scattered"  # Partitions with equal owners have equal fallbacks.
         self._fallbacks: dict[int, tuple[NodeId, ...]] = {}
 
     def voting_sets(self, partition: int) -> list[tuple[NodeId, ...]]:
@@ -31,14 +38,27 @@ class Ring:
         return [self.owners[partition], incoming] if incoming else [self.owners[partition]]
 
     def fallbacks(self, partition: int) -> tuple[NodeId, ...]:
-        """Return the layout's members that do not own the partition, in an order specific to the partition."""
+        """Return the layout's members that do not own the partition, in order of preference.
+
+        They follow the owners around the circle. Under scattered placement, each partition has its own order.
+        """
         fallbacks = self._fallbacks.get(partition)
         if fallbacks is None:
             others = [member for member in self._members if member not in self.writers[partition]]
-            fallbacks = self._fallbacks[partition] = tuple(
-                sorted(others, key=lambda member: rendezvous_hash(member, partition))
-            )
+            rank = self._distance if self.shares_fallbacks else rendezvous_hash
+            fallbacks = self._fallbacks[partition] = tuple(sorted(others, key=lambda member: rank(member, partition)))
         return fallbacks
+
+    def _distance(self, member: NodeId, partition: int) -> int:
+        """Return the steps around the circle from the nearest owner to a member. Members without data come last."""
+        positions = self._positions
+        if member not in positions:
+            return len(positions)
+        return min((positions[member] - positions[owner]) % len(positions) for owner in self.owners[partition])
+
+    @cached_property
+    def _positions(self) -> dict[NodeId, int]:
+        return {member: position for position, member in enumerate(circle_of(self.owners))}
 
 
 @lru_cache(maxsize=16)  # Every new view needs a ring, but layouts rarely change.

@@ -10,7 +10,15 @@ from itertools import count, islice
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of, split_storage_key
 from zdynamo.protocol.client import Absent, ClientAnswer, ClientRequest, Done, Get, Put
-from zdynamo.protocol.peer import FetchReplica, FetchReplicas, PeerMessage, StoreHint, StoreReplica, StoreReplicas
+from zdynamo.protocol.peer import (
+    FetchReplica,
+    FetchReplicas,
+    PeerMessage,
+    StoreHint,
+    StoreHints,
+    StoreReplica,
+    StoreReplicas,
+)
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.simulator import Simulation
 
@@ -75,7 +83,7 @@ def _requests(simulation: Simulation, name: str, partition: int) -> Iterator[Cli
 
 
 def _belongs_to_burst(message: PeerMessage) -> bool:
-    if isinstance(message, StoreReplicas | FetchReplicas):
+    if isinstance(message, StoreReplicas | StoreHints | FetchReplicas):
         message = message.alone(0)
     if not isinstance(message, StoreReplica | StoreHint | FetchReplica):
         return False

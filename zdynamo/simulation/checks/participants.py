@@ -20,6 +20,7 @@ from zdynamo.protocol.peer import (
     ReplicasAgreed,
     ReplicaStored,
     StoreHint,
+    StoreHints,
     StoreReplica,
     StoreReplicas,
 )
@@ -29,7 +30,7 @@ from zdynamo.simulation.faults.schedule import FaultSchedule
 # A "recovering" owner may lack acknowledged writes. A "legacy" node or client is below `RECEIPTS_LEVEL`.
 Role = Literal["fallback", "recovering", "legacy"]
 
-ReplicaRequest = StoreReplica | StoreHint | FetchReplica | StoreReplicas | FetchReplicas
+ReplicaRequest = StoreReplica | StoreHint | FetchReplica | StoreReplicas | StoreHints | FetchReplicas
 ReplicaResponse = ReplicaStored | ReplicaFetched | ReplicasAgreed
 Success = Found | Absent | Done | Modified | Vote
 Observed = ReplicaRequest | ReplicaResponse | DataRequest | DataAnswer | Vote | Forward | Forwarded
@@ -105,7 +106,7 @@ class Participants:
             self._record_node(sender, [key])
 
     def _on_replica_request(self, sender: str, target: str, message: ReplicaRequest) -> None:
-        if isinstance(message, StoreReplicas | FetchReplicas):
+        if isinstance(message, StoreReplicas | StoreHints | FetchReplicas):
             keys = [each.key for each in message.group]
             for number, key in enumerate(keys, message.request + 1):  # An item may get an individual response.
                 self._asked[sender, number] = [key]
@@ -114,6 +115,8 @@ class Participants:
         self._asked[sender, message.request] = keys
         if isinstance(message, StoreHint):
             self._hinted.add((sender, message.request, target))
+        elif isinstance(message, StoreHints):
+            self._hinted.update((sender, message.request + offset, target) for offset in range(len(keys) + 1))
         if isinstance(message, FetchReplica) and self._is_outsider(sender, message.key):
             self._outside_reads[message.key][self._simulation.time_ms, message.request] += 1
         else:
@@ -123,7 +126,8 @@ class Participants:
         keys = self._asked.get((target, message.request), [])
         self._record_node(sender, keys)
         if (target, message.request, sender) in self._hinted:
-            self._roles[keys[0]].add((self._simulation.time_ms, "fallback"))
+            for key in keys:
+                self._roles[key].add((self._simulation.time_ms, "fallback"))
 
     def _is_outsider(self, name: str, key: bytes) -> bool:
         """Return True if a node neither owns nor stores a key. It can coordinate a get without being a fallback."""

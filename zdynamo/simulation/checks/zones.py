@@ -20,6 +20,7 @@ from zdynamo.protocol.peer import (
     Forwarded,
     ReplicaRefused,
     StoreHint,
+    StoreHints,
     StoreReplica,
     StoreReplicas,
 )
@@ -58,7 +59,7 @@ class ZoneObserver:
         match message:
             case StoreReplica() | StoreHint():
                 self._on_records(sender, target, [message])
-            case StoreReplicas():
+            case StoreReplicas() | StoreHints():
                 self._on_records(sender, target, message.group)
             case ReplicaRefused():
                 self._refused_ms[sender, target] = self._simulation.time_ms

@@ -14,7 +14,7 @@ from zdynamo.core.records.terms import LEAP_TERMS, clock_term
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.cluster import BucketDrop
 from zdynamo.protocol.levels import DROP_LEVEL
-from zdynamo.protocol.peer import PeerMessage, ReplayHint, StoreHint, StoreReplica, StoreReplicas
+from zdynamo.protocol.peer import PeerMessage, ReplayHint, StoreHint, StoreHints, StoreReplica, StoreReplicas
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, Audit, place_of
@@ -46,7 +46,7 @@ KINDS_RATIO = 0.3  # Each run uses a random subset of the faults.
 STALE_KINDS = ("old-copy", "snapshot")  # These can bring dropped records back, and are therefore more frequent.
 STRAGGLER_RATIO = 0.05  # With the fault `delay`, the share of frames with records that may arrive after a whole drop.
 STRAGGLER_MS = 3_000
-WITH_RECORDS = (StoreReplica, StoreReplicas, StoreHint, ReplayHint)
+WITH_RECORDS = (StoreReplica, StoreReplicas, StoreHint, StoreHints, ReplayHint)
 
 
 class DropRun(Run):
