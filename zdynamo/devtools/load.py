@@ -111,6 +111,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         address = next(member.record.addresses.client for member in topology.members if member.state == "alive")
         self._credential = credential_for(address, DEADLINE_MS)
         self._context = zmq.Context()
+        self._context.set(zmq.MAX_SOCKETS, self._context.get(zmq.SOCKET_LIMIT))  # One per client and node.
         self._selector = selectors.DefaultSelector()  # Unlike zmq.Poller, it does not visit idle sockets.
         self._dealers: dict[Link, zmq.Socket[bytes]] = {}
         self._clients = [Session(self._connect(topology), {}) for _ in range(clients)]
