@@ -92,7 +92,7 @@ def test_the_next_owner_proposes_without_waiting_for_the_failure_detector(fault)
 @pytest.mark.parametrize("responsive", ["abc", "b"], ids=["all peers are prompt", "all peers are late"])
 def test_a_late_retry_does_not_move_the_term_unless_the_first_owner_lags(responsive):
     owners = Owners()
-    retry = owners.mutation("increment", by=1, attempt=2)
+    retry = replace(owners.mutation("increment", by=1, attempt=2), deadline_ms=400)
 
     owners.step("b", FromClients([(b"client", [retry])]))
     wait(owners, 300, responsive)

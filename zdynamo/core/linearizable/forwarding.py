@@ -6,12 +6,13 @@ It also moves on after half of the remaining time, because an owner can answer p
 """
 
 from zdynamo.core.context import NodeContext
-from zdynamo.core.coordinator.forwarding import Coordinate, Forwarding, Forwards
+from zdynamo.core.coordinator.forwarding import ROUND_TRIPS, Coordinate, Forwarding, Forwards
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
 
+PATIENCE_MS_MIN = 1_000  # Otherwise requests near their deadlines would keep taking the term from a working proposer.
 RECHECK_MS_MIN = 5  # The pings are compared again after a quarter of the time waited, and at least this long.
 
 
@@ -67,4 +68,5 @@ class ProposerForwards(Forwards):
         return effects
 
     def _patience_ms(self, operation: Forwarding, remaining_ms: int) -> int:
-        return remaining_ms // 2
+        round_trip_ms = self._round_trips.longest_ms(operation.waiting)
+        return max(remaining_ms // 2, PATIENCE_MS_MIN + ROUND_TRIPS * round_trip_ms)
