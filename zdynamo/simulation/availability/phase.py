@@ -190,7 +190,11 @@ class AvailabilityPhase:
                 _, end = self._faults.inject(kind, KINDS[kind])
                 end()
                 self.counts["membership changes with slow syncs"] += 1
-                rebalanced = partial(_rebalanced, member=self._faults.log[-1].what, is_joining=kind == "join")
+                member = self._faults.log[-1].what
+                for client in self._clients.values():
+                    if client.unreachable and kind == "join":  # A client of only some nodes gains no other.
+                        client.unreachable.add(member)
+                rebalanced = partial(_rebalanced, member=member, is_joining=kind == "join")
                 return self._until([rebalanced], at_most_ms)
         creation = ChangeBucket(UNSENT, "", 0, f"slow-{simulation.time_ms}", "create", conflict="lww")
         self._required.start(_until_changed(creation), self._operator)

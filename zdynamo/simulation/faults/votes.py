@@ -65,6 +65,8 @@ def _lose_majority(faults: FaultSchedule) -> ActiveFault:
     if len(simulation.nodes) <= count or faults.random.random() >= LOST_MAJORITY_RATIO:
         raise FaultSkipped
     names = faults.random.sample(sorted(simulation.nodes), count)
+    if not any(node.view for name, node in simulation.nodes.items() if name not in names):
+        raise FaultSkipped  # The others have yet to rejoin, so no node would remember the cluster.
     faults.claim(*names)
     for name in names:
         faults.lose(name)
