@@ -13,7 +13,6 @@ from typing import NamedTuple
 from zdynamo.core.component import Component
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.timers import NEVER
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Ping
 from zdynamo.protocol.statistics import RoundTrip
@@ -31,6 +30,9 @@ class PingTime(NamedTuple):
 
     duration_ms: int
     sent_at_ms: int
+
+
+NO_PING = PingTime(duration_ms=0, sent_at_ms=-(2**62))  # Older than any ping.
 
 
 class RoundTrips(Component):
@@ -96,7 +98,7 @@ class RoundTrips(Component):
     def _last_ping(self, peer: NodeId) -> PingTime:
         """Return the last ping that the peer has answered."""
         if peer not in self._samples_ms:
-            return PingTime(duration_ms=0, sent_at_ms=-NEVER)
+            return NO_PING
         duration_ms = self._samples_ms[peer][-1]
         return PingTime(duration_ms, self._measured_at_ms[peer] - duration_ms)
 
