@@ -69,6 +69,7 @@ class AvailabilityPhase:
         self._probes = Probes(simulation, random)
         self._required = Scripts(simulation)  # The calls that must succeed.
         self._optional = Scripts(simulation)
+        self._restarting_until_ms = 0  # After a power cut of all machines.
         self._clients: dict[str, LocatedClient] = {}  # By description.
         self._operator = LocatedClient(simulation, random, tuple(sorted(simulation.disks)))
 
@@ -131,6 +132,8 @@ class AvailabilityPhase:
             with suppress(FaultSkipped):
                 ends.append(self._faults.inject(second, LASTING_KINDS[second])[1])
         after_ms = POWER_RETURNS_MS + RESTARTED_MS if kind == POWER_CUT_ALL else NOTICED_MS
+        if kind == POWER_CUT_ALL:
+            self._restarting_until_ms = simulation.time_ms + after_ms
         self._schedule_calls(after_ms)
         watch = self._probes.watch(history)
         simulation.at(simulation.time_ms + after_ms, self._call, watcher, self._clients[watcher], "watches", watch)
@@ -161,6 +164,8 @@ class AvailabilityPhase:
         owners = cluster_invariants.owners_by_partition(simulation)[partition]
         reached = filter(client.reaches, sorted(simulation.nodes))
         coordinators = [name for name in reached if has_quorum(simulation, name, owners, probe.quorum)]
+        if simulation.time_ms < self._restarting_until_ms:  # [exemption: power-returns]
+            coordinators = []
         if coordinators:
             self.counts[f"available {kind}"] += 1
             self.counts["available calls during recovery"] += any(cluster_invariants.settled(simulation))
