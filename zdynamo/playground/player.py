@@ -43,7 +43,8 @@ class Player:
         bucket = {"consistency" if setup.bucket == "linearizable" else "conflict": setup.bucket}
         quorums = {"pr": setup.r, "pw": setup.w} if setup.strict and setup.bucket != "linearizable" else {}
         sizes = {name: getattr(setup, name) for name in ("seed", "nodes", "n", "r", "w")}
-        settings = {**sizes, "without": list(setup.without), "buckets": {BUCKET: bucket | quorums}}
+        without = [*setup.without, "neighbour_placement"]  # Saved links name nodes, so keys must keep their owners.
+        settings = {**sizes, "without": without, "buckets": {BUCKET: bucket | quorums}}
         self.sim: SimulatedCluster = simulate(**settings)
         self.start_ms = self._written_at_ms = self.sim.time_ms
         self._lines = [f"sim = simulate({_arguments((), settings)})"]

@@ -16,7 +16,7 @@ from zdynamo.core.membership.events import Profile
 from zdynamo.core.settings import MembershipTiming, NodeLimits
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
-from zdynamo.protocol.cluster import Addresses, NodeId
+from zdynamo.protocol.cluster import Addresses, NodeId, PlacementMode
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.levels import NEWEST, level_of
 from zdynamo.protocol.peer import Forward, PeerMessage
@@ -55,6 +55,7 @@ class Simulation:
         self.limits = limits or NodeLimits(r=min(2, n), w=min(2, n))
         self.timing = MembershipTiming()
         self.bootstrap_level = NEWEST
+        self.bootstrap_placement: PlacementMode = "neighbours"
         self.withheld: frozenset[type] = frozenset()  # Types of peer and gossip messages that nodes never send.
         self.frame_filters: list[FrameFilter] = []
         self.tick_ms = 10  # Polling interval of `run_until`.
@@ -328,6 +329,7 @@ def _profile(name: str, seeds: tuple[str, ...], simulation: Simulation, found: b
         found=found,
         replaces=replaces,
         bootstrap_level=simulation.bootstrap_level,
+        bootstrap_placement=simulation.bootstrap_placement,
         buckets=simulation.buckets_of(name),
         limits=simulation.limits,
         constants=constants_for(

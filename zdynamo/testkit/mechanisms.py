@@ -1,7 +1,7 @@
 """Switches that disable one mechanism of a simulated cluster, to show the failure that the mechanism prevents.
 
-The switches act only on a `Simulation`. Gossip, indirect pings and read repair have no production setting. The other
-two switches apply the ordinary settings `limits.hint_count_max = 0` and `repair.interval_ms = 0`.
+The switches act only on a `Simulation`. Those of hinted handoff and anti-entropy apply the ordinary settings
+`limits.hint_count_max = 0` and `repair.interval_ms = 0`. The others have no production setting.
 """
 
 from collections.abc import Iterable
@@ -14,7 +14,7 @@ from zdynamo.protocol.gossip import Rumor
 from zdynamo.protocol.peer import IndirectPing, Table
 from zdynamo.simulation.simulator import Simulation
 
-Mechanism = Literal["gossip", "indirect_pings", "hinted_handoff", "read_repair", "anti_entropy"]
+Mechanism = Literal["gossip", "indirect_pings", "hinted_handoff", "read_repair", "anti_entropy", "neighbour_placement"]
 
 WITHHELD_MESSAGES: dict[Mechanism, set[type]] = {"gossip": {Rumor, Table}, "indirect_pings": {IndirectPing}}
 CHANGED_LIMITS: dict[Mechanism, dict[str, int]] = {
@@ -31,6 +31,8 @@ def disable(simulation: Simulation, without: Mechanism | Iterable[Mechanism]) ->
             raise ValueError(f"there is no mechanism {name!r}: choose from {', '.join(get_args(Mechanism))}")
         if name == "gossip" and simulation.min_members > 1:
             raise ValueError("several nodes cannot form a cluster without gossip: pass nodes=1, and then call join()")
+        if name == "neighbour_placement":
+            simulation.bootstrap_placement = "scattered"
         simulation.withheld |= WITHHELD_MESSAGES.get(name, set())
         simulation.limits = replace(simulation.limits, **CHANGED_LIMITS.get(name, {}))
 

@@ -35,6 +35,7 @@ class ClusterState:
         self._priority = profile.priority
         self._configured_zone = profile.zone  # If it is empty, the member keeps its last zone.
         self._bootstrap_level = profile.bootstrap_level
+        self._bootstrap_placement = profile.bootstrap_placement
         me = saved.node or random_id(random)
         known = self.table.get(me)
         self.me = MemberRecord(
@@ -90,7 +91,9 @@ class ClusterState:
         """Bootstrap a cluster in which this node owns every partition."""
         self.id, self.level = cluster, self._bootstrap_level
         self.me = replace(self.me, status="member", priority=self.priority)
-        self.layout = first_layout([self.me.in_layout], self.constants, level=self.level.active)
+        self.layout = first_layout(
+            [self.me.in_layout], self.constants, level=self.level.active, placement=self._bootstrap_placement
+        )
 
     def abandon(self) -> None:
         """Abandon the current cluster, which must not have accepted any data."""

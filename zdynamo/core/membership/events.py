@@ -7,7 +7,7 @@ from zdynamo.core.buckets.catalog import Section
 from zdynamo.core.events import LogEvent, Send, Tick, ToRouter
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Refused, Topology
-from zdynamo.protocol.cluster import Addresses, Constants, Layout, MemberRecord, NodeId
+from zdynamo.protocol.cluster import Addresses, Constants, Layout, MemberRecord, NodeId, PlacementMode
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.layouts import Ballot, Recall
@@ -29,6 +29,7 @@ class Profile(Struct, frozen=True, kw_only=True):
     limits: NodeLimits = NodeLimits()  # Provides the default quorums of buckets.
     auto_join: bool = True  # If true, the node receives partitions without waiting for an operator.
     bootstrap_level: FeatureLevel = NEWEST  # The level of a cluster that this node creates.
+    bootstrap_placement: PlacementMode = "neighbours"  # Its placement, if that level allows it.
     constants: Constants  # Used to bootstrap a cluster, or checked against the cluster that the node joins.
 
 

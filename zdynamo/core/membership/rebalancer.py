@@ -208,7 +208,10 @@ class Rebalancer:
         members = [record.in_layout for record in self._cluster.table.members if record.status == "member"]
         if len(members) < self._cluster.constants.min_members or self._cluster.me.id not in self._paxos.voters:
             return []
-        return self._paxos.propose(first_layout(members, self._cluster.constants, FIRST + 1, level=self._level), now_ms)
+        layout = first_layout(
+            members, self._cluster.constants, FIRST + 1, level=self._level, placement=self._layout.placement
+        )
+        return self._paxos.propose(layout, now_ms)
 
     def _update_plan(self, now_ms: int) -> None:
         """Update the desired owners, and plan the change once they have been stable for `STABLE_MS`."""

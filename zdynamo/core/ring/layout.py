@@ -43,11 +43,17 @@ Table = tuple[tuple[int, ...], ...]  # For each partition, indexes into the layo
 
 
 def first_layout(
-    members: Iterable[LayoutMember], constants: Constants, number: int = FIRST, *, level: int = NEWEST_LEVEL
+    members: Iterable[LayoutMember],
+    constants: Constants,
+    number: int = FIRST,
+    *,
+    level: int = NEWEST_LEVEL,
+    placement: PlacementMode = "neighbours",
 ) -> Layout:
     """Return the layout for a cluster without data. The order of `members` does not affect the result."""
     ordered = tuple(sorted(members))
-    placement: PlacementMode = "neighbours" if level >= PLACEMENT_LEVEL else "scattered"
+    if level < PLACEMENT_LEVEL:
+        placement = "scattered"
     is_even = level >= EVEN_SPREAD_LEVEL
     places = next_owners((), ordered, constants.partitions, constants.n, is_even=is_even, placement=placement)
     return replace(build_layout(number, "rest", ordered, _by_priority(places, ordered)), placement=placement)
