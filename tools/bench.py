@@ -19,6 +19,8 @@ Run a benchmark. Use an otherwise idle machine.
   reclaim       time to free the disk space of deleted values
   balance       load balance of placement strategies
   scale         membership cost by cluster size
+  capacity      cost of a request, and implied capacity, by cluster size
+  double        failed requests and lost writes while a cluster doubles
   availability  failed requests and tail latency while a node has failed, compared with etcd
   sites         latency from each of three sites compared with etcd, and the time to refill a distant node
   linearizable  linearizable buckets compared with etcd
@@ -45,7 +47,8 @@ from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "browser.playground",
-    "calls", "bookkeeping", "memory", "volume.volume", "reclaim", "balance", "scale", "failures.availability",
+    "calls", "bookkeeping", "memory", "volume.volume", "reclaim", "balance", "scale",
+    "cluster_size.capacity", "cluster_size.double", "failures.availability",
     "wide_area.sites", "consensus.linearizable", "consensus.locks", "watches.watch", "rebalance.grow",
     "rebalance.refill", "rebalance.drain", "rebalance.throttle", "rebalance.backup", "redis_gateway.failover",
     "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",

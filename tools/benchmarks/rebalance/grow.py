@@ -65,7 +65,7 @@ def run(options: Options) -> Result:
             started = time.monotonic()
             wait_until(lambda: getattr(layout_at(first), "step", "taking") != "taking", TIMEOUT_SECONDS)
             result.taken_s = time.monotonic() - started
-            wait_until(lambda: _is_done(cluster), TIMEOUT_SECONDS)
+            wait_until(lambda: is_rebalanced(cluster), TIMEOUT_SECONDS)
             result.idle_s = time.monotonic() - started
         result.records = node_status(first).counters["transfers.records"]
         with load_generator(cluster, options.keys, options.value_bytes) as load:
@@ -78,7 +78,7 @@ def run(options: Options) -> Result:
             with _track_memory(old, result):
                 _join(cluster, "e")
                 started = time.monotonic()
-                result.during = measure_service(load, options, result, until=lambda: _is_done(cluster))
+                result.during = measure_service(load, options, result, until=lambda: is_rebalanced(cluster))
                 result.loaded_s = time.monotonic() - started
             after = measure_service(load, options, result)
         result.at_rest = result.at_rest.mean_with(after)  # Averaging compensates for drift in machine speed.
@@ -104,7 +104,7 @@ def _join(cluster: KillableCluster, name: str) -> Child:
     return child
 
 
-def _is_done(cluster: KillableCluster) -> bool:
+def is_rebalanced(cluster: KillableCluster) -> bool:
     """Return True if rebalancing onto exactly the running nodes is complete and former owners have cleaned up."""
     running = [child for child in cluster.children if child.ended is None]
     statuses = [description_of(child) for child in running]

@@ -1,0 +1,1 @@
+"""The cost of a request by cluster size, and the growth of a cluster under load."""
