@@ -87,6 +87,7 @@ nav:
   - Operations:
       - operations/deploy.md
       - operations/kubernetes.md
+      - operations/sizing.md
       - operations/data-size.md
       - operations/disk-damage.md
       - operations/scale-and-replace.md
