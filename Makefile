@@ -35,6 +35,7 @@ SEEDS := 1000
 soak: $(INSTALLED)
 	$(BIN)/zdynamo simulate --seed $(SEED) --seeds $(SEEDS) --jobs 2
 	$(BIN)/zdynamo simulate --seed $(SEED) --seeds $(SEEDS) --jobs 2 --consistency sequential
+	$(BIN)/zdynamo simulate --seed $(SEED) --seeds 70 --jobs 2 --consistency latency
 	$(BIN)/python tools/mutate.py $(ARGS)
 
 # Inject faults into a temporary cluster under load. `make chaos ARGS=--help` lists the options.

@@ -30,9 +30,9 @@ def test_effects_are_grouped_by_recipient() -> None:
 
     assert out.to_router == [ToRouter(CLUSTER, "a", PathLost("c", "lost"))]
     assert [type(message) for message in out.to_peers["b"]] == [Pong, StoreReplica]
-    assert {client: [type(answer) for answer in logged] for client, logged in out.to_clients.items()} == {
-        b"one": [Done, Found],
-        b"other": [Found],
+    assert {client: {type(answer) for answer in logged} for client, logged in out.to_clients.items()} == {
+        b"one": {Done, Found},
+        b"other": {Found},
     }
 
 

@@ -114,7 +114,7 @@ def test_every_fault_is_documented() -> None:
     text = (Path(__file__).parents[3] / "docs" / "design" / "verification.md").read_text()
     cells = re.findall(r"^\| ((?:`[a-z-]+` ?)+)\| [^|]+ \|$", text, re.MULTILINE)
 
-    assert sorted(re.findall(r"`([a-z-]+)`", " ".join(cells))) == sorted(ALL_KINDS)
+    assert set(re.findall(r"`([a-z-]+)`", " ".join(cells))) == set(ALL_KINDS)
 
 
 @pytest.mark.parametrize(

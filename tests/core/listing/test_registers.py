@@ -5,9 +5,9 @@ from support.owners import BUCKET, VOTING, Owners
 
 from zdynamo.protocol.client import KeysListed, ListKeys, QuorumNotMet, Refused
 from zdynamo.protocol.linearizable import Accept
-from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused
+from zdynamo.protocol.peer import ListReplica, Ping, Pong, ReplicaListed, ReplicaRefused
 
-LISTING = (*VOTING, ListReplica, ReplicaListed, ReplicaRefused)
+LISTING = (*VOTING, ListReplica, ReplicaListed, ReplicaRefused, Ping, Pong)
 
 
 def begin(owners, name, **fields):
@@ -17,9 +17,9 @@ def begin(owners, name, **fields):
 def listed(owners, among, **fields):
     """List through the first of these nodes, and return the response or None. Other owners time out."""
     request = begin(owners, among[0], **fields)
-    for _ in range(3):
+    for _ in range(16):
         owners.flow(among, LISTING)
-        owners.advance(0 if owners.response(request) else 1_100, among[0])
+        owners.advance(0 if owners.response(request) else 200, among)
     owners.in_flight.clear()
     return owners.response(request)
 
