@@ -164,6 +164,13 @@ groups:
           summary: "{{ $labels.instance }} has stored hints for {{ $labels.target_name }} for {{ $value | humanizeDuration }}"
           action: Start {{ $labels.target_name }}, or replace it.
 
+      - alert: ZdynamoReapingBehind
+        expr: zdynamo_reap_delay_seconds > 900
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has had a backlog of deleted or expired keys for {{ $value | humanizeDuration }} (cause: {{ $labels.cause }})"
+          action: Run zdynamo status, whose notice names the member or the limit that delays reaping.
+
       - alert: ZdynamoHintsRefused
         expr: increase(zdynamo_hints_refused_total[10m]) > 0
         labels: {severity: ticket}

@@ -132,6 +132,20 @@ tests:
           - {labels: '{alertname="ZdynamoDamagedStoreKept", severity="ticket"}', value: 1}
           - {labels: '{alertname="ZdynamoScrubOverdue", severity="ticket"}', value: 1}
 
+  - name: a lasting backlog of reaping opens a ticket
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x20}
+      - {series: 'zdynamo_reap_delay_seconds{instance="a", cause="blocked"}', values: 0+60x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoReapingBehind", severity="ticket"}', value: 1}
+
   - name: a slow disk and repeated write stalls open tickets, but brief ones do not
     interval: 1m
     input_series:

@@ -172,7 +172,7 @@ def test_all_tombstones_are_reaped_despite_crashes_and_lost_or_duplicated_messag
         restart(simulation, victim)
     simulation.run_until(lambda: len(acknowledged) == len(KEYS), 60_000)
     simulation.network.heal()
-    simulation.run_until(lambda: all_is_gone(simulation), 60_000)
+    simulation.run_until(lambda: all_is_gone(simulation), SOON.receipt_ms + 10_000)  # A retried delete has a receipt.
 
     answers: list[ClientAnswer | None] = []
     for key in KEYS:

@@ -2,7 +2,7 @@
 
 import pytest
 from benchmarks import page
-from benchmarks.volume import volume
+from benchmarks.volume import expiry, volume
 
 from zdynamo.console import WrongUsage
 
@@ -21,3 +21,11 @@ def test_every_step_runs_and_a_kept_cluster_is_reused(tmp_path):
 def test_too_few_keys_are_refused():
     with pytest.raises(WrongUsage, match="--keys is 5"):
         volume.run(volume.Options(keys=5))
+
+
+def test_the_expiry_benchmark_sees_a_backlog_grow_before_the_first_sweep():
+    result = expiry.run(expiry.Options(seconds=1.0, ttl_ms=600_000, in_flight=64))
+
+    assert len(result.rows) == expiry.ROWS
+    assert [row.backlog for row in result.rows] == sorted(row.backlog for row in result.rows)
+    assert result.holds == (result.growth <= expiry.GROWTH_MAX)

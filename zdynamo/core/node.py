@@ -165,7 +165,9 @@ class Node:
         eligibility = HintEligibility(context, transfers.on_peer_round)
         request_path = self._build_request_path(context, dots, transfers.on_peer_round, random)
         handoff, cleanup = Handoff(context, handoff_timer), PartitionCleanup(context)
-        self._reaper = Reaper(context, reaping_timer, self._heal, transfers.on_peer_round, random)
+        self._reaper = Reaper(
+            context, reaping_timer, self._dispatcher.heal, self._proposer, transfers.on_peer_round, random
+        )
         components = [
             *(self._handshakes, self.clock_monitor, self._peer_timeouts.round_trips),
             *(self._peer_timeouts, self._response_times),
@@ -175,7 +177,7 @@ class Node:
             Salvages(context),
             Checkpoints(context, on_damage=scrub.start),
             AntiEntropy(context, transfers.on_peer_round, random.getrandbits(48)),
-            *(self._reaper, self._reaper.purge, BucketDrops(context, self._reaper.purge)),
+            *(self._reaper, self._reaper.backlog, self._reaper.purge, BucketDrops(context, self._reaper.purge)),
             self._reindexing,
             IndexMigration(context),
             handoff,
@@ -210,11 +212,6 @@ class Node:
             catch_up, Recovery(context, catch_up), Voters(context),
             ListingRouter(context, self._admission, dispatcher.route), Subscriptions(context),
         ]  # fmt: skip
-
-    def _heal(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
-        """Synchronize all owners of a storage key for tombstone GC, allowing at least `timeout_ms` for a response."""
-        heal = self._proposer.rewrite if self.buckets.is_linearizable_key(key, active=True) else self._dispatcher.heal
-        return heal(key, timeout_ms, placement, now)
 
     def _steps_by_event(self) -> Handlers:
         return {

@@ -2,6 +2,7 @@
 
 from typing import get_args
 
+import pytest
 from support.nodes import delete
 from support.owners import KEY, VOTING, Owners
 
@@ -53,6 +54,35 @@ def test_an_expired_value_is_deleted_by_consensus_and_then_reaped():
     assert stamps(owners) == [0, 0, 0]
 
 
+def run_without_a(owners, among, seconds):
+    for _ in range(seconds):
+        for name in "bc":
+            owners.compare_clocks(name, "bc")
+        owners.advance(1_000, "bc")
+        owners.flow(among)
+        owners.in_flight.clear()
+
+
+@pytest.mark.parametrize("down_at_first", ["a", "ac"], ids=["lost votes", "no majority"])
+def test_expired_values_leave_nearly_full_disks_as_soon_as_a_majority_votes(down_at_first):
+    owners = Owners(requests_max=2)
+    for number in range(5):
+        owners.run(owners.put("a", b"large", b"%d" % number, ttl_ms=1_000), "abc")
+    owners.run(owners.put("a", b"live", ttl_ms=600_000), "abc")
+    for store in owners.stores.values():
+        store.disk_space = "little"
+    owners.adopt("b", down=down_at_first)
+    run_without_a(owners, "b", seconds=12)
+
+    owners.adopt("bc", down="a")
+    run_without_a(owners, "bc", seconds=15)
+
+    for name in "bc":
+        assert not any(b"large" in record for _, record in owners.stores[name].scan(b"", b"\x01"))
+        assert owners.register(name).value == b"live"
+    assert owners.nodes["c"].counters["linearizable.claims"] == 0
+
+
 def test_an_owner_never_confirms_a_register_that_has_a_value():
     owners = Owners()
     owners.run(owners.put("a", b"x", ttl_ms=1_000), "abc")
@@ -75,6 +105,18 @@ def test_a_tombstone_of_an_earlier_term_is_rewritten_before_it_is_reaped():
     assert all(stamps(owners))
 
     reap(owners)
+    assert stamps(owners) == [0, 0, 0]
+
+
+def test_a_tombstone_is_reaped_although_the_term_changes_between_all_sweeps():
+    owners = Owners(receipt_ms=5_000)
+    owners.run(owners.mutate("a", "delete"), "abc")
+
+    for _ in range(8):
+        owners.run(owners.get("b", b"other"), "abc")
+        owners.run(owners.get("a", b"other"), "abc")
+        reap(owners, for_ms=5_000)
+
     assert stamps(owners) == [0, 0, 0]
 
 

@@ -693,16 +693,12 @@ def test_with_an_owner_down_each_step_scans_a_few_partitions_in_rotation(
 def test_a_step_scans_a_bounded_number_of_keys_and_then_pauses_in_proportion() -> None:
     node = node_with_tombstones(dead_in(4, each=25))
 
-    found, pauses = [], []
-    for _ in range(2):
-        found.append([len(ask.items) for ask in asks(node.step(Tick()))])
-        due_ms = node.next_due_ms
-        assert due_ms is not None
-        pauses.append(due_ms - node.monotonic_ms)
-        advance_clocks(node, pauses[-1])
+    first = asks(node.step(Tick()))
+    began_ms = node.monotonic_ms
+    second = asks(until_next_pass(node))
 
-    assert found == [[25, 25, KEYS_PER_STEP_MAX - 50], [25]]
-    assert 10 <= pauses[0] <= 15
+    assert [[len(ask.items) for ask in step] for step in (first, second)] == [[25, 25, KEYS_PER_STEP_MAX - 50], [25]]
+    assert 10 <= node.monotonic_ms - began_ms <= 15
 
 
 def test_after_a_failed_pass_a_small_probe_precedes_a_full_pass() -> None:
@@ -726,16 +722,16 @@ def test_after_a_failed_pass_a_small_probe_precedes_a_full_pass() -> None:
 def test_a_slow_pass_delays_the_next_one() -> None:
     node = node_with(*((key, TOMBSTONE) for key in keys_of(2 * KEYS_PER_STEP_MAX + 5)))
     rests = []
+    ask = start_pass(node)
     for took_ms in (0, 100):
-        ask = start_pass(node)
         both_respond(node, held_by(ask, round=ask.round))
         advance_clocks(node, took_ms)
         for number in (1, 2):
             both_respond(node, RoundBegun(ask.request, PARTITION, ask.round + number, ""))
         both_respond(node, Reaped(ask.request, PARTITION, ()))
-        due_ms = node.next_due_ms
-        assert due_ms is not None
-        rests.append(due_ms - node.monotonic_ms)
+        ended_ms = node.monotonic_ms
+        ask = start_pass(node)
+        rests.append(node.monotonic_ms - ended_ms)
 
     assert rests[0] < 50
     assert rests[1] == 200
@@ -766,9 +762,37 @@ def test_the_delay_after_a_pass_is_at_most_one_second() -> None:
     for number in (1, 2):
         both_respond(node, RoundBegun(ask.request, PARTITION, number, ""))
     both_respond(node, Reaped(ask.request, PARTITION, ()))
+    ended_ms = node.monotonic_ms
 
-    due_ms = node.next_due_ms
-    assert due_ms is not None and due_ms - node.monotonic_ms == PAUSE_MS_MAX
+    start_pass(node)
+
+    assert node.monotonic_ms - ended_ms == PAUSE_MS_MAX
+
+
+@pytest.mark.parametrize(("level", "expected"), [(3, 256), (4, 300)])
+def test_writes_during_a_slow_pass_enlarge_the_next_one_as_far_as_all_members_allow(level, expected) -> None:
+    keys = keys_of(KEYS_PER_STEP_MAX + 300)
+    node = node_with(*((key, TOMBSTONE) for key in keys[:100]))
+    node.step(ViewChanged(replace(view(number=2), level=replace(node.view.level, active=level))))
+    number = proven(node)
+    node.receive("b", *(StoreReplica(0, 1000, 1, 2, key, TOMBSTONE) for key in keys[100:]))
+    advance_clocks(node, 1_000)
+    both_respond(node, Reaped(number, PARTITION, ()))
+
+    assert [len(ask.items) for ask in asks(node.step(Tick()))] == [expected]
+
+
+def test_a_record_that_a_busy_leader_lacks_is_proposed_by_another_owner() -> None:
+    missed, other = keys_of(2, first="b")
+    node = node_with((missed, TOMBSTONE))
+
+    proposed = []
+    for _ in range(12):
+        node.receive("b", ReapAsk(1, partition_of_storage_key(other), 1, 0, ((other, digest(TOMBSTONE)),)))
+        proposed += asks(node.step(Tick()))
+        advance_clocks(node, LIMITS.reap_interval_ms)
+
+    assert [ask.items for ask in proposed] == [((missed, digest(TOMBSTONE)),)]
 
 
 def test_a_partition_has_one_pass_at_a_time_however_long_it_takes() -> None:

@@ -1,9 +1,11 @@
 """Reaping and stripping wait for the throttle, but keep up with the records that enter the tombstone index."""
 
+import pytest
 from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, view
-from support.tombstones import run, sole_owner, store_records
+from support.tombstones import advance_clocks, run, sole_owner, store_records
 
+from zdynamo.core.events import Tick
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.tombstone_gc.pace import CREDIT_MAX, KEY_BYTES, KEYS_PER_STEP_MAX
 from zdynamo.core.tombstone_gc.stripping import BACKLOG_MS, OVERDUE_MS
@@ -40,6 +42,20 @@ def test_reaping_keeps_up_with_steady_deletes_above_the_rate_of_the_throttle():
     run(node, 2_000)
 
     assert node.counter("tombstones.reaped") == 18 * KEYS_PER_S
+
+
+@pytest.mark.parametrize("counter", ["tombstones.reaped", "expired.stripped"])
+def test_a_saturated_node_keeps_up_with_one_step_per_iteration(counter):
+    node = sole_owner(limits=THROTTLED) if counter == "tombstones.reaped" else LoneNode(view(down="c"))
+    writes = 3 * KEYS_PER_STEP_MAX
+
+    for iteration in range(10):
+        store_records(node, b"iteration-%d" % iteration, writes, expires_ms=node.wall_ms)
+        advance_clocks(node, 2_000)
+        node.confirm_clock()
+        node.step(Tick())
+
+    assert node.counter(counter) >= 7 * writes
 
 
 def test_stripping_ignores_the_throttle_only_when_the_disk_is_nearly_full():

@@ -140,6 +140,8 @@ class Reads(Service):
         others = placement.writers_up[partition]
         if not others:
             return []
+        if self._buckets.is_linearizable_key(key, active=True):  # Replicas refuse an ordinary read of a register.
+            return self._read_repair.push(key, list(others), placement, now)
         if self._healing >= HEALS_MAX:
             self._counters["repairs.skipped"] += 1
             return []

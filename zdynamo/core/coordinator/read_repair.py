@@ -67,7 +67,7 @@ class ReadRepair(Service):
         if not outdated:
             return []
         round = min(response.round for response in responses.values())
-        if self._in_flight >= REPAIRS_MAX or self._bytes_in_flight >= REPAIR_BYTES_MAX:
+        if self._is_full:
             self._counters["repairs.skipped"] += len(outdated)
             return []
         peers = [replica for replica in outdated if replica != placement.me]
@@ -78,6 +78,18 @@ class ReadRepair(Service):
                 return []
             self._counters["repairs.skipped" if isinstance(local, ReplicaRefused) else "repairs.sent"] += 1
         return self._send(key, encoded, round, peers, placement, now) if peers else []
+
+    def push(self, key: bytes, to: list[NodeId], placement: Placement, now: Now) -> list[Effect]:
+        """Send the local record to other owners without reading theirs, unless its partition is recovering."""
+        partition = self._partitions.of(key)
+        if self._is_full or not partition.is_settled:
+            self._counters["repairs.skipped"] += len(to)
+            return []
+        return self._send(key, self._replica.fetch(key), partition.round, to, placement, now)
+
+    @property
+    def _is_full(self) -> bool:
+        return self._in_flight >= REPAIRS_MAX or self._bytes_in_flight >= REPAIR_BYTES_MAX
 
     def on_response(
         self, replica: NodeId, message: ReplicaStored, operation: RecordRepair, placement: Placement, now: Now

@@ -47,7 +47,6 @@ BACKOFF_MS_MIN = 2  # The shortest random delay before a claim, after two consec
 BACKOFF_LATENCIES_MAX = 10  # The longest, as a multiple of the latency of a vote.
 LATENCY_MS_MIN, LATENCY_MS_MAX = 10, 200  # A measured latency is clamped to this range, plus the round trip.
 LOSSES_KEPT_MS = 1_000
-REWRITES_MAX = 256  # Concurrent rewrites for tombstone GC. Further ones are left to a later pass.
 REWRITE_DEADLINE_MS = 5_000
 NOT_VOTING = "this node cannot vote on the key: retry, and run zdynamo status to see whether recovery is needed"
 UNTRUSTED_CLOCK = (
@@ -84,7 +83,7 @@ class Proposer(Service):
         if term is None:
             voters = self._voters_of(command.partition, placement)
             term = self._terms[command.partition] = Term(command.partition, voters)
-        self._pending.unanswered += 1
+        self._pending.unanswered += not command.is_rewrite  # Rewrites have their own limit.
         if command.mutate:
             self._pending.bytes_in_flight += len(command.mutate.value)
         proposal = term.proposals.get(command.key)
@@ -96,9 +95,28 @@ class Proposer(Service):
             self._pending.reschedule(bundle, command.deadline_at_ms)
         return []
 
+    def is_preferred(self, partition: int, placement: Placement) -> bool:
+        """Return True if this node can reach a quorum, and either holds the term or is the first live owner."""
+        if not self.can_propose(partition, placement) or not self._voters_of(partition, placement).has_quorum:
+            return False
+        term = self._terms.get(partition)
+        if term and term.is_held and term.number == self._votes.promised(partition):
+            return True
+        return placement.me == next(owner for owner in placement.readers[partition] if not placement.is_down(owner))
+
+    @property
+    def rewrites_available(self) -> int:
+        """How many more rewrites may begin. Each write can cause one, so the limit is that of requests."""
+        return self._limits.requests_max - self._rewrites
+
+    def is_rewriting(self, key: bytes) -> bool:
+        term = self._terms.get(partition_of_storage_key(key))
+        proposal = term.proposals.get(key) if term else None
+        return proposal is not None and any(command.is_rewrite for command in proposal.batch + proposal.queue)
+
     def rewrite(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Store a register on all voters under a new stamp, deleting an expired value, so that it can be reaped."""
-        if self._rewrites >= REWRITES_MAX:
+        if not self.rewrites_available:  # A later sweep finds the register again.
             self._counters["repairs.skipped"] += 1
             return []
         self._rewrites += 1
@@ -332,7 +350,7 @@ class Proposer(Service):
         return effects
 
     def _release(self, command: Command) -> None:
-        self._pending.unanswered -= 1
+        self._pending.unanswered -= not command.is_rewrite
         if command.mutate:
             self._pending.bytes_in_flight -= len(command.mutate.value)
 

@@ -331,7 +331,7 @@ class Replica:
         if not old.stamp and local_encoded:  # An ordinary record that predates the bucket.
             self.tombstones.replace(key, local, record)
         elif new.expires_ms or old.expires_ms or not new.version or not old.version:
-            self.tombstones.move(key, old.reap_at_ms if old.stamp else None, new.reap_at_ms)
+            self.tombstones.move(key, old.reap_at_ms if old.stamp else None, new.reap_at_ms, has_value=new.version > 0)
         self.store.want_sync(may_overlap=True)
         return ""
 

@@ -18,6 +18,7 @@ owner that sees a value keeps the record, which is then replicated to all owners
 last-write-wins, so hidden values reappear if the bucket is switched back to siblings before they are reaped.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
@@ -61,11 +62,16 @@ class Tombstones:
         count = store.get(COUNT_KEY)
         self.is_by_time = count is not None  # If true, new entries are queued. This never reverts.
         self.queued = int.from_bytes(count or b"", "big")
-        self.created = 0  # The number of records that have entered the index since the process started.
+        # By partition, the removals and rewrites that new entries have called for since the process started.
+        self.demand: defaultdict[int, int] = defaultdict(int)
         self.by_key = set(first_entries(store, BY_KEY))  # Partitions that may have entries in key order.
         # Partitions that may have gained entries since the reaper cleared this set.
         self.dirty = {*self.by_key, *self._deleted.heads, *self._expiring.heads}
         self.expiring = dict.fromkeys(self.dirty, 0)  # By partition, a wall time before which no value expires.
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.queued and not self.by_key
 
     def replace(self, key: bytes, before: Record, after: Record) -> None:
         """Stage the change of entry for a record that is being stored. A missing record has no siblings."""
@@ -74,22 +80,28 @@ class Tombstones:
             return
         self._change(key, possible, new, is_certain=len(before.siblings) <= 1 and len(after.siblings) <= 1)
 
-    def move(self, key: bytes, before_ms: int | None, after_ms: int | None) -> None:
+    def move(self, key: bytes, before_ms: int | None, after_ms: int | None, *, has_value: bool = True) -> None:
         """Stage the change of entry for a register or a single value, given its old and new due times."""
         if before_ms == after_ms:
             return
         partition = key[0] << 8 | key[1]
+        first_expiry_ms = self.expiring.get(partition, after_ms)
         if before_ms and after_ms and self.is_by_time and partition not in self.by_key:  # The count stays the same.
             self._store.delete(self._expiring.entry(key, before_ms))
             self._expiring.add(partition, self._expiring.entry(key, after_ms))
             self._announce(partition, after_ms)
         else:
             self._change(key, {self._entry_at(key, before_ms)}, self._entry_at(key, after_ms), is_certain=True)
+        if not has_value and first_expiry_ms:  # A tombstone may be long due. Stripping must not scan again from there.
+            self.expiring[partition] = first_expiry_ms
 
     def _change(self, key: bytes, possible: set[Entry | None], new: Entry | None, *, is_certain: bool) -> None:
         """Replace whichever of the `possible` entries is stored. If `is_certain`, no lookup is needed."""
-        self.created += possible == {None} and new is not None
-        if partition_of_storage_key(key) in self.by_key:
+        partition = partition_of_storage_key(key)
+        if new and possible == {None}:
+            is_register = self._buckets.register_buckets and self._buckets.is_linearizable_key(key)
+            self.demand[partition] += 2 if is_register else 1  # A register is rewritten before it is removed.
+        if partition in self.by_key:
             self._store.delete(BY_KEY + key)
             is_certain = False
         for old in possible:
@@ -141,6 +153,11 @@ class Tombstones:
                 return
         if end_ms < END_OF_TIME and partition in self._expiring.heads:
             yield Entry(EXPIRING + b"\xff", b"", end_ms)
+
+    def first_due(self, partition: int, wall_ms: int) -> Entry | None:
+        """Return a partition's first entry that is due at `wall_ms`. In key order, the search may end before it."""
+        entries = islice(self.entries(partition, until_ms=wall_ms), DUE_KEYS_MAX)
+        return next((entry for entry in entries if entry.due_ms <= wall_ms), None)
 
     def due_keys(self, partition: int, wall_ms: int) -> set[bytes] | None:
         """Return the keys of a partition's records that may be dead at `wall_ms`, or None if there are too many."""

@@ -18,7 +18,7 @@ from collections.abc import Callable
 
 from msgspec import Struct, msgpack
 
-from zdynamo.core.records.register import Register
+from zdynamo.core.records.register import Header
 from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
@@ -135,7 +135,7 @@ class Votes:
         self._forget_gaps(partition)
         self._save_salvage()
 
-    def can_reap(self, partition: int, register: Register, placement: Placement) -> bool:
+    def can_reap(self, partition: int, register: Header, placement: Placement) -> bool:
         """Return True if this node may confirm a register for reaping.
 
         A tombstone from an earlier term may be uncommitted even if every owner has a copy, and a later proposal could

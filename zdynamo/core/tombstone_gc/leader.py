@@ -10,15 +10,17 @@ from zdynamo.core.background.task import WakeUp
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Randomness
+from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER, Timer
+from zdynamo.core.tombstone_gc.backlog import Backlog
 from zdynamo.core.tombstone_gc.pace import Pace, Work
 from zdynamo.core.tombstone_gc.participant import Participant
 from zdynamo.core.tombstone_gc.purge import Purge
-from zdynamo.core.tombstone_gc.reaping_pass import Heal, PassResponse, ReapingPass, find_obstacle
+from zdynamo.core.tombstone_gc.reaping_pass import Heal, PassResponse, ReapingPass, find_obstacle, heal_timeout_ms
 from zdynamo.core.tombstone_gc.schedule import STEP_INTERVAL_MS, TombstoneSchedule, dead_records
-from zdynamo.core.tombstone_gc.stripping import Stripper
+from zdynamo.core.tombstone_gc.stripping import Rewriter, Stripper
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import BeginRound, PassMessage, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
@@ -35,13 +37,20 @@ class Reaper(Service):
     """Runs tombstone GC: leads at most one pass per partition, and participates in the passes of other nodes."""
 
     def __init__(
-        self, context: NodeContext, timer: Timer, heal: Heal, on_peer_round: OnPeerRound, random: Randomness
+        self,
+        context: NodeContext,
+        timer: Timer,
+        repair: Heal,
+        proposer: Rewriter,
+        on_peer_round: OnPeerRound,
+        random: Randomness,
     ) -> None:
         super().__init__(context)
         self._context = context
         self._timer = timer
         timer.callback = self.on_timer
-        self._heal = heal
+        self._repair = repair
+        self._proposer = proposer
         self._on_peer_round = on_peer_round
         fresh = self._replica.tombstones.dirty
         self._schedule = TombstoneSchedule(fresh, random, interval_ms=self._limits.reap_interval_ms)
@@ -50,7 +59,8 @@ class Reaper(Service):
         self._scan_at_ms = 0  # The earliest time of the next scan.
         self.purge = Purge(context, self._sweep_now)
         self._participant = Participant(context, self.purge)
-        self._stripper = Stripper(context)
+        self._stripper = Stripper(context, proposer)
+        self.backlog = Backlog(context)
         self._pace = Pace(context)
         self._handlers: Handlers = {
             ReapAsk: self._on_ask,
@@ -67,6 +77,8 @@ class Reaper(Service):
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         self._participant.on_view(placement, before, now)
         self._stripper.on_view_changed(placement)
+        led = [partition for partition, owners in enumerate(placement.writers) if placement.me in owners[:1]]
+        self._pace.assign(led, copies=placement.view.constants.n)
         self._set_timer()
 
     def _sweep_now(self, partitions: Iterable[int], now: Now) -> None:
@@ -90,9 +102,12 @@ class Reaper(Service):
         return {"passes": len(self._passes)}
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+        effects: list[Effect] = []
         if now.monotonic_ms >= self._stripper.due_ms:
-            self._stripper.step(placement, now.monotonic_ms)
-        effects = self._begin_passes(placement, now)
+            effects += self._rewrite(self._stripper.step(placement, now.monotonic_ms), placement, now)
+        for current in [each for each in self._passes.values() if now.monotonic_ms >= each.due_ms]:
+            effects += self._resume(current, placement, now)
+        effects += self._begin_passes(placement, now)
         self._set_timer()
         return effects
 
@@ -100,15 +115,14 @@ class Reaper(Service):
         now_ms = now.monotonic_ms
         if now_ms >= self._schedule.fresh_due_ms:
             self._schedule.schedule_fresh(placement, now_ms)
-        for late in [current for current in self._passes.values() if now_ms >= current.due_ms]:
-            self._resume(late, placement, now)  # The pass times out, without effects.
         if now_ms < self._scan_at_ms:
             return []
+        self._pace.earn(has_work=self._has_work(now_ms))
         if delay_ms := self._pace.delay_ms(now_ms):
             self._scan_at_ms = now_ms + delay_ms
             return []
         effects: list[Effect] = []
-        work = Work()
+        work = Work(owed_keys=self._pace.owed_keys, rewrites_max=self._proposer.rewrites_available)
         scans = 0
         while scans < SCANS_MAX and not work.is_at_limit and not self._is_full:
             partition = self._schedule.due(now_ms)
@@ -116,11 +130,35 @@ class Reaper(Service):
                 break
             effects += self._begin_pass(partition, work, placement, now)
             scans += 1
-        if scans:
-            self._pace.charge(work, copies=placement.view.constants.n)
-            pause_ms = STEP_INTERVAL_MS + work.keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS
-            self._scan_at_ms = max(self._scan_at_ms, now_ms + pause_ms)
-        return effects
+        if scans or work.is_at_limit:
+            self._scan_at_ms = now_ms + STEP_INTERVAL_MS
+            self._pace.rest_until(self._scan_at_ms + work.keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS)
+        self._pace.charge(work, voters=placement.view.constants.n)
+        self._pace.earn(has_work=self._has_work(now_ms))
+        return effects + self._rewrite(work.rewrites, placement, now)
+
+    def _has_work(self, now_ms: int) -> bool:
+        """Return True if a sweep is due, or will continue when its pass ends."""
+        sweeps = map(self._schedule.of, self._passes)
+        return self._schedule.next_due_ms <= now_ms or any(sweep and sweep.after for sweep in sweeps)
+
+    def _rewrite(self, keys: list[bytes], placement: Placement, now: Now) -> list[Effect]:
+        """Replace dead registers with tombstones of the current term, which a pass can reap."""
+        if not keys:
+            return []
+        timeout_ms = heal_timeout_ms(self._context, placement.layout_members)
+        return [effect for key in keys for effect in self._heal(key, timeout_ms, placement, now)]
+
+    def _heal(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        """Synchronize all owners of a storage key, allowing at least `timeout_ms` for a response.
+
+        Only the preferred proposer rewrites a register, and another owner copies it there. If both claimed terms, each
+        would outdate the other's tombstones before they were reaped.
+        """
+        needs_rewrite = self._buckets.is_linearizable_key(key, active=True)
+        if needs_rewrite and not self._proposer.is_preferred(partition_of_storage_key(key), placement):
+            needs_rewrite = not stamp_of(self._replica.load(key).record)  # There is no register to copy.
+        return (self._proposer.rewrite if needs_rewrite else self._repair)(key, timeout_ms, placement, now)
 
     def pending_reason(self, key: bytes, now: Now) -> str:
         """Return a human-readable reason why the deleted or expired record under `key` has not been purged yet."""
@@ -142,7 +180,11 @@ class Reaper(Service):
     def _on_ask(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:
         events = self._on_peer_round(sender, message.partition, message.round, placement)
         response = self._participant.confirm(sender, message, placement, now)
-        if response and self._schedule.of(message.partition) is not None:
+        if not response or self._schedule.of(message.partition) is None:
+            return events + response
+        self.backlog.on_swept(message.partition)
+        self.backlog.on_sweep(message.partition, placement, now.monotonic_ms)
+        if not self.backlog.is_overlooked(message, placement, now.monotonic_ms):
             sweep = self._schedule.postpone(message.partition, placement, now.monotonic_ms)
             sweep.reason = f"{placement.name_of(sender)} is leading a reaping pass"
         return events + response
@@ -157,7 +199,9 @@ class Reaper(Service):
 
     def _on_reap(self, sender: NodeId, message: Reap, placement: Placement, now: Now) -> list[Effect]:
         self._stripper.on_reaped(now.monotonic_ms)
-        return self._participant.reap(sender, message, placement, now)
+        effects = self._participant.reap(sender, message, placement, now)
+        self.backlog.on_swept(message.partition)
+        return effects
 
     @property
     def _is_full(self) -> bool:
@@ -169,15 +213,20 @@ class Reaper(Service):
         if partition in self._passes:
             return []
         obstacle = find_obstacle(self._replica, partition, placement)
+        if obstacle or not sweep.after:
+            self.backlog.on_sweep(partition, placement, now.monotonic_ms)
         if obstacle:
+            self.backlog.on_attempt(partition, obstacle)
             sweep.reason = obstacle
             self._counters["reap.blocked"] += 1
             return []
         sweep.reason = ""
-        items = dead_records(self._replica, partition, sweep, work, self._limits.receipt_ms)
+        earlier_rewrites = len(work.rewrites)
+        items = dead_records(self._replica, partition, sweep, work, placement, self._limits.receipt_ms)
         items += tuple((prefix, 0) for prefix in self.purge.prefixes_to_seal(partition, placement))
-        if not items:
-            self._schedule.reschedule(partition, placement, now.monotonic_ms, self._replica.safe_wall_ms)
+        rewrites = work.rewrites[earlier_rewrites:] if self._proposer.is_preferred(partition, placement) else []
+        if not items and not rewrites:
+            self._reschedule(partition, placement, now.monotonic_ms, is_complete=not sweep.after)
             return []
         self._number += 1
         self._counters["reap.passes"] += 1
@@ -187,6 +236,8 @@ class Reaper(Service):
             items,
             placement,
             number=self._number,
+            rewrites=rewrites,
+            proposer=self._proposer,
             participant=self._participant,
             purge=self.purge,
             stripper=self._stripper,
@@ -206,11 +257,17 @@ class Reaper(Service):
         if current.failure:
             self._counters["reap.blocked"] += 1
         busy_ms = now_ms - current.began_ms - ROUND_TRIPS * self._round_trips.distance_ms(placement.layout_members)
-        self._scan_at_ms = max(self._scan_at_ms, now_ms + min(PAUSE_MS_MAX, 2 * busy_ms))
+        self._pace.rest_until(now_ms + min(PAUSE_MS_MAX, 2 * busy_ms))
         sweep = self._schedule.of(current.partition)
         if sweep is not None:
             sweep.reason = current.failure or current.remark
             sweep.failed = bool(current.failure)
             if sweep.failed:
                 sweep.after = b""
-            self._schedule.reschedule(current.partition, placement, now_ms, self._replica.safe_wall_ms)
+            self.backlog.on_attempt(current.partition, sweep.reason)
+            self._reschedule(current.partition, placement, now_ms, is_complete=not (sweep.failed or sweep.after))
+
+    def _reschedule(self, partition: int, placement: Placement, now_ms: int, *, is_complete: bool) -> None:
+        if is_complete:
+            self.backlog.on_swept(partition)
+        self._schedule.reschedule(partition, placement, now_ms, self._replica.safe_wall_ms)

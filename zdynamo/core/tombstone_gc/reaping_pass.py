@@ -16,6 +16,8 @@ A pass also seals the buckets that are being dropped (`purge.py`).
 from collections.abc import Callable
 from functools import partial
 
+import xxhash
+
 from zdynamo.core.background.task import Task, TaskFailed
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Effect, Now, Send
@@ -23,7 +25,7 @@ from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING, Item, Participant
 from zdynamo.core.tombstone_gc.purge import Purge
-from zdynamo.core.tombstone_gc.stripping import Stripper
+from zdynamo.core.tombstone_gc.stripping import Rewriter, Stripper
 from zdynamo.keyspace import is_bucket_prefix
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
@@ -33,6 +35,7 @@ Items = tuple[Item, ...]
 PassResponse = ReapHeld | RoundBegun | Reaped
 
 TIMEOUT_MS = 5_000  # Minimum timeout of each request.
+POLL_MS = 5  # Interval between checks for the end of rewrites.
 RESPONSES = (ReapHeld, RoundBegun, Reaped)
 
 
@@ -49,20 +52,25 @@ class ReapingPass(Task):
         placement: Placement,
         *,
         number: int,
+        rewrites: list[bytes],
+        proposer: Rewriter,
         participant: Participant,
         purge: Purge,
         stripper: Stripper,
         heal: Heal,
     ) -> None:
-        """Create a pass whose requests all have this `number`."""
+        """Create a pass whose requests all have this `number`. The caller rewrites the registers in `rewrites`."""
         super().__init__(context.throttle, context.response_times)
         self.partition = partition
         self.began_ms = context.pending.now_ms
         self.remark = ""  # Why records remain although the pass did not fail.
         self._items = items
+        self._rewrites = rewrites
+        self._proposer = proposer
         self._number = number
         self._layout = placement.layout  # The pass fails if the layout changes.
         self._owners = placement.writers[partition]
+        self._context = context
         self._replica = context.replica
         self._participant = participant
         self._purge = purge
@@ -71,14 +79,27 @@ class ReapingPass(Task):
 
     async def run(self) -> None:
         """Confirm the records with every member, advance all members by two rounds, and remove the records."""
-        confirmed, rounds = await self._confirm(self._items)
+        items = self._items + await self._collect_rewritten()
+        confirmed, rounds = await self._confirm(items)
+        if unconfirmed := len(items) - len(confirmed):
+            self.remark = f"{unconfirmed} records are being repaired"
         if not confirmed:
-            self.remark = f"{len(self._items)} records are being repaired"
             return
         self._check_none_is_behind(rounds)
         target = max(rounds.values()) + 2
         await self._advance_rounds(rounds, target)
         await self._remove(confirmed, target)
+
+    async def _collect_rewritten(self) -> Items:
+        """Wait for the rewrites, and return the tombstones that are due. By the next sweep, the term may have ended."""
+        if not self._rewrites:
+            return ()
+        await self.sleep(POLL_MS)
+        while any(map(self._proposer.is_rewriting, self._rewrites)):  # Each has a deadline.
+            await self.sleep(POLL_MS)
+        self._check_unobstructed()
+        items = ((key, xxhash.xxh3_64_intdigest(self._replica.fetch(key))) for key in self._rewrites)
+        return tuple(item for item in items if self._participant.has_dead_record(self.partition, item))
 
     async def _confirm(self, items: Items) -> tuple[Items, dict[NodeId, int]]:
         """Phase 1. Return the items that every member confirms, and each member's round. Repair the other items."""
@@ -91,7 +112,7 @@ class ReapingPass(Task):
         for node, held in responses.items():
             rounds[node] = held.round
             unconfirmed.update(held.differs)
-        timeout_ms = max(self._response_times.timeout_ms(self._owners, each, min_ms=0) for each in RESPONSES)
+        timeout_ms = heal_timeout_ms(self._context, self._owners)
         for index, (key, _) in enumerate(items):
             if index in unconfirmed and not is_bucket_prefix(key):
                 self.effects += self._heal(key, timeout_ms, self.placement, self.now)
@@ -140,16 +161,24 @@ class ReapingPass(Task):
 
     def _accept(self, peer: NodeId, response: PassResponse) -> bool:
         """Return True, or raise TaskFailed if this node or the peer can no longer take part."""
-        obstacle = find_obstacle(self._replica, self.partition, self.placement)
-        if obstacle or self.placement.layout != self._layout:
-            raise TaskFailed(obstacle or "the layout changed")
+        self._check_unobstructed()
         if not isinstance(response, Reaped) and response.blocked:
             raise self.fault_of(peer, response.blocked)
         return True
 
+    def _check_unobstructed(self) -> None:
+        obstacle = find_obstacle(self._replica, self.partition, self.placement)
+        if obstacle or self.placement.layout != self._layout:
+            raise TaskFailed(obstacle or "the layout changed")
+
     def _has_begun(self, round: int, peer: NodeId, response: RoundBegun) -> bool:
         """Return False for a duplicate response to the previous round, whose request had the same number."""
         return self._accept(peer, response) and response.round >= round
+
+
+def heal_timeout_ms(context: NodeContext, owners: tuple[NodeId, ...]) -> int:
+    """Return the time that these nodes need for a response, judging by earlier passes."""
+    return max(context.response_times.timeout_ms(owners, each, min_ms=0) for each in RESPONSES)
 
 
 def _without(items: Items, indexes: set[int]) -> Items:

@@ -9,12 +9,14 @@ from msgspec import Struct
 
 from zdynamo.core.events import Randomness
 from zdynamo.core.records.markers import has_recent_retries
+from zdynamo.core.records.register import header_in
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.core.tombstone_gc.pace import BYTES_MAX, ENTRIES_MAX, KEYS_PER_STEP_MAX, Work
-from zdynamo.core.tombstone_gc.participant import Item
+from zdynamo.core.tombstone_gc.pace import Work
+from zdynamo.core.tombstone_gc.participant import KEYS_MAX, OLD_KEYS_MAX, Item
+from zdynamo.protocol.levels import LARGE_PASSES_LEVEL
 
 SWEEP_INTERVAL_MS_MAX = 600_000  # Maximum interval between sweeps of a partition in which nothing has expired yet.
 OUTDATED_MAX = 256  # Outdated heap entries processed per call of `due`.
@@ -172,39 +174,44 @@ def prefetched(replica: Replica, entries: Iterator[Entry], until_ms: int) -> Ite
         yield from batch
 
 
-def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, receipt_ms: int) -> tuple[Item, ...]:
+def dead_records(
+    replica: Replica, partition: int, sweep: Sweep, work: Work, placement: Placement, receipt_ms: int
+) -> tuple[Item, ...]:
     """Return the partition's next batch of deleted or expired records, and correct any outdated index entries found.
 
     A record that remembers retried updates is kept for `receipt_ms`, because another attempt may still be in progress.
+    A register that needs a rewrite first is added to `work` instead.
     """
     safe_wall_ms = replica.safe_wall_ms
     items: list[Item] = []
     if not sweep.after:
         sweep.begin()
-    keys_max = min(KEYS_AFTER_FAILURE if sweep.failed else KEYS_PER_STEP_MAX, KEYS_PER_STEP_MAX - work.keys)
-    entries_max = ENTRIES_MAX - work.entries
-    scanned = 0
-    entries = islice(replica.tombstones.entries(partition, sweep.after, until_ms=safe_wall_ms), entries_max)
+    accepted_max = KEYS_MAX if placement.level >= LARGE_PASSES_LEVEL else OLD_KEYS_MAX
+    keys_max = KEYS_AFTER_FAILURE if sweep.failed else accepted_max
+    entries = replica.tombstones.entries(partition, sweep.after, until_ms=safe_wall_ms)
+    earlier_rewrites = len(work.rewrites)
     for entry in prefetched(replica, entries, safe_wall_ms):
-        scanned += 1
+        if len(items) + len(work.rewrites) - earlier_rewrites == keys_max or work.is_at_limit:
+            break
+        work.entries += 1
         sweep.after = entry.position
         sweep.seen += 1
         if entry.due_ms > safe_wall_ms:
             sweep.record_expiry(entry.due_ms)
             continue
         copy = replica.load(entry.key)
-        work.bytes += len(entry.key) + len(copy.encoded)
+        work.size += len(entry.key) + len(copy.encoded)
         if not copy.encoded or not replica.is_dead(entry.key, copy.record, at_ms=safe_wall_ms):
             replica.tombstones.renew(entry, copy.record)
-        else:
-            sweep.found_dead = True
-            if not has_recent_retries(copy.record, safe_wall_ms, receipt_ms):
-                items.append((entry.key, xxhash.xxh3_64_intdigest(copy.encoded)))
-        if len(items) == keys_max or work.bytes >= BYTES_MAX:
-            break
+            continue
+        sweep.found_dead = True
+        header = header_in(copy.record)
+        if header.stamp and not replica.votes.can_reap(partition, header, placement):
+            work.rewrites.append(entry.key)
+        elif not has_recent_retries(copy.record, safe_wall_ms, receipt_ms):
+            items.append((entry.key, xxhash.xxh3_64_intdigest(copy.encoded)))
+            work.keys += 1
     else:
-        if scanned < entries_max:
-            sweep.after, sweep.waiting = b"", sweep.seen
-    work.entries += scanned
-    work.keys += len(items)
+        sweep.after = b""
+        sweep.waiting = sweep.seen
     return tuple(items)

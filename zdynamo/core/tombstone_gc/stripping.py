@@ -4,32 +4,52 @@ Tombstone GC needs every member, so expired values would fill the disks while on
 no proof: the version stays and still supersedes older ones, and a copy that `touch` has extended wins every merge.
 
 Writing a delete instead would supersede that extended copy.
+
+Only consensus may change a register, so the partition's proposer rewrites an expired one, which needs just a majority.
 """
 
+from typing import Protocol
+
 from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.events import Effect, Now
 from zdynamo.core.records.record import strip_expired
-from zdynamo.core.records.register import stamp_of
+from zdynamo.core.records.register import header_in
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.core.tombstone_gc.pace import Pace, Work
-from zdynamo.core.tombstone_gc.schedule import prefetched
+from zdynamo.core.tombstone_gc.schedule import STEP_INTERVAL_MS, prefetched
 from zdynamo.protocol.levels import STRIPPING_LEVEL
 
 SWEEP_MS = 2_000
 OVERDUE_MS = 20_000  # A healthy cluster reaps a value sooner than this, which saves the extra write.
-BACKLOG_MS = 300_000  # Replaces `OVERDUE_MS` while reaping makes progress, because it may never catch up.
+BACKLOG_MS = 300_000  # Replaces `OVERDUE_MS` while reaping makes progress, because a wave can take long.
 KEYS_PER_MS = 5  # The rest after a step is proportional to its work.
 ENTRIES_PER_MS = 20
 BYTES_PER_MS = 128 * 2**10
 
 
+class Rewriter(Protocol):
+    """The part of the proposer (`linearizable/proposer.py`) that tombstone GC uses."""
+
+    @property
+    def rewrites_available(self) -> int: ...
+
+    def is_preferred(self, partition: int, placement: Placement) -> bool: ...
+
+    def is_rewriting(self, key: bytes) -> bool: ...
+
+    def rewrite(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]: ...
+
+
 class Stripper(Service):
     """Drops the bodies of expired values in bounded steps, whether or not this node owns their partitions."""
 
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, proposer: Rewriter) -> None:
         super().__init__(context)
         self._pace = Pace(context)
+        self._proposer = proposer
+        self._revisits: dict[int, int] = {}  # By partition, the earliest expiry of a register that may have its value.
         self._expiring = context.replica.tombstones.expiring
         self._reaping_until_ms = 0  # Until this monotonic time, reaping counts as making progress.
         self._is_enabled = False
@@ -41,64 +61,87 @@ class Stripper(Service):
     @property
     def due_ms(self) -> int:
         """The monotonic time of the next step."""
-        return self._step_at_ms if self._is_enabled and (self._expiring or self._remaining) else NEVER
+        has_revisits = self._revisits and not self._replica.tombstones.is_empty
+        return self._step_at_ms if self._is_enabled and (self._expiring or self._remaining or has_revisits) else NEVER
 
     def on_view_changed(self, placement: Placement) -> None:
         self._is_enabled = placement.level >= STRIPPING_LEVEL
+        self._pace.assign(range(placement.partitions), copies=1)
 
     def on_reaped(self, now_ms: int) -> None:
         """Leave a recent backlog to reaping. Stripping would double the work, and disturb its passes."""
         self._reaping_until_ms = now_ms + OVERDUE_MS
 
-    def step(self, placement: Placement, now_ms: int) -> None:
-        """Drop one batch of expired value bodies, unless no majority confirms the clock or the disk is full."""
+    def step(self, placement: Placement, now_ms: int) -> list[bytes]:
+        """Drop one batch of expired value bodies, and return the storage keys of the registers to rewrite.
+
+        Do nothing if no majority confirms the clock or the disk is full.
+        """
         replica = self._replica
         # All nodes sweep at the same wall time with the same cutoff, so anti-entropy rarely sees their copies differ.
         phase_ms = replica.safe_wall_ms % SWEEP_MS
         self._step_at_ms = now_ms + SWEEP_MS - phase_ms
         if not replica.clock.is_confirmed or replica.store.disk_space == "none":
-            return
+            return []
         is_urgent = placement.down or replica.store.disk_space == "little"
         overdue_ms = BACKLOG_MS if now_ms < self._reaping_until_ms else OVERDUE_MS
         cutoff_ms = replica.safe_wall_ms - phase_ms - (0 if is_urgent else overdue_ms)
+        self._remaining = self._remaining or self._begin_sweep(cutoff_ms, placement)
         if not self._remaining:
-            self._remaining = sorted(number for number, ends_ms in self._expiring.items() if ends_ms <= cutoff_ms)
-        if self._remaining and replica.store.disk_space == "enough" and (delay_ms := self._pace.delay_ms(now_ms)):
+            return []
+        self._pace.earn(has_work=True)
+        if delay_ms := self._pace.delay_ms(now_ms, is_throttled=replica.store.disk_space == "enough"):
             self._step_at_ms = now_ms + delay_ms
-            return
-        work = Work()
+            return []
+        work = Work(owed_keys=self._pace.owed_keys, rewrites_max=self._proposer.rewrites_available)
         while self._remaining and not work.is_at_limit:
-            self._sweep(self._remaining[-1], cutoff_ms, work)
-        self._pace.charge(work, copies=1)
+            self._sweep(self._remaining[-1], cutoff_ms, work, placement)
+        self._pace.charge(work, voters=placement.view.constants.n)
+        self._pace.earn(has_work=bool(self._remaining))
         if self._remaining:
-            rest_ms = work.keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS + work.bytes // BYTES_PER_MS
-            self._step_at_ms = now_ms + rest_ms
+            keys = work.keys + len(work.rewrites)
+            rest_ms = keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS + work.size // BYTES_PER_MS
+            self._pace.rest_until(now_ms + rest_ms)
+            self._step_at_ms = now_ms + STEP_INTERVAL_MS
+        return work.rewrites
 
-    def _sweep(self, partition: int, cutoff_ms: int, work: Work) -> None:
+    def _begin_sweep(self, cutoff_ms: int, placement: Placement) -> list[int]:
+        """Return the partitions to visit, including those where a rewrite may have failed or has become possible."""
+        for partition in [each for each in self._revisits if self._proposer.is_preferred(each, placement)]:
+            _lower(self._expiring, partition, self._revisits.pop(partition))
+        return sorted(partition for partition, ends_ms in self._expiring.items() if ends_ms <= cutoff_ms)
+
+    def _sweep(self, partition: int, cutoff_ms: int, work: Work, placement: Placement) -> None:
         """Continue through a partition's entries until they end or the step has done enough work."""
         if not self._after:
             self._since_ms = max(1, self._expiring.pop(partition, 0))
         work.entries += 1
+        is_proposer = self._buckets.register_buckets and self._proposer.is_preferred(partition, placement)
         entries = self._replica.tombstones.entries(partition, self._after, since_ms=self._since_ms, until_ms=cutoff_ms)
         for entry in prefetched(self._replica, entries, cutoff_ms):
             self._after = entry.position
             work.entries += 1
             if entry.due_ms > cutoff_ms:
-                self._expiring[partition] = min(entry.due_ms, self._expiring.get(partition, NEVER))
+                _lower(self._expiring, partition, entry.due_ms)
+            elif entry.due_ms and not is_proposer and self._buckets.is_linearizable_key(entry.key, active=True):
+                _lower(self._revisits, partition, entry.due_ms)
             elif entry.due_ms:
-                self._strip(entry, cutoff_ms, work)
+                self._strip(partition, entry, cutoff_ms, work)
             if work.is_at_limit:
                 return
         self._remaining.pop()
         self._after = b""
 
-    def _strip(self, entry: Entry, cutoff_ms: int, work: Work) -> None:
+    def _strip(self, partition: int, entry: Entry, cutoff_ms: int, work: Work) -> None:
         replica, key = self._replica, entry.key
         copy = replica.load(key)
-        work.keys += 1
-        work.bytes += len(copy.encoded)
-        if stamp_of(copy.record):  # Only consensus may change a register.
+        work.size += len(copy.encoded)
+        if (header := header_in(copy.record)).stamp:
+            if header.has_expired(cutoff_ms):
+                work.rewrites.append(key)
+                _lower(self._revisits, partition, entry.due_ms)
             return
+        work.keys += 1
         if replica.buckets.type_of_key(key).data_type == "counter":  # An earlier creation may still extend it.
             return
         record = strip_expired(copy.record, cutoff_ms)
@@ -109,3 +152,7 @@ class Stripper(Service):
             self._counters["expired.stripped"] += 1
         else:  # The entry may be out of date.
             replica.tombstones.renew(entry, record)
+
+
+def _lower(times_ms: dict[int, int], partition: int, time_ms: int) -> None:
+    times_ms[partition] = min(time_ms, times_ms.get(partition, NEVER))

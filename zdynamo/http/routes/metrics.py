@@ -46,6 +46,7 @@ REFUSED = "records_refused_total", "Records that a replica refused to store."
 EXCHANGES = "exchanges_total", "Anti-entropy comparisons of a partition with another owner."
 EXCHANGED = "exchanged_records_total", "Differing records found by anti-entropy, by outcome."
 REAPING = "reap_passes_total", "Passes that this node led to remove tombstones and expired values."
+DELAY = "reap_delay_seconds", "Longest time for which reaping has been behind in a partition, by current cause."
 LEFT = "leftover_records_total", "Records in partitions that this node no longer owns, by outcome."
 CLOCK = "clock_state", "1 if the clock of this node is in this state. A measuring or skewed node refuses requests."
 PROPOSED = "linearizable_requests_total", "Requests to linearizable buckets that this node served as the proposer."
@@ -126,6 +127,9 @@ METRICS: dict[str, Metric] = {
     ),
     "reap.passes": Metric(*REAPING, {"outcome": "done"}),
     "reap.blocked": Metric(*REAPING, {"outcome": "blocked"}),
+    "reap.delay_s.member_down": Metric(*DELAY, {"cause": "member_down"}),
+    "reap.delay_s.blocked": Metric(*DELAY, {"cause": "blocked"}),
+    "reap.delay_s.load": Metric(*DELAY, {"cause": "load"}),
     "partitions.recovering": Metric("partitions_recovering", "Partitions that may be missing records on this node."),
     "partitions.recovering_readable": Metric(
         "partitions_recovering_readable", "Partitions that recover from a power cut, and meanwhile serve reads."
