@@ -1,0 +1,44 @@
+"""`zdynamo placement` and `zdynamo plan convert`."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+from support.ipc_cluster import ipc_cluster
+
+pytestmark = pytest.mark.slow
+
+KEYS = {f"key{number}": number for number in range(100)}
+
+
+def make_scattered(cluster):
+    """Give a cluster of one node the placement of an upgraded cluster."""
+    cluster.stop("a")
+    directory = cluster._disks["a"].folder
+    saved = directory.load()
+    directory.save(replace(saved, layout=replace(saved.layout, placement="scattered")))
+    cluster.start("a")
+
+
+def test_a_conversion_needs_consent_moves_what_the_plan_showed_and_keeps_all_keys():
+    with ipc_cluster(1, n=3, partitions=32) as cluster:
+        make_scattered(cluster)
+        for name in "bcdef":
+            cluster.join(name)
+        cluster.wait_until_ready()
+        db = cluster.client()
+        db.put_many(KEYS)
+        before = db.topology().owners
+
+        plan = json.loads(cluster.run("plan", "convert", "--json").stdout)
+        unconfirmed = cluster.run("placement", "convert")
+        unchanged = json.loads(cluster.run("placement", "--json").stdout)
+        converted = cluster.run("placement", "convert", "--yes")
+        cluster.wait_until_ready()
+
+        moved = sum(len({*new} - {*old}) for old, new in zip(before, db.topology().owners, strict=True))
+        assert unconfirmed.returncode == 2 and "PEAK" in unconfirmed.stdout and "pass --yes" in unconfirmed.stderr
+        assert unchanged["placement"] == "scattered" and unchanged["owner_sets"] > 6
+        assert converted.stdout.endswith("neighbour placement: 6 owner sets on 6 nodes\n"), converted.stderr
+        assert moved == plan["copies"]
+        assert {key: db.get(key).value for key in KEYS} == KEYS
