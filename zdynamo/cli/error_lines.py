@@ -24,8 +24,9 @@ NO_ROCKSDB = (
 def without_secrets(line: str, inputs: Iterable[str]) -> str:
     """Mask cluster keys and tokens. Cut the line at a URL with a password, which it may have escaped or shortened."""
     for text in inputs:
-        if (url := URL_WITH_PASSWORD.search(text)) and url[0] in line:
-            line = f"{line.partition(url[0])[0]}{url[1]}***"
+        for url in URL_WITH_PASSWORD.finditer(text):
+            if url[0] in line:
+                line = f"{line.partition(url[0])[0]}{url[1]}***"
     line = PASSWORD_PARAMETER.sub(r"\1***", line)
     return KEY_OR_TOKEN.sub(r"\1***", line)
 

@@ -10,6 +10,7 @@ SCHEMES = ("tcp", "ipc", "inproc")
 CLIENT_PORT = 7400
 PORT_MAX = 65535
 HOST = re.compile(r"(?![0-9]+$)[\w.-]+|\[[^]]*:[^]]*]")  # A name or IP address without a port.
+CREDENTIALS = re.compile(r"(?!ipc://|inproc://).*(@|password=)", re.IGNORECASE | re.DOTALL)
 NODES_VARIABLE = "ZDYNAMO_NODES"  # The addresses that clients use by default.
 
 
@@ -43,7 +44,10 @@ def check_address(address: str) -> None:
 
 def parse_addresses(texts: Iterable[str]) -> tuple[str, ...]:
     """Return the distinct addresses in comma-separated lists. The default port is 7400. Raises: ValueError."""
-    return tuple(dict.fromkeys(map(_parse_address, parse_list(*texts))))
+    items = parse_list(*texts)
+    if any(map(CREDENTIALS.match, items)):  # No item is quoted, because a comma may have split the password.
+        raise ValueError("an address cannot contain a user or password: write it as HOST:PORT or [IPV6]:PORT")
+    return tuple(dict.fromkeys(map(_parse_address, items)))
 
 
 def _parse_address(text: str) -> str:

@@ -1,0 +1,34 @@
+"""Errors about addresses repeat no password."""
+
+import pytest
+
+from zdynamo.cli.error_lines import without_secrets
+from zdynamo.system.addresses import parse_addresses
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "REDIS://:hunter2@cache",
+        "tcp://db:7400,redis://:hunter2@cache",
+        "https://hunter2@cache",
+        "app:hunter2,more@cache:6379",
+        "hunter2@cache:6379",
+        "cache:6379,password=hunter2",
+    ],
+)
+def test_an_address_with_credentials_is_refused_without_quoting_it(text):
+    with pytest.raises(ValueError, match="cannot contain a user or password") as raised:
+        parse_addresses([text])
+
+    assert "hunter2" not in str(raised.value)
+
+
+def test_a_socket_path_may_contain_an_at_sign():
+    assert parse_addresses(["ipc:///run/zdynamo@a/client"]) == ("ipc:///run/zdynamo@a/client",)
+
+
+def test_any_url_of_a_list_is_masked():
+    line = without_secrets("cannot use redis://:hunter2@cache", inputs=["tcp://db:7400,redis://:hunter2@cache"])
+
+    assert line == "cannot use redis://***"
