@@ -268,6 +268,18 @@ def test_a_transfer_without_space_skips_expired_records() -> None:
     assert node.record(key) == b""
 
 
+@pytest.mark.parametrize("disk_space", ["enough", "little"])
+def test_a_transfer_does_not_skip_a_tombstone_that_a_saturated_disk_refused(disk_space) -> None:
+    node, peer, asked, key = recovering()
+    node.store.disk_space = disk_space
+    node.store.is_saturated = True
+
+    node.receive(peer, page_of(asked, (key, TOMBSTONE)))
+
+    transfer = node.node.replica.partitions[asked.partition].transfers[peer]
+    assert (transfer.after, transfer.whole) == (b"", False)
+
+
 def test_a_stale_replica_is_neither_served_nor_overwritten_without_space_to_quarantine_it() -> None:
     node = node_with("none")
 

@@ -75,7 +75,7 @@ class PageMerger(Service):
         return should_pause, effects
 
     def _merge_records(self, page: PartitionPage, transfer: Transfer, placement: Placement) -> tuple[list[bytes], bool]:
-        """Return the keys of malformed records, and whether the rest of the page has to wait for disk space."""
+        """Return the keys of malformed records, and whether the rest of the page has to wait for the disk."""
         skipped: list[bytes] = []
         self._throttle.transfers.spend(sum([RECORD_BYTES + len(key) + len(encoded) for key, encoded in page.records]))
         known = self._replica.copies([key for key, _ in page.records])
@@ -88,13 +88,18 @@ class PageMerger(Service):
                 self._counters["transfers.records"] += 1
             elif result.reason != "disk":
                 skipped.append(key)
-            elif not self._is_obsolete(key, encoded):
+            elif not self._may_skip(key, encoded):
                 return skipped, True
             transfer.after = key
         return skipped, False
 
-    def _is_obsolete(self, key: bytes, encoded: bytes) -> bool:
-        """Return True if a record has no local copy, and is deleted or has expired by a majority-confirmed clock."""
+    def _may_skip(self, key: bytes, encoded: bytes) -> bool:
+        """Return True if a nearly full disk lacks a record that is dead by a majority-confirmed clock.
+
+        A saturated disk also refuses tombstones. Without them, a read quorum could return a deleted value.
+        """
+        if self._store.is_saturated:
+            return False
         replica = self._replica
         at_ms = replica.safe_wall_ms if replica.clock.is_confirmed else 0
         return not replica.fetch(key) and replica.is_dead(key, decode_record(encoded), at_ms=at_ms)
