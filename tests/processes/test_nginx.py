@@ -70,7 +70,8 @@ def test_the_context_of_a_key_that_many_processes_have_written_passes(proxy):
 
     status, headers, _ = send(proxy, "PUT", KEYS + "old", b"x", {"Zdynamo-Context": context})
 
-    assert (status, len(headers["ETag"]) >= len(context) > 16_000) == (204, True)
+    assert status == 204
+    assert len(headers["ETag"]) < 1_500 and len(context) > 16_000  # Earlier releases returned such a context.
 
 
 def test_the_read_timeout_exceeds_the_longest_request():

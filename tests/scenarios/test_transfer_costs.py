@@ -83,10 +83,13 @@ def test_a_recovery_sends_each_lost_record_once_and_few_others(fault, ratio_max)
 @pytest.mark.parametrize(("fault", "ratio_max"), [(cut_power, 0.1), (move_directory, 0.1), (lose_disk, 1.25)])
 def test_the_traffic_is_bounded_for_every_kind_of_bucket_and_link(bucket, partitions, one_way_ms, fault, ratio_max):
     simulation = cluster(partitions=partitions, limits=NodeLimits(page_bytes=32 * 2**10))
-    if one_way_ms:
-        simulation.network.slow = dict.fromkeys(between("c", "ab"), (one_way_ms, one_way_ms))
 
-    assert bytes_per_stored_byte(simulation, bucket, 3_000, fault) <= ratio_max
+    def delay_and_fail(simulation):  # After the writes, some of which a slow owner would miss.
+        if one_way_ms:
+            simulation.network.slow = dict.fromkeys(between("c", "ab"), (one_way_ms, one_way_ms))
+        fault(simulation)
+
+    assert bytes_per_stored_byte(simulation, bucket, 3_000, delay_and_fail) <= ratio_max
 
 
 @pytest.mark.slow

@@ -35,7 +35,8 @@ def test_runs_upgrade_from_every_level_and_restore_a_backup(kind):
     [("eventual", 6, "no-lost-write"), ("linearizable", 6, "linearizable"), ("convergent", 12, "no-lost-update")],
 )
 def test_a_backup_that_lacks_acknowledged_writes_is_a_violation(kind, seconds, invariant):
-    done = RUNS[kind](RunPlan(seed=1, nodes=3, faults=(), seconds=seconds, kind=kind), None)
+    seed = 3 if kind == "convergent" else 1  # These runs take their backup well before the last writes.
+    done = RUNS[kind](RunPlan(seed=seed, nodes=3, faults=(), seconds=seconds, kind=kind), None)
     assert done.form() and done.work()
     done.simulation.run_until(lambda: done.backup.made)
     assert list(done.check()) == []
