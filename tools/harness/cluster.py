@@ -134,8 +134,9 @@ def owners_at(child: Child) -> set[str]:
 
 
 def owners_in(topology: Topology) -> set[str]:
-    """Return the names of the nodes that own data, or an empty set during rebalancing."""
-    owning = topology.layout.voters if topology.layout.step == "rest" else set()
+    """Return the names of the nodes that own data, or an empty set while a rebalance is in progress or pending."""
+    layout = topology.layout
+    owning = layout.voters if layout.step == "rest" and layout.placement != "pending" else set()
     return {member.record.name for member in topology.members if member.record.id in owning}
 
 

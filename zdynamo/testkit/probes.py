@@ -107,3 +107,5 @@ def _view_problems(name: str, topology: Topology, running: Set[str]) -> Iterator
         yield f"{name} reports that a removed node still owns partitions"
     if topology.layout.step != "rest":
         yield f"{name} reports that rebalancing is in progress"
+    elif topology.layout.placement == "pending" and seen.keys() <= running:
+        yield f"{name} reports that another rebalance is pending"
