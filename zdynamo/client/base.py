@@ -61,7 +61,7 @@ class BaseClient:
             deadline_ms: The default time limit for a call.
             cluster: The required cluster ID. If empty, the client uses the first cluster that it reaches.
             hedge_after_ms: The delay before a pending get is also sent to a second node. If zero, the delay follows the
-                node's measured latency.
+                nodes' measured latency.
             token: The access token for a cluster that has a key. Defaults to `ZDYNAMO_TOKEN`. Space-separated tokens
                 are tried in order, and `none` selects an unencrypted connection.
             context: A shared ZeroMQ context, for `inproc://` addresses. It is not used after a fork.
