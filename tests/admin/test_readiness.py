@@ -81,3 +81,14 @@ def test_a_suspect_counts_as_reached_and_an_unreachable_member_does_not(state: M
 
 def test_two_down_members_of_five_leave_the_others_ready() -> None:
     assert readiness_problems(*described(view(others="bcde", layout="abcde", down="bc"))) == []
+
+
+@pytest.mark.parametrize(("me", "others"), [("a", "bcd"), ("d", "abc")])
+def test_a_member_outside_the_layout_does_not_complete_a_quorum(me: str, others: str) -> None:
+    problems = readiness_problems(*described(view(me, others, layout="abc", down="bc")))
+
+    assert problems == ["a quorum needs 2 members: this node reaches 1"]
+
+
+def test_a_member_outside_the_layout_does_not_enlarge_the_quorum() -> None:
+    assert readiness_problems(*described(view(others="b", layout="a", down="b"))) == []

@@ -3,7 +3,7 @@
 from collections import Counter
 
 import pytest
-from support.scenarios import cluster
+from support.scenarios import all_own, cluster
 
 from zdynamo.protocol.layouts import LayoutAccept
 from zdynamo.protocol.peer import ListReplica
@@ -36,6 +36,17 @@ def test_quorums_follow_from_the_links_before_any_node_notices_them():
 
     assert [coordinators(simulation, each) for each in ("write", "read")] == ["abcde"] * 2
     assert [coordinators(simulation, each) for each in ("absence", "update", "majority")] == ["bce"] * 3
+
+
+@pytest.mark.parametrize(("is_in_layout", "expected"), [(False, "bc"), (True, "abcd")])
+def test_a_new_member_is_a_fallback_once_the_layout_includes_it(is_in_layout, expected):
+    simulation = cluster()
+    simulation.start("d", "a")
+    simulation.run_until(lambda: all_own(simulation) if is_in_layout else simulation.all_see("abcd"))
+
+    simulation.network.cut |= between("ad", "bc")
+
+    assert [coordinators(simulation, each) for each in ("write", "read")] == [expected] * 2
 
 
 def test_a_bridge_that_is_no_owner_can_read_but_not_propose():

@@ -1,7 +1,8 @@
 """Readiness checks, based on a node's topology and status.
 
-A node is ready when it has joined, has all its data, and reaches enough members for R and W. Any member counts, because
-fallbacks can replace owners. Counting only owners would take every node out of service when two nodes fail.
+A node is ready when it has joined, has all its data, and reaches enough members for R and W. Any member of the layout
+counts, because fallbacks can replace owners. Counting only owners would take every node out of service when two nodes
+fail. A member outside the layout stores nothing.
 
 A node that is catching up on linearizable buckets is not ready, so that a rolling restart waits until it votes again. A
 missing voting majority does not affect readiness: the node still serves other buckets, and waiting would not help.
@@ -10,6 +11,7 @@ A node that recovers from a power cut is ready once it reaches the other owners,
 """
 
 from zdynamo.protocol.client import NodeDescription, Topology
+from zdynamo.protocol.cluster import NodeId
 
 REACHABLE_STATES = ("alive", "suspect")
 
@@ -26,8 +28,9 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
     if catching_up := counters.get("linearizable.catching_up", 0):
         problems.append(f"{catching_up} partitions are catching up: this node cannot vote in them yet")
     quorum = max(description.statistics.r, description.statistics.w)
-    needed = min(quorum, max(1, topology.constants.n), max(1, members))
-    if (reachable := count_reachable(topology)) < needed:
+    in_layout = {member.id for member in topology.layout.members}
+    needed = min(quorum, topology.constants.n, len(in_layout))
+    if (reachable := len(_reachable(topology) & in_layout)) < needed:
         problems.append(f"a quorum needs {needed} members: this node reaches {reachable}")
     return problems
 
@@ -60,10 +63,14 @@ def has_voting_majority(topology: Topology, description: NodeDescription) -> boo
 
 def count_reachable(topology: Topology) -> int:
     """Count the members that a node reaches, including itself."""
-    return sum(member.state in REACHABLE_STATES for member in topology.members)
+    return len(_reachable(topology))
 
 
 def short_of_quorum(topology: Topology, needed: int) -> int:
     """Count the partitions with fewer than `needed` reachable owners, capping `needed` at the number of owners."""
-    reachable = {member.record.id for member in topology.members if member.state in REACHABLE_STATES}
+    reachable = _reachable(topology)
     return sum(len(reachable.intersection(owners)) < min(needed, len(owners)) for owners in topology.owners)
+
+
+def _reachable(topology: Topology) -> set[NodeId]:
+    return {member.record.id for member in topology.members if member.state in REACHABLE_STATES}

@@ -1,4 +1,4 @@
-"""Which calls can succeed now. This follows from the simulated machines and links, never from what a node believes."""
+"""Which calls can succeed now. This follows from the machines, links and layouts, never from a failure detector."""
 
 from typing import Literal
 
@@ -18,18 +18,28 @@ def has_quorum(simulation: Simulation, coordinator: str, owners: tuple[str, ...]
 
     limits, reached = simulation.limits, reached_by(coordinator)
     reached_owners = reached.intersection(owners)
+    replicas = reached & _layout_members(simulation, coordinator)  # [exemption: new-member]
     match quorum:
         case "write":
-            return len(reached) >= limits.w
+            return len(replicas) >= limits.w
         case "read":  # Fallbacks count once an owner has found the value.
-            return bool(reached_owners) and len(reached) >= limits.r
+            return bool(reached_owners) and len(replicas) >= limits.r
         case "absence":
             return len(reached_owners) >= limits.r
         case "update":
-            return len(reached_owners) >= limits.r and len(reached) >= limits.w
+            return len(reached_owners) >= limits.r and len(replicas) >= limits.w
         case "majority":  # Only an owner can propose, so any other node must also reach a proposer.
             with_majority = {name for name in reached if 2 * len(reached_by(name) & {*owners}) > len(owners)}
             return coordinator in with_majority and not with_majority.isdisjoint(owners)
+
+
+def _layout_members(simulation: Simulation, name: str) -> set[str]:
+    """Return the names of the owners and fallbacks in a node's layout."""
+    node = simulation.nodes.get(name)
+    if node is None or node.view is None:
+        return set()
+    in_layout = {member.id for member in node.view.layout.members}
+    return {member.record.name for member in node.view.members if member.record.id in in_layout}
 
 
 def _responsive(simulation: Simulation) -> set[str]:
