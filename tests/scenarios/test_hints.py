@@ -1,9 +1,9 @@
 """Sloppy quorums and hinted handoff on simulated clusters (paper 4.6)."""
 
 import pytest
-from support.scenarios import cluster, get, owners, put, request_id, send_request, stored_values, values
+from support.scenarios import BUCKET, cluster, get, owners, put, request_id, send_request, stored_values, values
 
-from zdynamo.protocol.client import Done, Get, OutcomeUnknown, Put, QuorumNotMet
+from zdynamo.protocol.client import Done, Found, Get, OutcomeUnknown, Put, QuorumNotMet
 from zdynamo.simulation.simulator import Simulation
 
 FIVE = ("a", "b", "c", "d", "e")
@@ -63,6 +63,23 @@ def test_a_coordinator_that_is_the_only_fallback_counts_towards_a_read() -> None
 
     assert values(get(simulation, fallback, b"k")) == {b"v"}
     assert isinstance(get(simulation, fallback, b"k", pr=2), QuorumNotMet)
+
+
+@pytest.mark.parametrize("fault", ["kill", "cut_power"])
+@pytest.mark.parametrize(("is_stored", "pr"), [(True, 0), (True, 2), (False, 0)])
+def test_a_coordinator_becomes_the_last_fallback_before_failed_nodes_are_marked_down(fault, is_stored, pr) -> None:
+    simulation = five()
+    survivor, *others = owners(simulation, b"key")
+    coordinator, fallback = sorted(simulation.nodes.keys() - {survivor, *others})
+    if is_stored:
+        put(simulation, survivor, b"key", b"value")
+    for name in (*others, fallback):
+        getattr(simulation, fault)(name)
+    simulation.run(20)  # The connections to killed nodes break, but no node is marked down yet.
+
+    answer = send_request(simulation, coordinator, Get(request_id(), "", 5_000, BUCKET, b"key", pr=pr))
+
+    assert type(answer) is (Found if is_stored and not pr else QuorumNotMet)
 
 
 def test_with_all_owners_down_two_fallbacks_accept_a_write() -> None:

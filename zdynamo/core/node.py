@@ -260,6 +260,10 @@ class Node:
         view = self.placement.view
         return Frame(view.cluster, view.me.id, view.me.generation, to, self._handshakes.generation_of(to), messages)
 
+    def is_disconnected_from(self, member: NodeId) -> bool:
+        """Return True if a member has sent nothing since its connection broke."""
+        return member in self._peer_timeouts.lost
+
     def _on_view(self, event: ViewChanged, now: Now) -> list[Effect]:
         before, view = self.placement, event.view
         placement = self.placement = Placement(view, before)

@@ -359,7 +359,18 @@ class Reads(Service):
         if 0 < read.entry.needed_min < read.quorum.needed:
             read.quorum.needed -= 1
             return self._advance(read, placement, now)
+        if self._has_become_last_fallback(read, placement):
+            read.entry.local = self._empty_copy(read.entry)
+            self._merge(placement.me, read.entry.local, read)
+            return self._advance(read, placement, now)
         return self._fail(read)
+
+    def _has_become_last_fallback(self, read: Read, placement: Placement) -> bool:
+        """Return True if this node has not counted itself, and may replace an owner that failed during the read."""
+        if read.quorum.is_strict or read.entry.local is not NO_LOCAL_COPY:
+            return False
+        reachable = set(placement.readers_up[read.entry.partition]) - self._peer_timeouts.lost
+        return 0 < len(reachable) < read.quorum.needed
 
     def _respond(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
         self._pending.mark_succeeded(read)

@@ -102,7 +102,8 @@ class Participants:
         key = self._key_of.get(request)
         if key is None or is_relayed or not isinstance(response, Success):
             return
-        if not (isinstance(response, Found | Absent) and self._is_outsider(sender, key)):
+        is_outside_read = isinstance(response, Found | Absent) and self._is_outsider(sender, key)
+        if not is_outside_read or self._lacks_owners(sender, key):
             self._record_node(sender, [key])
 
     def _on_replica_request(self, sender: str, target: str, message: ReplicaRequest) -> None:
@@ -135,6 +136,13 @@ class Participants:
         if process is None or (placement := process.node.placement) is None:
             return False
         return placement.me not in placement.readers_of(key) and process.disk.store.get(key) is None
+
+    def _lacks_owners(self, name: str, key: bytes) -> bool:
+        """Return True if an outsider reaches fewer than R owners of a key, so that it may count itself."""
+        node = self._simulation.nodes[name].node
+        assert node.placement is not None
+        up = node.placement.readers_up[partition_of_storage_key(key)]
+        return sum(not node.is_disconnected_from(owner) for owner in up) < self._simulation.limits.r
 
     def _record_node(self, name: str, keys: Iterable[bytes]) -> None:
         for key in keys:
