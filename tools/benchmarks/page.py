@@ -146,7 +146,7 @@ EARLIER_RELEASE = "**Earlier release.** Each release uses its own nodes, gateway
 # Title, name of the varied parameter, and description.
 TABLES = {
     "counters": ("Counters", "Keys", "Operations per second, in memory, concurrency 64. Increments have no ID."),
-    "engines": ("Storage engines", "Concurrency", "Operations per second. RocksDB calls fsync once per second."),
+    "engines": ("Storage engines", "Concurrency", "Operations per second. RocksDB has the default durability."),
     "workloads": ("YCSB", "Workload", "50% (A), 95% (B) or 100% (C) gets, Zipfian keys, concurrency 64, RocksDB."),
     "sizes": ("Value size", "Bytes", "MB per second, in memory, concurrency 16. Values of 10 kB or more use 100 keys."),
 }

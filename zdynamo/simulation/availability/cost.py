@@ -51,7 +51,9 @@ class Burst:
         self.unserved = len(requests)
         self._name = name
         self._messages = 0
-        self._messages_max = sum(2 * (len(placement.readers[number]) - 1) for number in partitions)
+        # Puts also go to incoming owners, because a rebalance can still be waiting for `bucket recover`.
+        tables = placement.writers, placement.readers
+        self._messages_max = sum(len(table[number]) - 1 for table in tables for number in partitions)
         if requests:
             simulation.request_all(name, requests, self._on_response)
 
