@@ -226,6 +226,14 @@ groups:
           summary: "a damaged store on {{ $labels.instance }} may have the last copy of some writes"
           action: Verify your data. Until then, keep the directory that zdynamo status names.
 
+      - alert: ZdynamoStoreDamaged
+        expr: zdynamo_scrub_blocked > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} cannot salvage its damaged store, and exits if it needs the damaged block"
+          action: Keep the data directory. Free space, replace the disk or restore a backup, as zdynamo status advises.
+
       - alert: ZdynamoScrubOverdue
         expr: zdynamo_scrub_overdue > 0
         for: 5m

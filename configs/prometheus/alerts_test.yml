@@ -116,12 +116,13 @@ tests:
           - {labels: '{alertname="ZdynamoRedisGatewayDown", severity="ticket"}', value: 1}
           - {labels: '{alertname="ZdynamoRedisIsolated", severity="ticket"}', value: 1}
 
-  - name: salvages, a kept store and an overdue scrub open tickets
+  - name: salvages, a kept store and an overdue scrub open tickets, and a blocked scrub pages
     interval: 1m
     input_series:
       - {series: 'up{job="zdynamo", instance="a"}', values: 1x10}
       - {series: 'zdynamo_store_recent_salvages{instance="a"}', values: 2x10}
       - {series: 'zdynamo_store_damaged_kept{instance="a"}', values: 1x10}
+      - {series: 'zdynamo_scrub_blocked{instance="a"}', values: 1x10}
       - {series: 'zdynamo_scrub_overdue{instance="a"}', values: 1x10}
     promql_expr_test:
       - expr: *firing
@@ -130,6 +131,7 @@ tests:
           - {labels: '{alertname="ZdynamoStoreSalvaged", severity="ticket"}', value: 1}
           - {labels: '{alertname="ZdynamoDiskFailing", severity="ticket"}', value: 1}
           - {labels: '{alertname="ZdynamoDamagedStoreKept", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoStoreDamaged", severity="page"}', value: 1}
           - {labels: '{alertname="ZdynamoScrubOverdue", severity="ticket"}', value: 1}
 
   - name: a lasting backlog of reaping opens a ticket

@@ -4,21 +4,26 @@ Set DAMAGE_RUNS to the number of random runs.
 """
 
 import os
+import time
 from collections import Counter
 from contextlib import closing
+from itertools import count
 from random import Random
 
 import pytest
 from harness.disks import invert_byte
 from msgspec.structs import replace
+from support.scenarios import request_id, send_request
 
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.core.replica.startup_check import trust
 from zdynamo.core.store import KEYS_END
 from zdynamo.errors import StoreDamaged
+from zdynamo.protocol.client import DescribeNode
 from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.storage.rocksdb import RocksStore
 from zdynamo.storage.salvage import Salvage
+from zdynamo.storage.space import FreeSpace
 from zdynamo.system.machine import directory_id
 from zdynamo.testkit import Shape, SimulatedCluster
 
@@ -35,9 +40,9 @@ class RealStore(RocksStore):
     staged_changes = SimulatedStore.staged_changes
     discard_staged = SimulatedStore.discard_staged
 
-    def __init__(self, folder):
+    def __init__(self, folder, space=None):
         list(Salvage(folder, MEMORY_BYTES_MIN, is_replicated=True).steps())
-        super().__init__(folder, durability="never", disk_free_min=0)
+        super().__init__(folder, durability="never", disk_free_min=0, space=space)
         self.place = directory_id(folder)
 
     def reopen(self, now_ms, *, sync_ms):
@@ -47,9 +52,9 @@ class RealStore(RocksStore):
 class Supervised:
     """A cluster whose nodes are restarted when they meet damage."""
 
-    def __init__(self, parent, seed, partitions):
+    def __init__(self, parent, seed, partitions, nodes=3):
         self.random = Random(seed)
-        self.sim = SimulatedCluster(seed, Shape(partitions=partitions))
+        self.sim = SimulatedCluster(seed, Shape(nodes=nodes, partitions=partitions))
         self.disks = self.sim.simulation.disks
         self.folders = {name: parent / name / "store" for name in self.sim.names}
         self.exits = Counter()
@@ -158,3 +163,36 @@ def test_all_replicas_are_damaged_at_once_in_different_keys(tmp_path, partitions
 
         assert cluster.read() == expected
         assert list(cluster.exits.values()) == [1, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "free_mib", "salvages", "obstacle"),
+    [(3, 60, 0, "MiB more free space"), (1, 999, 0, "no other node has its keys"), (3, 999, 3, "after 3 salvages")],
+)
+def test_a_scrub_stops_a_node_only_once_its_salvage_can_run(tmp_path, nodes, free_mib, salvages, obstacle):
+    with closing(Supervised(tmp_path, 1, partitions=1, nodes=nodes)) as cluster:
+        sim = cluster.sim
+        name = sim.names[0]
+        folder = cluster.folders[name]
+        space = FreeSpace(lambda: free_mib * 2**20, clock=count().__next__)
+        (folder / "SALVAGES").write_text(f"{time.time_ns() // 10**6}\n" * salvages)
+        table = min(folder.glob("*.sst"))
+
+        invert_byte(table, table.stat().st_size // 2)
+        for value in (b"first start", b"second start"):
+            sim.stop(name)
+            cluster.disks[name].store.close()
+            cluster.disks[name].store = RealStore(folder, space)
+            sim.start(name)
+            sim.run(3_000)
+
+            report = send_request(sim.simulation, name, DescribeNode(request_id(), ""))
+            assert report.counters["scrub.blocked"] == 1
+            assert any(obstacle in notice for notice in report.notices)
+            cluster.db.put("new", value, bucket="lww", w=nodes)
+            assert cluster.db.get("new", bucket="lww", r=nodes).value == value
+
+        free_mib = 999
+        (folder / "SALVAGE_ANYWAY").touch()
+        with pytest.raises(StoreDamaged, match="salvages the readable data"):
+            sim.run(60_000)

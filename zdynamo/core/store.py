@@ -27,6 +27,10 @@ class CompactionStatus(Struct):
     manual_error: str = ""
 
 
+class SalvageBlocked(Exception):
+    """A scrub has found damage that a restart would not repair. The message names the obstacle and its remedy."""
+
+
 class DamagedStores:
     """The stores that salvages have replaced. An engine without files has none, and uses this class as it is."""
 
@@ -108,6 +112,15 @@ class Store(Protocol):
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate in order over a snapshot of the pairs with start <= key < end. Valid until the next commit."""
+        ...
+
+    def scrub(self, start: bytes, *, is_replicated: bool) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over the committed pairs from `start`. `is_replicated` means that other nodes own the same keys.
+
+        Raises:
+            StoreDamaged: The node must stop, so that its next process salvages the store.
+            SalvageBlocked: The store stays usable, also after a restart, until another reader meets the damage.
+        """
         ...
 
     def seeker(self) -> Callable[[bytes], bytes | None]:

@@ -18,7 +18,7 @@ from rocksdict import Checkpoint, ReadOptions, WriteBatch
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS, SyncSchedule
 from zdynamo.core.replica.damage import Damage, load_damage
-from zdynamo.core.store import LOST_WRITES_KEY
+from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, SalvageBlocked
 from zdynamo.errors import CheckpointFailed, StoreError, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
@@ -26,6 +26,7 @@ from zdynamo.storage.damage import DamagedDirectories, mark_damaged
 from zdynamo.storage.reader import Reader
 from zdynamo.storage.rocksdb_directory import is_environment_error, open_database
 from zdynamo.storage.row_cache import row_cache_bytes
+from zdynamo.storage.salvage import find_obstacle
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
 from zdynamo.storage.summary import save_summary, take_summary
@@ -135,6 +136,16 @@ class RocksStore(StagingStore):
 
         return seek
 
+    def scrub(self, start: bytes, *, is_replicated: bool) -> Iterator[tuple[bytes, bytes]]:
+        def damaged(error: Exception) -> Exception:
+            spare_bytes = self._space.left() - self._disk_free_min
+            obstacle = find_obstacle(self._folder, spare_bytes, loses_keys=not is_replicated)
+            if obstacle and not is_environment_error(str(error)):
+                return SalvageBlocked(obstacle)
+            return self._damaged(error)
+
+        return self._read_range(start, KEYS_END, damaged)
+
     def compact(self) -> None:
         self._compactor.request()
 
@@ -213,6 +224,11 @@ class RocksStore(StagingStore):
 
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the committed pairs in [start, end). Raises StoreDamaged."""
+        return self._read_range(start, end, self._damaged)
+
+    def _read_range(
+        self, start: bytes, end: bytes, damaged: Callable[[Exception], Exception]
+    ) -> Iterator[tuple[bytes, bytes]]:
         bounds = ReadOptions()
         bounds.set_iterate_upper_bound(end)
         pairs = self._database.iter(bounds)
@@ -223,7 +239,7 @@ class RocksStore(StagingStore):
                 pairs.next()
             pairs.status()  # An iterator stops without raising on a read error.
         except Exception as error:
-            raise self._damaged(error) from None
+            raise damaged(error) from None
 
     def _write(self, batch: WriteBatch, *, will_sync: bool) -> None:
         size = batch.size_in_bytes()  # Writing consumes the batch.

@@ -36,6 +36,8 @@ from zdynamo.system.machine import directory_id, machine_boot
 
 CONSENT = "SALVAGE_ANYWAY"  # An operator creates this file to salvage the only copy, or to exceed the daily limit.
 DAILY_SALVAGES_MAX = 3  # After this many, the node does not start, because its disk is failing.
+FAILING_DISK = f"after {DAILY_SALVAGES_MAX} salvages in 24 hours: copy it to a new disk"
+ONLY_COPY = "and no other node has its keys: keep it, and restore a backup to another directory"
 DAY_MS = 86_400_000
 HISTORY_MAX = 100  # Older salvages are forgotten.
 RESERVE_BYTES = 64 * 2**20  # Room above `disk_free_min` for the recovery, which precedes the old store's deletion.
@@ -89,9 +91,9 @@ class Salvage:
     def _replace_store(self) -> Iterator[str]:
         earlier = DamagedDirectories(self._folder)
         now_ms = time.time_ns() // 10**6
-        if earlier.count_since(now_ms - DAY_MS) >= DAILY_SALVAGES_MAX:
-            self._require_consent(f"after {DAILY_SALVAGES_MAX} salvages in 24 hours: copy it to a new disk")
-        self._require_space()
+        spare_bytes = self._measure(self._folder.parent) - self._disk_free_min
+        if obstacle := find_obstacle(self._folder, spare_bytes, loses_keys=False):  # Only the copy reveals any gaps.
+            raise StoreDamaged(obstacle)
         yield "started"
         copy = self._draft / "store"
         with closing(open_database(copy, self._memory_bytes)) as target:
@@ -195,23 +197,37 @@ class Salvage:
         return False
 
     def _add_gap(self, start: bytes, end: bytes) -> None:
-        if not self._is_replicated:
-            self._require_consent("and no other node has its keys: keep it, and restore a backup to another directory")
+        if not self._is_replicated and (obstacle := _missing_consent(self._folder, ONLY_COPY)):
+            raise StoreDamaged(obstacle)
         self._gaps.append((start, end))
 
-    def _require_consent(self, reason: str) -> None:
-        if not (self._folder / CONSENT).exists():
-            override = f"to start without the unreadable keys, create the file {self._folder / CONSENT}"
-            raise StoreDamaged(f"{self._folder} is damaged {reason}; {override}")
 
-    def _require_space(self) -> None:
-        size = sum(file.stat().st_size for file in self._folder.iterdir())
-        missing = size + self._disk_free_min + RESERVE_BYTES - self._measure(self._folder.parent)
-        if missing > 0:
-            raise StoreDamaged(
-                f"{self._folder} is damaged, and its salvage needs {missing // 2**20 + 1} MiB more free space: "
-                "keep the directory, free other space or enlarge the disk, and restart this node"
-            )
+def find_obstacle(folder: Path, spare_bytes: int, *, loses_keys: bool) -> str:
+    """Describe why a damaged store cannot be salvaged, with the remedy, or return "".
+
+    `spare_bytes` is the free space above `disk_free_min`. `loses_keys` means that unreadable keys have no other copy.
+    """
+    recent = DamagedDirectories(folder).count_since(time.time_ns() // 10**6 - DAY_MS)
+    if recent >= DAILY_SALVAGES_MAX and (obstacle := _missing_consent(folder, FAILING_DISK)):
+        return obstacle
+    if loses_keys and (obstacle := _missing_consent(folder, ONLY_COPY)):
+        return obstacle
+    missing = RESERVE_BYTES - spare_bytes
+    for file in folder.iterdir():
+        with suppress(FileNotFoundError):  # An open store deletes files in the background.
+            missing += file.stat().st_size
+    if missing <= 0:
+        return ""
+    return (
+        f"{folder} is damaged, and its salvage needs {missing // 2**20 + 1} MiB more free space: "
+        "keep the directory, free other space or enlarge the disk, and restart this node"
+    )
+
+
+def _missing_consent(folder: Path, reason: str) -> str:
+    if (folder / CONSENT).exists():
+        return ""
+    return f"{folder} is damaged {reason}; to continue without the unreadable keys, create the file {folder / CONSENT}"
 
 
 def _next_readable(source: Rdict, start: bytes) -> bytes:

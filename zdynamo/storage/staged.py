@@ -7,7 +7,7 @@ from heapq import merge
 from operator import itemgetter
 
 from zdynamo.core.durability.schedule import SyncSchedule
-from zdynamo.core.store import OWN_KEYS, CompactionStatus, DamagedStores, DiskSpace
+from zdynamo.core.store import KEYS_END, OWN_KEYS, CompactionStatus, DamagedStores, DiskSpace
 
 
 class StagingStore(ABC):
@@ -76,6 +76,9 @@ class StagingStore(ABC):
         kept = (pair for pair in committed if pair[0] not in changed)
         added = ((key, value) for key, value in changed.items() if value is not None)
         return merge(kept, added, key=itemgetter(0))
+
+    def scrub(self, start: bytes, *, is_replicated: bool) -> Iterator[tuple[bytes, bytes]]:
+        return self._scan(start, KEYS_END)
 
     def has_records(self) -> bool:
         return next(self.scan(b"", OWN_KEYS), None) is not None

@@ -3,6 +3,8 @@
 import pytest
 from support.scenarios import cluster, put, request_id, send_request, stored_values
 
+from zdynamo.core.background import slices
+from zdynamo.core.integrity import scrub
 from zdynamo.core.replica.tombstones import BY_KEY, EXPIRING
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import KEYS_END, OWN_KEYS
@@ -45,3 +47,22 @@ def test_the_schedule_of_scrubs_survives_restarts():
 
     assert 5 <= max(ages) <= 8
     assert ages[-1] < max(ages)
+
+
+def test_a_scrub_resumes_after_a_restart(monkeypatch):
+    monkeypatch.setattr(slices, "SLICE_RECORDS", 1)
+    monkeypatch.setattr(scrub, "PAUSE_MS", scrub.SAVE_MS)
+    simulation = cluster(names=("a",), partitions=16, limits=NodeLimits(scrub_interval_ms=8_000))
+    for key in KEYS:
+        put(simulation, "a", key, b"v", w=1)
+
+    def remaining_after(duration_ms):
+        simulation.run(duration_ms)
+        return send_request(simulation, "a", DescribeNode(request_id(), "")).counters["scrub.remaining"]
+
+    at_start = remaining_after(9_000)
+    before_restart = remaining_after(4 * scrub.SAVE_MS)
+    simulation.kill("a")
+    simulation.start("a")
+
+    assert 0 < remaining_after(1_000) <= before_restart < at_start

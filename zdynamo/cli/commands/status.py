@@ -197,7 +197,8 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
     yield from zip(("keys (estimate)", "on disk", "free"), _sizes(node.statistics.store), strict=True)
     if "scrub.age_s" in node.counters:
         remaining = node.counters["scrub.remaining"]
-        progress = f" (running, {remaining} partitions left)" if remaining else ""
+        state = "blocked by damage" if node.counters.get("scrub.blocked") else "running"
+        progress = f" ({state}, {remaining} partitions left)" if remaining else ""
         yield "scrub age", short_duration(1000 * node.counters["scrub.age_s"]) + progress
     if rate := throttle_of(node):
         yield "throttle", f"{short_bytes(rate)}/s"

@@ -1,7 +1,7 @@
 """The scrub: a slow, periodic read of the whole store, in which the engine verifies its checksums.
 
 Without it, damage to cold data would accumulate until all replicas of a key were affected. Damage raises StoreDamaged,
-as it does for any other reader.
+as it does for any other reader, unless the store cannot be salvaged. The scrub then reports the obstacle, and retries.
 """
 
 from collections.abc import Iterator
@@ -13,13 +13,14 @@ from zdynamo.core.background.slices import Slice
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.store import KEYS_END, OWN_KEYS
+from zdynamo.core.store import OWN_KEYS, SalvageBlocked
 from zdynamo.keyspace import PREFIX_BYTES
 
 KEY = OWN_KEYS + b"scrub"
 PAUSE_MS = 25  # The shortest pause between slices.
 BYTES_PER_MS = 8 * 2**10  # Large records extend the pause, to stay below this rate.
 POLL_MS = 60_000  # Longest wait for the next scrub, because the wall clock may be set meanwhile.
+RETRY_MS = 60_000  # The pause after damage that cannot be salvaged yet.
 SAVE_MS = 10_000  # A restart repeats at most this much of a scrub.
 JITTER = 0.25  # Each node shortens the interval by up to this share, so that nodes scrub at different times.
 
@@ -37,6 +38,7 @@ class Scrub(Service):
         self._timer = context.timers.add(self._on_timer)
         self._interval_ms = self._limits.scrub_interval_ms if self._store.durable else 0
         self._save_at_ms = 0
+        self._obstacle = ""  # Why the damage in the next slice cannot be salvaged.
         saved = self._store.get(KEY)
         self._progress = msgpack.decode(saved, type=_Progress) if saved else _Progress(now.wall_ms)
         if self._interval_ms and not saved:
@@ -53,21 +55,24 @@ class Scrub(Service):
         self._timer.by(now.monotonic_ms)
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        if not self._interval_ms:
+        if not self._interval_ms and not self._obstacle:  # A backup can start a scrub although none is scheduled.
             return {}
         return {
+            "scrub.blocked": int(bool(self._obstacle)),
             "scrub.age_s": self._age_ms(now) // 1000,
             "scrub.overdue": int(self._is_overdue(now)),
             "scrub.remaining": self._remaining(placement),
         }
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        if self._is_overdue(now):
+        if self._obstacle:
+            yield f"the scrub found damage that cannot be salvaged: {self._obstacle}"
+        elif self._is_overdue(now):
             yield f"the scrub is overdue, with {self._remaining(placement)} partitions left to read"
 
     def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         if self._progress.next_key is not None:
-            return self._read_slice(self._progress.next_key, now)
+            return self._read_slice(self._progress.next_key, placement, now)
         if not self._interval_ms:
             return []
         share = 1 - JITTER * xxh3_64_intdigest(placement.me.encode()) / 2**64
@@ -78,10 +83,18 @@ class Scrub(Service):
             self.start(now)
         return []
 
-    def _read_slice(self, start: bytes, now: Now) -> list[Effect]:
+    def _read_slice(self, start: bytes, placement: Placement, now: Now) -> list[Effect]:
         batch: Slice[tuple[bytes, bytes]] = Slice()
-        for key, value in batch.limit(self._store.scan(start, KEYS_END)):
-            batch.bytes += len(key) + len(value)
+        is_replicated = placement.view.constants.n > 1 and len(placement.layout_members) > 1
+        try:
+            for key, value in batch.limit(self._store.scrub(start, is_replicated=is_replicated)):
+                batch.bytes += len(key) + len(value)
+        except SalvageBlocked as error:
+            self._obstacle = str(error)
+            self._save(now)
+            self._timer.set(now.monotonic_ms + RETRY_MS)
+            return [LogEvent("scrub.blocked", {"reason": self._obstacle}, "error")]
+        self._obstacle = ""
         self._timer.set(now.monotonic_ms + PAUSE_MS + batch.bytes // BYTES_PER_MS)
         if batch.resume_at is None:
             self._progress = _Progress(now.wall_ms)

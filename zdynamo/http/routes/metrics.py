@@ -120,6 +120,7 @@ METRICS: dict[str, Metric] = {
     "store.salvages": Metric("store_recent_salvages", "Salvages of a damaged store in the last 30 days."),
     "store.damaged_kept": Metric("store_damaged_kept", "Damaged stores that may have the last copy of a write."),
     "scrub.age_s": Metric("scrub_age_seconds", "Time since the last complete scrub, or since scrubs were enabled."),
+    "scrub.blocked": Metric("scrub_blocked", "1 if the scrub has found damage that the node cannot salvage."),
     "scrub.overdue": Metric("scrub_overdue", "1 if no scrub has completed for twice the scrub interval."),
     "scrub.remaining": Metric("scrub_remaining_partitions", "Partitions that the running scrub has yet to read."),
     "store.compaction_blocked": Metric(
