@@ -4,7 +4,6 @@ import errno
 import json
 import os
 import shutil
-from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -17,7 +16,6 @@ from zdynamo import Client
 from zdynamo.backup.manifest import digest_of
 from zdynamo.core.membership.restored import backed_up
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
-from zdynamo.server.threads.router import NodeFailed
 
 CONFIG = """
 node = {name = "a", host = "ipc://a", data = "a"}
@@ -50,8 +48,7 @@ def client():
             wait_until(lambda: client.put("key", "value"))
             yield client
     finally:
-        with pytest.raises(NodeFailed, match="salvages") if Path("a/store/DAMAGED").exists() else nullcontext():
-            server.stop()
+        server.stop()
 
 
 @pytest.fixture
@@ -98,7 +95,7 @@ def test_a_backup_of_a_corrupt_table_fails_and_keeps_the_previous_backup(client)
     failed = run("backup", "backups", "--keep=1", "--full-speed")
 
     assert (failed.returncode, "the store of a is damaged" in failed.stderr) == (1, True)
-    wait_until(Path("a/store/DAMAGED").exists)
+    wait_until(lambda: "no other node has its keys" in run("status", "--json").stdout)  # The backup starts a scrub.
     assert run("restore", "backups", "--check").stdout.startswith(f"{good} is intact")
 
 
