@@ -200,3 +200,13 @@ def test_partitions_with_entries_are_known_after_a_restart(index):
     store.commit()
 
     assert index(store).dirty == {0, 3, 255, 256, 32_767}
+
+
+def test_a_scan_restores_an_entry_that_a_salvage_has_lost(index):
+    store = MemoryStore()
+    tombstones = index(store)
+
+    tombstones.on_scanned(KEYS[0], record(TOMBSTONE, LAST_DELETED))
+    store.commit()
+
+    assert [entry.key for entry in tombstones.entries(0)] == [KEYS[0]]

@@ -111,9 +111,9 @@ class Tombstones:
             self._add(new)
 
     def on_scanned(self, key: bytes, record: Record) -> None:
-        """Index a record found by a scan, in case its bucket's type changed after it was stored."""
+        """Index a record found by a scan, in case its bucket's type has changed or a salvage has lost its entry."""
         if len(record.siblings) > 1 and (entry := self._entry_of(key, record)) and not self._has(entry):
-            self.replace(key, record, record)
+            self._change(key, self._possible_entries(key, record), entry, is_certain=False)
 
     def on_owned(self, partition: int) -> None:
         """Wake tombstone GC if a newly owned partition already has entries."""
