@@ -65,7 +65,7 @@ def test_a_coordinator_that_is_the_only_fallback_counts_towards_a_read() -> None
     assert isinstance(get(simulation, fallback, b"k", pr=2), QuorumNotMet)
 
 
-@pytest.mark.parametrize("fault", ["kill", "cut_power"])
+@pytest.mark.parametrize("fault", ["kill", "cut_power", "pause"])
 @pytest.mark.parametrize(("is_stored", "pr"), [(True, 0), (True, 2), (False, 0)])
 def test_a_coordinator_becomes_the_last_fallback_before_failed_nodes_are_marked_down(fault, is_stored, pr) -> None:
     simulation = five()

@@ -360,9 +360,20 @@ class Reads(Service):
             read.quorum.needed -= 1
             return self._advance(read, placement, now)
         if self._has_become_last_fallback(read, placement):
-            read.entry.local = self._empty_copy(read.entry)
-            self._merge(placement.me, read.entry.local, read)
+            self._count_self(read, placement)
             return self._advance(read, placement, now)
+        return self._fail(read)
+
+    def _count_self(self, read: Read, placement: Placement) -> None:
+        read.entry.local = self._empty_copy(read.entry)
+        self._merge(placement.me, read.entry.local, read)
+
+    def _end_at_deadline(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
+        """Fail a read, unless this node completes its quorum in place of an owner that has stayed silent."""
+        if self._has_become_last_fallback(read, placement):
+            self._count_self(read, placement)
+            if read.quorum.votes(read.waiting) >= read.quorum.needed:
+                return self._respond(read, placement, now)
         return self._fail(read)
 
     def _has_become_last_fallback(self, read: Read, placement: Placement) -> bool:
@@ -370,6 +381,8 @@ class Reads(Service):
         if read.quorum.is_strict or read.entry.local is not NO_LOCAL_COPY:
             return False
         reachable = set(placement.readers_up[read.entry.partition]) - self._peer_timeouts.lost
+        if read.quorum.has_timed_out:
+            reachable -= read.waiting
         return 0 < len(reachable) < read.quorum.needed
 
     def _respond(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
@@ -441,7 +454,7 @@ class Reads(Service):
         unresponsive = sorted(read.waiting.difference(read.quorum.fallbacks))
         if not read.answered:
             if now.monotonic_ms >= read.deadline_at_ms:
-                return self._fail(read)
+                return self._end_at_deadline(read, placement, now)
             if read.spares:
                 self._window_ends_at_ms, self._full_reads = now.monotonic_ms + 1_000, float("inf")  # A peer is slow.
                 self._pending.wait_until(read, now.monotonic_ms + self._limits.replica_timeout_ms)
