@@ -100,7 +100,6 @@ nav:
       - operations/monitoring.md
       - operations/clocks.md
       - operations/troubleshooting.md
-      - operations/notices.md
   - Reference:
       - reference/operations.md
       - reference/python.md

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGES = "".join((ROOT / "docs" / "operations" / name).read_text() for name in ("troubleshooting.md", "notices.md"))
-HEADINGS = re.findall(r"^### (.+)$", PAGES, re.MULTILINE)
+PAGE = (ROOT / "docs" / "operations" / "troubleshooting.md").read_text()
+HEADINGS = re.findall(r"^### (.+)$", PAGE, re.MULTILINE)
 SYMPTOM = re.compile(r"[A-Z]")  # Other headings quote a message.
 PIECE_MIN = 4  # Shorter fragments match too much.
 
@@ -41,7 +41,7 @@ def test_every_quoted_message_exists_in_the_code(heading: str, source_text: str)
     assert [piece for piece in pieces if len(piece) >= PIECE_MIN and piece not in source_text] == []
 
 
-def test_the_pages_quote_messages() -> None:
+def test_the_page_quotes_messages() -> None:
     assert len([heading for heading in HEADINGS if not SYMPTOM.match(heading)]) > 10
 
 
