@@ -19,7 +19,7 @@ SLOW_COMMANDS = "backup|bench|bucket drop|check-merge|compact|local|lock|restore
 MESSAGE = re.compile(r"(redis message .*) -> \w+")
 BOUND = re.compile(r"(.* [<>]=) (\S+)")
 KEYS_ARGUMENT = r"Client\.keys position 0 "  # Its meanings are tested in test_shims.py.
-# The conflicts in docs/reference/compatibility.md. This table never grows.
+# The conflicts in docs/operations/upgrade-earlier.md. This table never grows.
 CONFLICTS = {
     "0.1": [
         KEYS_ARGUMENT,
