@@ -104,7 +104,7 @@ ROOT = Path(__file__).resolve().parents[2]
 VECTORS = ROOT / "docs" / "vectors.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "admin", "client")]
-# The messages that every client needs. Their tables are in the page, whereas the site renders the others from source.
+# The messages that every client needs. The page lists the others as administrative messages.
 DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, Modify, DescribeCluster, ListKeys, SurveyKeys, GetDigest, PollChanges)
 DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, Topology, KeysListed, KeysSurveyed, Vote, Changes)
 ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale)
@@ -311,7 +311,7 @@ def blocks() -> dict[str, str]:
         "requests": "\n".join(section(kind, common_fields=2) for kind in DATA_REQUESTS),
         "responses": "\n".join(section(kind, common_fields=1) for kind in responses),
         "structures": "\n".join(section(kind) for kind in nested),
-        "administration": "\n".join(f"::: {kind.__module__}.{kind.__name__}\n" for kind in others),
+        "administration": "\n".join(section(kind) for kind in others),
     }
 
 
