@@ -1,4 +1,4 @@
-"""Every exemption of the simulator's checks quotes a warning that the manual contains."""
+"""Every guarantee has a check, and every exemption of a check quotes a warning that the manual contains."""
 
 import re
 from pathlib import Path
@@ -9,12 +9,22 @@ ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "design" / "verification.md"
 ROW = re.compile(r'^\| `([a-z-]+)` \| .+ \| "(.+)" \(\[.+\]\(([^#)]+).*\)\) \|$', re.MULTILINE)
 CITATIONS = {name: (sentence, page) for name, sentence, page in ROW.findall(PAGE.read_text())}
+SOURCES = "".join(path.read_text() for path in (ROOT / "zdynamo" / "simulation").rglob("*.py"))
+
+
+def test_every_guarantee_names_invariants_that_the_simulator_reports() -> None:
+    section = (ROOT / "docs" / "consistency.md").read_text().split("\n## Guarantees\n")[1].split("\n## ")[0]
+    guarantees = re.findall(r"^- \*\*(.+?)\.?\*\*", section, re.MULTILINE)
+    checks = dict(re.findall(r"^\| ([^|]+) \| ([^|]+) \|$", PAGE.read_text(), re.MULTILINE))
+
+    invariants = {name for guarantee in guarantees for name in checks[guarantee].split(", ")}
+
+    assert invariants
+    assert {name for name in invariants if f'Violation("{name}"' not in SOURCES} == set()
 
 
 def test_the_table_lists_exactly_the_exemptions_of_the_checkers() -> None:
-    sources = "".join(path.read_text() for path in (ROOT / "zdynamo" / "simulation").rglob("*.py"))
-
-    assert set(re.findall(r"\[exemption: ([a-z-]+)\]", sources)) == CITATIONS.keys() != set()
+    assert set(re.findall(r"\[exemption: ([a-z-]+)\]", SOURCES)) == CITATIONS.keys() != set()
 
 
 @pytest.mark.parametrize("name", CITATIONS)

@@ -204,7 +204,7 @@ class Run(ABC):
         if not self._until([cluster_invariants.have_left], PREPARED_MS):  # A client might know only that node.
             return
         usual = replace(self.simulation.limits, **{name: getattr(NodeLimits(), name) for name in REFUSING_LIMITS})
-        if usual != self.simulation.limits:
+        if usual != self.simulation.limits:  # [exemption: low-limits]
             self.simulation.limits = usual
             self._restart_all()
         phase = AvailabilityPhase(self.faults, random, self._until)
@@ -214,6 +214,7 @@ class Run(ABC):
 
     def _check_healed_cost(self) -> None:
         """Check that the faults have left no lasting cost, unless the run's nodes refuse concurrent requests."""
+        # [exemption: low-limits]
         if not self.violations and self.simulation.limits.requests_max == NodeLimits().requests_max:
             healed = [cluster_invariants.one_view, cluster_invariants.settled]
             self.coverage["runs with the healed cost checked"] += self._until([*healed, costs_like_new], CONVERGENCE_MS)

@@ -198,7 +198,7 @@ class AvailabilityPhase:
                 member = self._faults.log[-1].what
                 for client in self._clients.values():
                     if client.unreachable and kind == "join":  # A client of only some nodes gains no other.
-                        client.unreachable.add(member)
+                        client.unreachable.add(member)  # [exemption: partial-reach]
                 rebalanced = partial(_rebalanced, member=member, is_joining=kind == "join")
                 return self._until([rebalanced], at_most_ms)
         creation = ChangeBucket(UNSENT, "", 0, f"slow-{simulation.time_ms}", "create", conflict="lww")

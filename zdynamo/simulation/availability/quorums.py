@@ -11,7 +11,7 @@ DELAY_MS_MAX = 200  # Each way. Over a slower link, the round trips of one call 
 
 def has_quorum(simulation: Simulation, coordinator: str, owners: tuple[str, ...], quorum: Quorum) -> bool:
     """Return True if a node can reach the replicas that a call on a partition with these owners needs."""
-    responsive = _responsive(simulation)
+    responsive = _responsive(simulation)  # [exemption: slow-quorum]
 
     def reached_by(name: str) -> set[str]:
         return {other for other in responsive if name in responsive and simulation.network.connects(name, other)}

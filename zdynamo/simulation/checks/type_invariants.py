@@ -187,7 +187,7 @@ class TypeChecker:
         """Return True if a reader that sees `shown` has not lost `write`. In a map, the later timestamp wins."""
         if shown is write or self._history.kind != "map" or _may_replace(shown, write):
             return True
-        return _last_ms(shown) + self._tolerance_ms(reading.end_ms) >= write.begin_ms
+        return _last_ms(shown) + self._tolerance_ms(reading.end_ms) >= write.begin_ms  # [exemption: map-clocks]
 
     def _possibly_ended(self, name: str, writes: list[Update], reading: Reading) -> set[Update]:
         """Return the writes of an element that may have expired or been removed, or replaced by such a write."""

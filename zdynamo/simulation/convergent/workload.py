@@ -230,7 +230,7 @@ class Session:
         outcome = yield submitted
         update.request, update.attempts = submitted.id, self._recorder.attempts[submitted.id]
         update.end_ms, update.outcome = self._simulation.time_ms, _classify(outcome)
-        if w and update.outcome == "ok":  # A fault may destroy the only replica.
+        if w and update.outcome == "ok":  # A fault may destroy the only replica. [exemption: lower-w]
             update.outcome = "unknown"
         update.found_nothing = isinstance(outcome, Done) and not outcome.changed
         if isinstance(outcome, Modified) and history.kind == "counter":

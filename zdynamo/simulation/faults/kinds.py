@@ -451,7 +451,7 @@ def _snapshot(faults: FaultSchedule) -> ActiveFault:
     """Revert a machine, and often its clock, to before its node's last start.
 
     Only peers can detect this. Until they do, the node treats its missing and stale records as authoritative, so this
-    fault excludes network disturbances.
+    fault excludes network disturbances. [exemption: recent-snapshot] [exemption: reverted-node]
     """
     name = faults.victim()
     faults.claim(f"clock of {name}", *DISTURBANCES)

@@ -14,7 +14,7 @@ def replaced_node_wakes(faults: FaultSchedule) -> ActiveFault:
     if name in faults.leaving or any(disk.kept.level.active < EPOCH_LEVEL for disk in simulation.disks.values()):
         raise FaultSkipped
     if simulation.disks[name].kept.is_rejoining:  # A directory that was just restored may adopt a later epoch.
-        raise FaultSkipped
+        raise FaultSkipped  # [exemption: rejoining-directory]
     machine, frozen_ms = _FrozenMachine(faults, name), faults.span(3_000, 4_000)
     faults.later(REPLACE_AFTER_MS, machine.replace)
     faults.later(frozen_ms, machine.wake)

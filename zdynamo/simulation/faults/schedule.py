@@ -2,6 +2,7 @@
 
 The durability guarantee tolerates the loss of W-1 replicas. A fault that loses data, such as a lost disk, a stale copy
 or a power cut, therefore starts only while fewer than W-1 nodes are down, losing data or still recovering.
+[exemption: lost-copies]
 """
 
 from collections.abc import Callable, Mapping

@@ -77,7 +77,7 @@ def _may_destroy(faults: FaultSchedule, zone: str, names: list[str]) -> bool:
     """Return True if the guarantees cover the loss of a site.
 
     All other nodes must be intact, and the site must have a minority of the voters on layouts, fewer than W owners of
-    each partition, and no write that it acknowledged alone.
+    each partition, and no write that it acknowledged alone. [exemption: single-zone]
     """
     simulation, copies_max = faults.simulation, faults.may_lose()
     if zone in faults.wrote_alone or not copies_max or copies_max < faults.losses:

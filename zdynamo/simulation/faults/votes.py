@@ -66,7 +66,7 @@ def _lose_majority(faults: FaultSchedule) -> ActiveFault:
         raise FaultSkipped
     names = faults.random.sample(sorted(simulation.nodes), count)
     if not any(node.view for name, node in simulation.nodes.items() if name not in names):
-        raise FaultSkipped  # The others have yet to rejoin, so no node would remember the cluster.
+        raise FaultSkipped  # The others have yet to rejoin, so all copies would be lost. [exemption: lost-copies]
     faults.claim(*names)
     for name in names:
         faults.lose(name)

@@ -165,7 +165,7 @@ class LinearizableRun(Run):
     def come_to_rest(self) -> bool:
         """Read and delete every key, and wait until no register remains. Return True if all of this succeeds."""
         self._start_on_all_keys(lambda key: [make_get(key, BUCKET), make_delete(key, BUCKET)])
-        if self._has_lost_majority:
+        if self._has_lost_majority:  # [exemption: lost-majority]
             self._run_for(UNAVAILABLE_MS)
             self.workload.scripts.abandon()
             return False
@@ -234,6 +234,7 @@ class LinearizableRun(Run):
 
     def _overlapping_leases(self) -> Iterator[Violation]:
         for at_ms, held, acquired in self.workload.overlaps:
+            # [exemption: wrong-clocks]
             if expiry_tolerance_ms(self.faults)(at_ms) <= self.simulation.limits.clock_skew_ms:
                 yield Violation("one-lease", f"at {at_ms} ms, the leases {held} and {acquired} were both valid")
 
