@@ -2,6 +2,8 @@
 
 The transports of asyncio and uvloop pass records through memory buffers that never shrink. Here OpenSSL uses the socket
 directly, and releases its buffers after each record.
+
+Those transports also cannot respond on a half-closed connection.
 """
 
 import asyncio

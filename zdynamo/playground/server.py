@@ -1,4 +1,10 @@
-"""The playground's HTTP server. It serves the page and the presets, and replays the runs that the page posts."""
+"""The playground's HTTP server. It serves the page and the presets, and replays the runs that the page posts.
+
+The page posts the whole run for every change, so there are no sessions, and links, rewinding and exported tests cannot
+disagree. A cluster's closures cannot be copied, so the server keeps one at the start, middle and end of the last run,
+and continues the nearest. A changed setting replays the whole run, which limits virtual time. `http.server` suffices
+for one reader on loopback.
+"""
 
 import time
 from contextlib import suppress

@@ -2,6 +2,9 @@
 
 A deletion first fixes its *cutoff*: the time by the fastest member's clock. No earlier write has a later timestamp,
 whichever node coordinated it. Each delete carries the cutoff, which its coordinator compares with the key's values.
+
+Collecting all versions first would take as long as the listing, and last-write-wins and data types cannot delete by
+context.
 """
 
 from collections.abc import Callable

@@ -2,6 +2,8 @@
 
 It is only a shortcut. It reports a partition if a quorum of the owners return the same complete list, which is when a
 listing of that partition would need no reads. The client lists all other partitions one by one.
+
+Ordinary pages cannot span partitions instead, because consecutive partitions can have different owners.
 """
 
 from collections.abc import Callable

@@ -5,6 +5,8 @@ partition and a hash of its *anchor*, the first key that the scan has not return
 the position. Any other process lists the partition until it finds the anchor, over several calls if necessary. A caller
 that deletes the returned keys leaves the anchor in place. If the anchor is gone, the scan repeats the partition, which
 Redis allows. Within a run of deleted or expired keys, one of them is the anchor.
+
+An offset would be simpler than an anchor, but would skip keys after a deletion.
 """
 
 from collections import OrderedDict

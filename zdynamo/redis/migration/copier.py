@@ -1,4 +1,7 @@
-"""Copies the scanned and the changed keys. One task reads the source while earlier batches are being written."""
+"""Copies the scanned and the changed keys. One task reads the source while earlier batches are being written.
+
+Unlike `load`, it does not pause between batches, because it must outrun the application's writes.
+"""
 
 import asyncio
 import math

@@ -1,4 +1,8 @@
-"""The source as a whole: its requirements, its statistics, its keys and the notifications of changes."""
+"""The source as a whole: its requirements, its statistics, its keys and the notifications of changes.
+
+Changes are followed through client tracking. Replication would need more rights and a parser for every RDB version, and
+keyspace notifications would need `CONFIG SET`.
+"""
 
 import re
 import ssl

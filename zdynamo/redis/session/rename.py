@@ -2,6 +2,9 @@
 
 Taking first lets only one of several callers succeed, and never leaves the old name valid. Between the steps, neither
 key has the value, so a trial write first checks that the target's owners would store it.
+
+A failure between the steps loses the value. Restoring the source would not help, because a full disk refuses that too.
+A transaction across partitions would, but every read would have to check for one.
 """
 
 import asyncio
