@@ -48,6 +48,7 @@ def test_the_page_quotes_messages() -> None:
 @pytest.mark.parametrize("page", sorted(page.name for page in (ROOT / "docs" / "operations").glob("*.md")))
 def test_every_event_and_setting_that_is_named_exists(page: str) -> None:
     text = (ROOT / "docs" / "operations" / page).read_text()
+    text = text.partition("\n## Aliases\n")[0]  # The rest of that page lists the names of release 0.1.
     events = set(
         re.findall(r"^\| `([a-z.\d_]+)` \| \w+ \|", (ROOT / "docs" / "reference" / "logs.md").read_text(), re.MULTILINE)
     )
