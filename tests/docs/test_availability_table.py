@@ -72,7 +72,9 @@ OPERATIONS = {
 # These involve no key, and receive an unused bucket name instead.
 BUCKET_CHANGES = {
     "change of bucket settings": lambda db, name: db.create_bucket(name, conflict="lww", deadline_ms=5_000),
-    "creation of a bucket with a type": lambda db, name: db.create_bucket(name, conflict="set", deadline_ms=5_000),
+    "creation of a bucket that must start empty": lambda db, name: db.create_bucket(
+        name, conflict="set", deadline_ms=5_000
+    ),
     "bucket drop": lambda db, name: db.drop_bucket(name, force=True, deadline_ms=5_000),
 }
 
@@ -124,7 +126,7 @@ def test_the_table_has_exactly_these_clusters_and_operations():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize("fault", ["kill", "pause", "isolate"])
 @pytest.mark.parametrize("cluster", CLUSTERS)
 def test_each_operation_tolerates_exactly_the_stated_failures(cluster, fault):
     tolerated = read_table()[cluster]
