@@ -71,6 +71,7 @@ nav:
       - learn/threads.md
   - Guide:
       - guide/python.md
+      - guide/typed.md
       - guide/http.md
       - guide/redis.md
       - guide/redis-migration.md

@@ -19,7 +19,8 @@ QUICK = "not slow"
 SLOW_FOLDERS = [Path(__file__).parent / name for name in ("dashboard", "processes", "tools")]
 SLOW_MODULE = re.compile(r"^pytestmark = \[?pytest\.mark\.slow\b", re.MULTILINE)
 SLOW_PACKAGES = {
-    "django", "flask", "httpx", "matplotlib", "opentelemetry.exporter", "playwright", "psutil", "redis", "schemathesis",
+    "django", "flask", "httpx", "matplotlib", "opentelemetry.exporter", "playwright", "psutil", "pydantic", "redis",
+    "schemathesis",
 }  # fmt: skip
 NODE_PROGRAMS = {BOOT_TIME[0], DARWIN_BIRTH[0], LINUX_BIRTH[0]}  # Even an in-process node runs these when it starts.
 FIRST_SEEDS = 1  # Tests parametrized with later seeds are marked slow.

@@ -9,6 +9,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("docs/guide/*.md"))]
+INFERENCE = ROOT / "tests" / "client" / "typed_program.py"
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 PRELUDE = "from zdynamo import Client; db = Client()"  # Some pages continue with the client of another page.
 FLAGS = ["--strict", "--allow-untyped-defs", "--allow-untyped-calls", "--follow-imports=silent"]
@@ -24,14 +25,18 @@ def as_module(page: str) -> str:
 
 
 @pytest.mark.slow
-def test_the_examples_pass_a_strict_type_check(tmp_path):
+def test_the_examples_pass_a_strict_type_check_that_infers_the_values_of_typed_handles(tmp_path):
     pages = [page for page in PAGES if BLOCK.search(page.read_text())]
     modules = [tmp_path / f"page_{page.stem.replace('-', '_')}.py" for page in pages]
     for page, module in zip(pages, modules, strict=True):
         module.write_text(as_module(page.read_text()))
 
     checked = subprocess.run(
-        [sys.executable, "-m", "mypy", *FLAGS, *modules], cwd=ROOT, capture_output=True, text=True, check=False
+        [sys.executable, "-m", "mypy", *FLAGS, *modules, INFERENCE],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=False,
     )
 
     assert len(pages) > 5

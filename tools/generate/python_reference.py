@@ -34,6 +34,9 @@ This page is generated from the docstrings, which `help(zdynamo.Client)` also sh
 | Type in a signature | Meaning |
 |---|---|
 | `Duration` | A number of milliseconds, or a `timedelta` |
+| `V` | The type of a [typed handle](../guide/typed.md), and otherwise `Any` |
+| `N` | The type of a missing value: `None` in a typed handle, and otherwise `Any` |
+| `Sentinel` | `zdynamo.DELETE` |
 | `Resolver` | A function that merges a list of siblings into one value |
 | `Known` | The `known` attribute of an earlier watch |
 | `AnyEvent` | A `KeyEvent` or a `StatusEvent` |"""

@@ -4,7 +4,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Concatenate, Self, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, Self, cast, overload
 
 from msgspec import UNSET, UnsetType
 
@@ -12,7 +12,7 @@ from zdynamo.client.api import convergent, linearizable, operations
 from zdynamo.client.api.buckets import drop, settings, usage
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
-from zdynamo.client.api.operations import Operation, P, documented
+from zdynamo.client.api.operations import P, documented
 from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import Duration
 from zdynamo.client.api.watching import KEYS_MAX, AnyEvent, scope_of
@@ -20,18 +20,20 @@ from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Submission, T
 from zdynamo.client.io.loop_delivery import LoopDelivery
 from zdynamo.client.locks import AsyncLock
-from zdynamo.client.values import Resolver
+from zdynamo.client.values import N, Resolver, V
 from zdynamo.client.watch import BaseWatch, Known
 from zdynamo.compat import keys_argument
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import DEFAULT_BUCKET
 
-Awaited = Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]
+Awaited = Coroutine[Any, Any, T]
 
 _thread_local = threading.local()  # Caches each thread's LoopDelivery.
 
 
-def awaited(operation: Operation[P, T]) -> Awaited[P, T]:
+def awaited(
+    operation: Callable[Concatenate[BaseClient[V, N], P], Submission[T]],
+) -> Callable[Concatenate["AsyncClient[V, N]", P], Awaited[T]]:
     """Wrap an operation as a coroutine method."""
 
     @documented(operation)
@@ -41,7 +43,9 @@ def awaited(operation: Operation[P, T]) -> Awaited[P, T]:
     return method
 
 
-def submitting(operation: Operation[P, T]) -> Callable[Concatenate["AsyncClient", P], "asyncio.Future[T]"]:
+def submitting(
+    operation: Callable[Concatenate[BaseClient[V, N], P], Submission[T]],
+) -> Callable[Concatenate["AsyncClient[V, N]", P], "asyncio.Future[T]"]:
     """Wrap an operation as a method that returns a future immediately, without creating a task."""
 
     @documented(operation, asyncio.Future)
@@ -51,7 +55,9 @@ def submitting(operation: Operation[P, T]) -> Callable[Concatenate["AsyncClient"
     return method
 
 
-def stepping(operation: Callable[Concatenate[BaseClient, P], StepsTo[T]]) -> Awaited[P, T]:
+def stepping(
+    operation: Callable[Concatenate[BaseClient[V, N], P], StepsTo[T]],
+) -> Callable[Concatenate["AsyncClient[V, N]", P], Awaited[T]]:
     """Wrap a multi-step operation as a coroutine method."""
 
     @documented(operation)
@@ -61,7 +67,7 @@ def stepping(operation: Callable[Concatenate[BaseClient, P], StepsTo[T]]) -> Awa
     return method
 
 
-class AsyncClient(BaseClient):
+class AsyncClient(BaseClient[V, N]):
     """An asyncio connection to a cluster, safe to share between event loops.
 
     Arguments and errors are the same as for `zdynamo.Client`. A cancelled write may or may not be stored.
@@ -110,6 +116,14 @@ class AsyncClient(BaseClient):
     members = awaited(operations.members)
     node_status = awaited(operations.node_status)
 
+    if TYPE_CHECKING:
+
+        @overload  # type: ignore[no-overload-impl]  # It is in `BaseClient`, which cannot name this class.
+        def bucket(self, name: str, *, type: type[T]) -> "AsyncClient[T, None]": ...
+
+        @overload
+        def bucket(self, name: str, *, type: object = None) -> "AsyncClient": ...
+
     def keys(
         self,
         first: str | bytes | UnsetType = UNSET,
@@ -155,9 +169,9 @@ class AsyncClient(BaseClient):
         known: Known | None = None,
         r: int | None = None,
         pr: int | None = None,
-        resolver: Resolver | None = None,
+        resolver: Resolver[V] | None = None,
         keys_max: int = KEYS_MAX,
-    ) -> "AsyncWatch":
+    ) -> "AsyncWatch[V, N]":
         """Return a watch to use with `async with` and `async for`. See `Client.watch` for the arguments and errors."""
         bucket = self._bucket_or_default(bucket)
         return AsyncWatch(self, scope_of(key, prefix, bucket, r, pr, keys_max), known, resolver)
@@ -251,12 +265,12 @@ class AsyncKeys(AsyncIterator[bytes]):
         return self._listing.cursor
 
 
-class AsyncWatch(BaseWatch, AsyncIterator[AnyEvent]):
+class AsyncWatch(BaseWatch, AsyncIterator[AnyEvent[V, N]], Generic[V, N]):
     """An asynchronous iterator over the events of a key or prefix. Iterate from one task at a time."""
 
     _woken: "asyncio.Future[None] | None" = None  # Set while the consumer is in `next`.
 
-    async def next(self, timeout_ms: Duration | None = None) -> AnyEvent | None:
+    async def next(self, timeout_ms: Duration | None = None) -> AnyEvent[V, N] | None:
         """Wait for the next event, like `Watch.next`. Cancelling the wait loses no event."""
         end_at_ms, loop = self._end_at_ms(timeout_ms), asyncio.get_running_loop()
         with self._waking_on_client_close():
@@ -273,7 +287,7 @@ class AsyncWatch(BaseWatch, AsyncIterator[AnyEvent]):
             finally:
                 self._woken = None
 
-    async def __anext__(self) -> AnyEvent:
+    async def __anext__(self) -> AnyEvent[V, N]:
         event = await self.next()
         if event is None:
             raise StopAsyncIteration

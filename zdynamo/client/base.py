@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Generic, Self
 
 import zmq
 
@@ -19,6 +19,8 @@ from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.io.thread import IoThread
+from zdynamo.client.typed.value_type import ValueType
+from zdynamo.client.values import N, V
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.security.tokens import Credential, credentials_of, own_credentials
@@ -33,11 +35,11 @@ if TYPE_CHECKING:
 DEADLINE_MS = 5_000
 
 
-class BaseClient:
+class BaseClient(Generic[V, N]):
     """A connection to a cluster, opened on the first call."""
 
     # A bucket handle shares the `__dict__` of its client. Only these slots are its own.
-    __slots__ = ("__dict__", "__weakref__", "_bucket", "_parent")
+    __slots__ = ("__dict__", "__weakref__", "_bucket", "_parent", "_type")
 
     _requires_parent_span = False  # If True, trace a call only when the current span is recording.
     _jitter: Callable[[], float] = staticmethod(random.random)  # Retry jitter for `update` and locks, in [0, 1).
@@ -73,6 +75,7 @@ class BaseClient:
             ImportError: Tracing is enabled but OpenTelemetry is not installed.
         """
         self._bucket = DEFAULT_BUCKET
+        self._type: ValueType | None = None
         self._parent: BaseClient | None = None  # A handle keeps its client from being garbage-collected.
         self._drivers: dict[int, Driver] = {}  # By process ID, so a forked child never uses its parent's driver.
         self._background: set[Callable[[], None]] = set()  # Functions that stop a lease renewal or wake a watch.
@@ -93,19 +96,29 @@ class BaseClient:
         self._spans: CallSpans | None = None  # Created on the first traced call.
         self._creator_pid = os.getpid()
 
-    def bucket(self, name: str) -> Self:
+    def bucket(self, name: str, *, type: object = None) -> Self:
         """Return a handle that has all methods of this client, with `name` as the default for `bucket`.
 
         A handle sends no request and is cheap to create. It shares the client's connections, so closing either
         closes both.
 
+        Args:
+            name: The bucket name.
+            type: The type of the values: a dataclass, a msgspec struct, a pydantic model, or an annotation such as
+                `list[str]`. The handle stores them as plain data. Writing a value that does not fit raises TypeError,
+                and reading one raises `Malformed`.
+
+        Raises:
+            TypeError: The type is not supported.
+
         Example:
-            carts = client.bucket("carts")
-            carts.put("cart:7", ["milk"])
+            orders = client.bucket("orders", type=Order)
+            orders.put("7", Order(item="tea", total=Decimal("4.50")))
         """
-        handle = object.__new__(type(self))
+        handle = object.__new__(self.__class__)
         handle._parent, handle.__dict__ = self._parent or self, self.__dict__
         handle._bucket = check_bucket(name)
+        handle._type = None if type is None else ValueType(type)
         return handle
 
     @property
@@ -133,10 +146,11 @@ class BaseClient:
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(state)
         self._bucket, self._parent = vars(self).pop("_bucket", DEFAULT_BUCKET), None
+        self._type = vars(self).pop("_type", None)
 
     def _unopened(self) -> dict[str, Any]:
         fresh = {"_drivers": {}, "_background": set(), "_turns": Turns(), "_spans": None, "_closed": False}
-        return vars(self) | fresh | {"_bucket": self._bucket}
+        return vars(self) | fresh | {"_bucket": self._bucket, "_type": self._type}
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """Close a garbage-collected client, unless the interpreter is shutting down."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Concatenate, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Self, cast, overload
 
 from msgspec import UNSET, UnsetType
 
@@ -14,7 +14,7 @@ from zdynamo.client.api import convergent, linearizable, operations
 from zdynamo.client.api.buckets import drop, settings, usage
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
-from zdynamo.client.api.operations import Operation, P, documented
+from zdynamo.client.api.operations import P, documented
 from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import Duration
 from zdynamo.client.api.watching import KEYS_MAX, scope_of
@@ -24,7 +24,7 @@ from zdynamo.client.io.completions import wait_for_outcome
 from zdynamo.client.io.futures import CallFuture
 from zdynamo.client.io.thread import IoThread
 from zdynamo.client.locks import Lock
-from zdynamo.client.values import Resolver
+from zdynamo.client.values import N, Resolver, V
 from zdynamo.client.watch import Known, Watch
 from zdynamo.compat import keys_argument
 from zdynamo.errors import DeadlineExceeded, RequestError
@@ -32,7 +32,9 @@ from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.system.daemons import start_daemon
 
 
-def blocking(operation: Operation[P, T]) -> Callable[Concatenate["Client", P], T]:
+def blocking(
+    operation: Callable[Concatenate[BaseClient[V, N], P], Submission[T]],
+) -> Callable[Concatenate["Client[V, N]", P], T]:
     """Wrap an operation as a blocking method."""
 
     @documented(operation)
@@ -42,7 +44,9 @@ def blocking(operation: Operation[P, T]) -> Callable[Concatenate["Client", P], T
     return method
 
 
-def submitting(operation: Operation[P, T]) -> Callable[Concatenate["Client", P], Future[T]]:
+def submitting(
+    operation: Callable[Concatenate[BaseClient[V, N], P], Submission[T]],
+) -> Callable[Concatenate["Client[V, N]", P], Future[T]]:
     """Wrap an operation as a method that returns a future immediately. Callbacks run on a client thread."""
 
     @documented(operation, Future)
@@ -52,7 +56,9 @@ def submitting(operation: Operation[P, T]) -> Callable[Concatenate["Client", P],
     return method
 
 
-def stepping(operation: Callable[Concatenate[BaseClient, P], StepsTo[T]]) -> Callable[Concatenate["Client", P], T]:
+def stepping(
+    operation: Callable[Concatenate[BaseClient[V, N], P], StepsTo[T]],
+) -> Callable[Concatenate["Client[V, N]", P], T]:
     """Wrap a multi-step operation as a blocking method."""
 
     @documented(operation)
@@ -62,7 +68,7 @@ def stepping(operation: Callable[Concatenate[BaseClient, P], StepsTo[T]]) -> Cal
     return method
 
 
-class Client(BaseClient):
+class Client(BaseClient[V, N]):
     """A connection to a cluster, safe to share between threads and to use after a fork.
 
     The client connects on the first call. It sends each request to an owner of the key and retries on other nodes
@@ -126,6 +132,14 @@ class Client(BaseClient):
     expire = stepping(operations.expire)
     delete_prefix = stepping(operations.delete_prefix)
     clear = stepping(operations.clear)
+
+    if TYPE_CHECKING:
+
+        @overload  # type: ignore[no-overload-impl]  # It is in `BaseClient`, which cannot name this class.
+        def bucket(self, name: str, *, type: type[T]) -> "Client[T, None]": ...
+
+        @overload
+        def bucket(self, name: str, *, type: object = None) -> "Client": ...
 
     def keys(
         self,
@@ -215,9 +229,9 @@ class Client(BaseClient):
         known: Known | None = None,
         r: int | None = None,
         pr: int | None = None,
-        resolver: Resolver | None = None,
+        resolver: Resolver[V] | None = None,
         keys_max: int = KEYS_MAX,
-    ) -> Watch:
+    ) -> Watch[V, N]:
         """Follow a key or prefix: receive its current state, then a `synced` event, then its changes.
 
         A watch never misses the latest state of a key, but may skip intermediate states. Each event is the result of a
@@ -251,7 +265,7 @@ class Client(BaseClient):
         """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat."""
         self._shut_down()
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -10,11 +10,12 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from itertools import chain, pairwise, starmap
 from operator import lt
-from typing import Any, NoReturn
+from typing import Any, Generic, NoReturn
 
 import msgpack
 import msgspec
 from msgspec import Struct
+from typing_extensions import TypeVar
 
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.errors import Malformed, SiblingsFound
@@ -35,15 +36,19 @@ NESTING = {list, dict}
 # The errors that unpackb raises for invalid data. Catching Exception would hide errors from signal handlers.
 UNREADABLE = (ValueError, TypeError, ArithmeticError, RecursionError, msgpack.UnpackException)
 
-Resolver = Callable[[list[Any]], Any]  # Merges two or more siblings into one value.
+V = TypeVar("V", default=Any)  # The type of a client's values.
+# The type of a missing value: None in a typed handle. With a fixed None, untyped results would be `Any | None`.
+N = TypeVar("N", default=Any)
+
+Resolver = Callable[[list[V]], V]  # Merges two or more siblings into one value.
 
 
-class Value(Struct, frozen=True):
+class Value(Struct, Generic[V, N], frozen=True):
     """The result of a get, merged from R replicas. It is falsy if the key has no value."""
 
-    siblings: list[Any]  # One value per concurrent write. Empty if the key has no value.
+    siblings: list[V]  # One value per concurrent write. Empty if the key has no value.
     context: bytes  # Opaque. Pass it to a put or delete to supersede exactly these siblings.
-    resolver: Resolver | None = None
+    resolver: Resolver[V] | None = None
     expires_ms: int = 0  # Unix time. If zero, the value never expires.
 
     def __bool__(self) -> bool:
@@ -65,7 +70,7 @@ class Value(Struct, frozen=True):
         return datetime.fromtimestamp(self.expires_ms / 1000, UTC) if self.expires_ms else None
 
     @property
-    def value(self) -> Any:
+    def value(self) -> V | N:
         """The stored value, or None if the key has no value. Siblings are merged by the resolver.
 
         Raises:
@@ -74,7 +79,7 @@ class Value(Struct, frozen=True):
         """
         if len(self.siblings) > 1:
             return (self.resolver or no_resolver)(list(self.siblings))
-        return self.siblings[0] if self.siblings else None
+        return self.siblings[0] if self.siblings else None  # type: ignore[return-value]  # N is None or Any.
 
     def json(self) -> Any:
         """Return `value`, parsed as JSON if it is bytes, such as the body of an HTTP PUT.
@@ -192,7 +197,10 @@ def _refuse(part: object) -> object:
         raise TypeError("a datetime needs a timezone")
     if isinstance(part, int):
         raise TypeError(BIGGER)
-    raise TypeError(f"{type(part).__name__} is not bytes, str or plain data (numbers, lists, dicts, aware datetimes)")
+    raise TypeError(
+        f"{type(part).__name__} is not bytes, str or plain data (numbers, lists, dicts, aware datetimes): "
+        "convert it, or use a typed handle, client.bucket(name, type=...)"
+    )
 
 
 def _reason(error: Exception) -> str:

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Self
+from typing import Any, Generic, Self
 
 from zdynamo.client.api.update import BucketResolver
 from zdynamo.client.api.validation import Duration, check_duration
@@ -20,7 +20,7 @@ from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Cancelled
-from zdynamo.client.values import Resolver
+from zdynamo.client.values import N, Resolver, V
 from zdynamo.errors import RequestError
 
 SLEEP_MS_MAX = 60_000  # Keeps the timeout within the range that every platform accepts.
@@ -116,7 +116,10 @@ class BaseWatch(ABC):
                 pid, self._pid = self._pid, 0
                 self._advance(driver)
                 self._pid = pid
-                return self._watcher.next_event(self._resolver or BucketResolver(driver, self._scope.bucket))
+                event = self._watcher.next_event(self._resolver or BucketResolver(driver, self._scope.bucket))
+                if event is not None:
+                    event.value_type = self._client._type
+                return event
         except RequestError:
             if self.closed:
                 return None
@@ -161,7 +164,7 @@ def _arrive(
     return wake
 
 
-class Watch(BaseWatch, Iterator[AnyEvent]):
+class Watch(BaseWatch, Iterator[AnyEvent[V, N]], Generic[V, N]):
     """An iterator over the events of a key or prefix, from `Client.watch`. Iterate from one thread at a time."""
 
     def __init__(
@@ -175,7 +178,7 @@ class Watch(BaseWatch, Iterator[AnyEvent]):
         super().__init__(client, scope, known, resolver)
         self._wait = wait
 
-    def next(self, timeout_ms: Duration | None = None) -> AnyEvent | None:
+    def next(self, timeout_ms: Duration | None = None) -> AnyEvent[V, N] | None:
         """Wait for the next event.
 
         Args:
@@ -199,7 +202,7 @@ class Watch(BaseWatch, Iterator[AnyEvent]):
                     return None
                 self._wait(self._wake_ups, sleep_ms)
 
-    def __next__(self) -> AnyEvent:
+    def __next__(self) -> AnyEvent[V, N]:
         event = self.next()
         if event is None:
             raise StopIteration

@@ -1,7 +1,7 @@
 """Multi-key calls, with one request and one result per key."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.outcomes import Outcome
@@ -13,9 +13,16 @@ T = TypeVar("T")
 
 
 def batch_of(
-    keys: Iterable[K], make: Callable[[K], ClientRequest], read: Callable[[Any], T], deadline_ms: int
+    keys: Iterable[K],
+    make: Callable[[K], ClientRequest],
+    read: Callable[..., T],
+    deadline_ms: int,
+    *,
+    passes_key: bool = False,
 ) -> Batch[dict[K, T | ZdynamoError]]:
     """Build a batch whose result maps each key to `read(outcome)`, or to the error for that key.
+
+    If `passes_key`, the call is `read(key, outcome)`.
 
     Raises: TypeError if a key or value has the wrong type. Nothing is sent in that case.
     """
@@ -30,18 +37,17 @@ def batch_of(
                 requests[key] = refused
     sent = [request for request in requests.values() if not isinstance(request, ZdynamoError)]
 
+    def answer(key: K, outcome: Outcome) -> T | ZdynamoError:
+        try:
+            return read(key, outcome) if passes_key else read(outcome)
+        except ZdynamoError as error:
+            return error
+
     def answers(outcomes: list[Outcome]) -> dict[K, T | ZdynamoError]:
         following = iter(outcomes)
         return {
-            key: request if isinstance(request, ZdynamoError) else _answer(next(following), read)
+            key: request if isinstance(request, ZdynamoError) else answer(key, next(following))
             for key, request in requests.items()
         }
 
     return Batch(sent, read=answers, deadline_ms=deadline_ms)
-
-
-def _answer(outcome: Outcome, read: Callable[[Any], T]) -> T | ZdynamoError:
-    try:
-        return read(outcome)
-    except ZdynamoError as error:
-        return error

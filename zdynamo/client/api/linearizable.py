@@ -22,7 +22,7 @@ from zdynamo.client.api.validation import (
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome, answer_of
-from zdynamo.client.values import encode_value
+from zdynamo.client.values import N, V, encode_value
 from zdynamo.errors import ConditionFailed, Refused
 from zdynamo.protocol.client import Mutate, Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
@@ -31,9 +31,9 @@ EXPIRES_MS_MAX = 253_402_300_799_999  # The end of the year 9999, which is the l
 
 
 def compare_and_set(
-    self: BaseClient,
+    self: BaseClient[V, N],
     key: str | bytes,
-    value: object,
+    value: V,
     *,
     version: int | None,
     bucket: str | None = None,
@@ -46,7 +46,7 @@ def compare_and_set(
 
     Args:
         key: The key, as str or bytes.
-        value: Bytes, str or plain data. See `zdynamo.client.values`.
+        value: Bytes, str or plain data, or an instance of the handle's type.
         version: The expected `Value.version`. If zero, the key must have no value.
         bucket: The name of a linearizable bucket.
         ttl_ms: The time to live. If zero, the value never expires. Defaults to the bucket's TTL.
@@ -68,7 +68,7 @@ def compare_and_set(
         client.compare_and_set("stock", stock.value - 1, version=stock.version, bucket="shop")
     """
     bucket = self._bucket_or_default(bucket)
-    stored = encode_value(value)
+    stored = encode_value(value) if self._type is None else self._type.encode_value(key, value)
     request = make_compare_and_set(
         key, stored, bucket, version=version, ttl_ms=ttl_ms, expires_ms=expires_ms, keep_ttl=keep_ttl
     )

@@ -7,12 +7,12 @@ its result. The docstrings describe those methods.
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial, update_wrapper
 from inspect import Parameter, Signature, signature
-from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
+from typing import Any, ParamSpec, TypeVar, get_args
 
 from zdynamo.client.api.batches import K, batch_of
 from zdynamo.client.api.bulk_delete import BulkDelete, Progress
 from zdynamo.client.api.expire import Expire
-from zdynamo.client.api.update import BucketResolver, Function, StepsTo, Update
+from zdynamo.client.api.update import BucketResolver, Sentinel, StepsTo, Update
 from zdynamo.client.api.validation import (
     UNSENT,
     Duration,
@@ -26,9 +26,9 @@ from zdynamo.client.api.validation import (
     make_touch,
 )
 from zdynamo.client.base import BaseClient
-from zdynamo.client.engine.calls import Batch, Call, Submission, T
+from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.outcomes import answer_of, changed_by, context_of
-from zdynamo.client.values import Resolver, Value, encode_value, value_of
+from zdynamo.client.values import N, Resolver, V, Value, encode_value, value_of
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import ClientRequest, DescribeCluster, DescribeNode, Explained, NodeDescription, Topology
@@ -37,19 +37,18 @@ from zdynamo.system.addresses import check_address
 
 M = TypeVar("M", bound=Callable[..., Any])
 P = ParamSpec("P")
-Operation = Callable[Concatenate[BaseClient, P], Submission[T]]
 
 
 def get(
-    self: BaseClient,
+    self: BaseClient[V, N],
     key: str | bytes,
     *,
     bucket: str | None = None,
     r: int | None = None,
     pr: int | None = None,
-    resolver: Resolver | None = None,
+    resolver: Resolver[V] | None = None,
     deadline_ms: Duration | None = None,
-) -> Call[Value]:
+) -> Call[Value[V, N]]:
     """Read a key.
 
     Args:
@@ -65,7 +64,7 @@ def get(
 
     Raises:
         RequestError: The request failed. `Client` lists the subclasses.
-        Malformed: The stored value cannot be decoded.
+        Malformed: The stored value cannot be decoded, or does not fit the handle's type.
 
     Example:
         if found := client.get("cart"):
@@ -73,14 +72,15 @@ def get(
     """
     bucket = self._bucket if bucket is None else bucket
     request = make_get(key, bucket, r=r, pr=pr)
-    read = partial(value_of, resolver=resolver or BucketResolver(self._driver(), bucket))
+    decode = value_of if self._type is None else partial(self._type.value_of, key)
+    read = partial(decode, resolver=resolver or BucketResolver(self._driver(), bucket))
     return Call(request, read=read, deadline_ms=self._within_ms(deadline_ms))
 
 
 def put(
-    self: BaseClient,
+    self: BaseClient[V, N],
     key: str | bytes,
-    value: object,
+    value: V,
     *,
     bucket: str | None = None,
     context: bytes | None = None,
@@ -99,7 +99,7 @@ def put(
 
     Args:
         key: The key, as str or bytes.
-        value: Bytes, str or plain data. See `zdynamo.client.values`.
+        value: Bytes, str or plain data, or an instance of the handle's type.
         bucket: The bucket name. Defaults to the client's.
         context: The context of an earlier get or put. The write replaces those values, and values written since then
             remain as siblings.
@@ -118,7 +118,7 @@ def put(
     Raises:
         ConditionFailed: The condition was not met. The error carries the current `context`.
         RequestError: The request failed. `Client` lists the subclasses.
-        TypeError: The value cannot be encoded.
+        TypeError: The value cannot be encoded, or does not fit the handle's type. Nothing is sent.
         ValueError: More than one of `context`, `if_absent` and `if_context` was passed, or `keep_ttl` with `ttl_ms`.
 
     Example:
@@ -128,7 +128,7 @@ def put(
     bucket = self._bucket if bucket is None else bucket
     request = make_put(
         key,
-        encode_value(value),
+        encode_value(value) if self._type is None else self._type.encode_value(key, value),
         bucket,
         context=context,
         w=w,
@@ -267,18 +267,18 @@ def expire(
 
 
 def update(
-    self: BaseClient,
+    self: BaseClient[V, N],
     key: str | bytes,
-    function: Function,
+    function: Callable[[V | N], V | Sentinel],
     *,
     bucket: str | None = None,
-    resolver: Resolver | None = None,
+    resolver: Resolver[V] | None = None,
     r: int | None = None,
     w: int | None = None,
     ttl_ms: Duration | None = None,
     keep_ttl: bool = False,
     deadline_ms: Duration | None = None,
-) -> StepsTo[Any]:
+) -> StepsTo[V | N]:
     """Read a value, apply `function`, and write the result back.
 
     With a resolver or a bucket merge function, concurrent writes are merged and no acknowledged write is lost.
@@ -324,19 +324,21 @@ def update(
         w=w,
         ttl_ms=ttl_ms,
         keep_ttl=keep_ttl,
+        read=value_of if self._type is None else partial(self._type.value_of, key),
+        encode=encode_value if self._type is None else partial(self._type.encode_value, key),
     ).steps()
 
 
 def get_many(
-    self: BaseClient,
+    self: BaseClient[V, N],
     keys: Iterable[K],
     *,
     bucket: str | None = None,
     r: int | None = None,
     pr: int | None = None,
-    resolver: Resolver | None = None,
+    resolver: Resolver[V] | None = None,
     deadline_ms: Duration | None = None,
-) -> Batch[dict[K, Value | ZdynamoError]]:
+) -> Batch[dict[K, Value[V, N] | ZdynamoError]]:
     """Read several keys concurrently.
 
     Args:
@@ -353,13 +355,19 @@ def get_many(
         results = client.get_many(["a", "b"])
     """
     bucket = self._bucket_or_default(bucket)
-    read = partial(value_of, resolver=resolver or BucketResolver(self._driver(), bucket))
-    return batch_of(keys, lambda key: make_get(key, bucket, r=r, pr=pr), read, self._within_ms(deadline_ms))
+    decode: Callable[..., Value] = value_of if self._type is None else self._type.value_of
+    return batch_of(
+        keys,
+        lambda key: make_get(key, bucket, r=r, pr=pr),
+        partial(decode, resolver=resolver or BucketResolver(self._driver(), bucket)),
+        self._within_ms(deadline_ms),
+        passes_key=self._type is not None,
+    )
 
 
 def put_many(
-    self: BaseClient,
-    values: Mapping[K, object],
+    self: BaseClient[V, N],
+    values: Mapping[K, V],
     *,
     bucket: str | None = None,
     contexts: Mapping[K, bytes] | None = None,
@@ -393,10 +401,13 @@ def put_many(
 
     def make(key: K) -> ClientRequest:
         context = seen.get(check_key(key)) if seen else None
-        try:
-            encoded = encode_value(values[key])
-        except TypeError as error:
-            raise TypeError(f"{key!r}: {error}") from None
+        if self._type is not None:
+            encoded = self._type.encode_value(key, values[key])
+        else:
+            try:
+                encoded = encode_value(values[key])
+            except TypeError as error:
+                raise TypeError(f"{key!r}: {error}") from None
         return make_put(key, encoded, bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms)
 
     return batch_of(values, make, context_of, self._within_ms(deadline_ms))

@@ -23,7 +23,7 @@ from zdynamo import errors
 from zdynamo.client.api.validation import Duration, make_delete, make_get, make_put
 from zdynamo.client.engine.calls import Call, Submission, T
 from zdynamo.client.engine.driver import Driver
-from zdynamo.client.engine.outcomes import context_of, raw_outcome
+from zdynamo.client.engine.outcomes import Outcome, context_of, raw_outcome
 from zdynamo.client.values import Resolver, Value, encode_value, siblings_found, value_of
 from zdynamo.errors import MergeFunctionError
 from zdynamo.merge.marking import MergeFunction, check_synchronous, load_merge_function
@@ -73,6 +73,8 @@ class Update:
         w: int | None = None,
         ttl_ms: Duration | None = None,
         keep_ttl: bool = False,
+        read: Callable[[Outcome, Resolver], Value] = value_of,
+        encode: Callable[[object], tuple[str, bytes]] = encode_value,
     ) -> None:
         """Validate the arguments and start the deadline.
 
@@ -86,6 +88,8 @@ class Update:
         self._function = function
         self._resolver = resolver
         self._merges = merges
+        self._read = read
+        self._encode = encode
         self._jitter = chance
         self._now_ms = now_ms
         self._due_ms = now_ms() + deadline_ms
@@ -110,7 +114,7 @@ class Update:
 
     def _attempt(self) -> Steps:
         """Read and write once. An error in `UNWRITTEN` means that nothing was written."""
-        found = value_of((yield self._call(self._get, skips_queue=False)), self._resolver)
+        found = self._read((yield self._call(self._get, skips_queue=False)), self._resolver)
         changed = self._changed(found.value)
         context_of((yield self._call(self._write(changed, found))))
         if changed is DELETE:
@@ -144,14 +148,14 @@ class Update:
 
     def _put(self, value: Any, found: Value, **options: Any) -> Put:
         options |= {"keep_ttl": True} if self._keeps_ttl and found.exists else {"ttl_ms": self._ttl_ms}
-        return make_put(self._key, encode_value(value), self._bucket, w=self._w, **options)
+        return make_put(self._key, self._encode(value), self._bucket, w=self._w, **options)
 
     def _resolve_siblings(self, written: Any) -> Steps:
         """Merge the acknowledged write with concurrent writes, as far as the deadline and availability allow."""
         self._pauses = 0
         while self._left_ms > 0:
             try:
-                found = value_of((yield self._call(self._get)), self._resolver)
+                found = self._read((yield self._call(self._get)), self._resolver)
                 if len(found.siblings) < 2:
                     return found.value if found.exists else written
                 if not self._merges():

@@ -1,15 +1,16 @@
 """The events that a watch delivers."""
 
 from functools import cached_property
-from typing import Any, Literal
+from typing import Generic, Literal
 
-from zdynamo.client.values import Resolver, Value, value_of
+from zdynamo.client.typed.value_type import ValueType
+from zdynamo.client.values import N, Resolver, V, Value, value_of
 from zdynamo.protocol.client import Absent, Found
 
 EventType = Literal["put", "delete", "synced", "stale"]
 
 
-class WatchEvent:
+class WatchEvent(Generic[V, N]):
     """The new state of one key, or a change in the status of the watch.
 
     A watch delivers the subclasses `KeyEvent` and `StatusEvent`, so that a type checker infers `key` from `type`.
@@ -38,42 +39,47 @@ class WatchEvent:
         self.response = response
         self.error = error
         self.resolver: Resolver | None = None
+        self.value_type: ValueType | None = None
 
     @cached_property
-    def found(self) -> Value | None:
+    def found(self) -> Value[V, N] | None:
         """The `Value` that `get` returns, or None for `"synced"` and `"stale"`.
 
         Raises:
-            Malformed: The stored value cannot be decoded. The watch continues.
+            Malformed: The stored value cannot be decoded, or does not fit the handle's type. The watch continues.
         """
-        return None if self.response is None else value_of(self.response, self.resolver)
+        if self.key is None or self.response is None:
+            return None
+        if self.value_type is None:
+            return value_of(self.response, self.resolver)
+        return self.value_type.value_of(self.key, self.response, self.resolver)
 
     @property
-    def value(self) -> Any:
+    def value(self) -> V | N:
         """The same as `found.value`, or None unless the event is a put.
 
         Raises:
             SiblingsFound: There are several siblings and no resolver.
         """
-        return None if self.found is None else self.found.value
+        return None if self.found is None else self.found.value  # type: ignore[return-value]  # N is None or Any.
 
     def __repr__(self) -> str:
         fields = "" if self.key is None else f", key={self.key!r}, version={self.version!r}"
         return f"WatchEvent(type={self.type!r}{fields})"
 
 
-class KeyEvent(WatchEvent):
+class KeyEvent(WatchEvent[V, N]):
     """A `"put"` or `"delete"` event."""
 
     type: Literal["put", "delete"]
     key: bytes
 
 
-class StatusEvent(WatchEvent):
+class StatusEvent(WatchEvent[V, N]):
     """A `"synced"` or `"stale"` event."""
 
     type: Literal["synced", "stale"]
     key: None
 
 
-AnyEvent = KeyEvent | StatusEvent
+AnyEvent = KeyEvent[V, N] | StatusEvent[V, N]

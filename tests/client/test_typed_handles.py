@@ -1,0 +1,234 @@
+"""A handle with `type=` converts values in every call, and refuses those that do not fit."""
+
+import asyncio
+import pickle
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from typing import Any, NamedTuple, TypedDict
+from uuid import UUID
+
+import pytest
+from msgspec import Struct
+
+from zdynamo import DELETE, Client
+from zdynamo.client.typed.value_type import ValueType
+from zdynamo.errors import Malformed, SiblingsFound
+from zdynamo.testkit import simulate
+
+
+class State(Enum):
+    OPEN = "open"
+    PAID = "paid"
+
+
+class Line(Struct, rename="camel"):
+    unit_price: Decimal
+    count: int = 1
+
+
+@dataclass
+class Order:
+    id: UUID
+    day: date
+    state: State = State.OPEN
+    lines: list[Line] = field(default_factory=list)
+    notes: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass
+class GiftOrder(Order):
+    greeting: str = ""
+
+
+class Point(NamedTuple):
+    x: float
+
+
+class Profile(TypedDict):
+    born: date
+
+
+ORDER = Order(UUID(int=7), date(2026, 1, 2), lines=[Line(Decimal("19.90"))])
+PAID = replace(ORDER, state=State.PAID)
+PLAIN = {
+    "id": str(ORDER.id), "day": "2026-01-02", "state": "open", "lines": [{"unitPrice": "19.90", "count": 1}],
+    "notes": {},
+}  # fmt: skip
+LOOP = []
+LOOP.append(LOOP)
+
+
+@pytest.fixture(scope="module")
+def db():
+    buckets = {
+        "exact": {"consistency": "linearizable"},
+        "merged": {"conflict": "merge:zdynamo.merge:union"},
+        "sets": {"conflict": "set"},
+    }
+    return simulate(nodes=3, partitions=4, buckets=buckets).client()
+
+
+def write_siblings(handle, key, *values):
+    context = handle.put(key, values[0])
+    for value in values:
+        handle.put(key, value, context=context)
+
+
+def test_every_call_converts_values_and_stores_plain_data(db):
+    orders = db.bucket("exact", type=Order)
+
+    orders.put("a", ORDER)
+    orders.submit_put("b", ORDER).result()
+    orders.put_many({"c": ORDER})
+    orders.compare_and_set("d", ORDER, version=0)
+    assert orders.update("e", lambda old: old or ORDER) == ORDER
+
+    assert [found.value for found in orders.bucket("exact").get_many(list("abcde")).values()] == [PLAIN] * 5
+    assert orders.get("a").value == orders.submit_get("b").result().value == orders.get_many(["c"])["c"].value == ORDER
+    assert orders.update("a", lambda old: replace(old, state=State.PAID)) == PAID
+    assert orders.expire("a", 60_000) and orders.get("a").expires_at and orders.get("a").version
+    with orders.watch("a") as watch, orders.lock("lock"):
+        assert [watch.next().value, watch.next().value] == [PAID, None]
+        assert orders.update("a", lambda _: DELETE) is watch.next().value is orders.get("a").value is None
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (datetime, datetime(2026, 1, 2, 3, tzinfo=timezone(timedelta(hours=2)))),
+        (list[datetime], [datetime(2026, 1, 2, 3)]),
+        (dict[UUID, set[State]], {ORDER.id: {State.PAID}}),
+        (dict[int, bytes], {1: b"\xff"}),
+        (tuple[float, timedelta], (float("nan"), timedelta(days=1))),
+        (Line | None, None),
+        (Point, Point(1.5)),
+        (Profile, {"born": ORDER.day}),
+        (dict[str, object], {"a": [1]}),
+        (str, "text"),
+        (bytes, b"\xff"),
+    ],
+)
+def test_a_value_is_read_back_unchanged(db, annotation, value):
+    handle = db.bucket("values", type=annotation)
+
+    handle.put("k", value)
+
+    assert repr(handle.get("k").value) == repr(value)
+
+
+def test_an_int_fits_a_float_and_a_tuple_fits_a_sequence(db):
+    handle = db.bucket("values", type=Sequence[float])
+
+    handle.put("k", (1, 2.5))
+
+    assert handle.get("k").value == [1.0, 2.5]
+
+
+@pytest.mark.parametrize(
+    ("value", "named"),
+    [
+        (PLAIN, "this dict does not fit Order"),
+        (GiftOrder(ORDER.id, ORDER.day), "this GiftOrder does not fit Order"),
+        (replace(ORDER, id=None), "`$.id`"),
+        (replace(ORDER, id=str(ORDER.id)), "`$.id`"),
+        (replace(ORDER, day=datetime(2026, 1, 2)), "`$.day`"),
+        (replace(ORDER, state="paid"), "`$.state`"),
+        (replace(ORDER, lines=PLAIN["lines"]), "`$.lines[0]`"),
+        (replace(ORDER, lines=[Line(19.5)]), "`$.lines[0].unit_price`"),
+        (replace(ORDER, lines=[Line(Decimal(1), count="1")]), "`$.lines[0].count`"),
+        (replace(ORDER, lines=[Line(Decimal(1), count=object())]), "`$.lines[0].count`"),
+        (replace(ORDER, lines=[Line(Decimal(1), count=2**64)]), "['count']`"),
+        (replace(ORDER, notes={"by": ORDER.id}), "`$.notes['by']`"),
+        (replace(ORDER, notes={ORDER.id: 1}), "`$.notes`"),
+        (replace(ORDER, notes={"loop": LOOP}), "`$.notes['loop']"),
+    ],
+)
+def test_a_value_that_does_not_fit_is_refused_by_every_write(db, value, named):
+    orders = db.bucket("exact", type=Order)
+
+    for write in (
+        lambda: orders.put("bad", value),
+        lambda: orders.submit_put("bad", value),
+        lambda: orders.put_many({"good": ORDER, "bad": value}),
+        lambda: orders.compare_and_set("bad", value, version=0),
+        lambda: orders.update("bad", lambda _: value),
+    ):
+        with pytest.raises(TypeError, match=f"^key 'bad': .*{re.escape(named)}"):
+            write()
+
+    assert not any(orders.get_many(["good", "bad"]).values())
+
+
+def test_a_stored_value_that_does_not_fit_is_reported_and_kept(db):
+    orders = db.bucket("old", type=Order)
+    db.put_many({"bad": PLAIN | {"day": 3}, "good": PLAIN}, bucket="old")
+
+    with orders.watch("bad") as watch:
+        for read in (
+            lambda: orders.get("bad"),
+            lambda: orders.update("bad", lambda _: PAID),
+            lambda: watch.next().value,
+        ):
+            with pytest.raises(Malformed, match=r"^key b?'bad': the stored value does not fit Order: .* `\$.day`"):
+                read()
+        assert watch.next().type == "synced"
+
+    results = orders.get_many(["bad", "good"])
+    assert isinstance(results["bad"], Malformed) and "'bad'" in str(results["bad"]) and results["good"].value == ORDER
+    assert db.get("bad", bucket="old").value["day"] == 3
+
+
+def test_a_resolver_receives_instances(db):
+    orders = db.bucket("conflicts", type=Order)
+    write_siblings(orders, "k", PAID, ORDER)
+
+    def prefer_paid(siblings):
+        return max(siblings, key=lambda order: order.state is State.PAID)
+
+    with pytest.raises(SiblingsFound, match="conflicts"):
+        _ = orders.get("k").value
+    assert orders.get("k", resolver=prefer_paid).value == PAID
+    assert orders.update("k", lambda order: order, resolver=prefer_paid) == PAID
+    assert orders.get("k").siblings == [PAID]
+
+
+def test_a_bucket_merges_plain_data_and_the_result_is_converted(db):
+    states = db.bucket("merged", type=set[State])
+    write_siblings(states, "k", {State.OPEN}, {State.PAID})
+    db.set_update("k", add=["open", "paid"], bucket="sets")
+
+    assert states.get("k").value == states.update("k", set) == states.get("k", bucket="sets").value == set(State)
+
+
+@pytest.mark.parametrize("annotation", ["Order", ORDER, Client, Order | Profile, 7])
+def test_an_unsupported_type_is_refused_when_the_handle_is_created(db, annotation):
+    with pytest.raises(TypeError, match="pass a dataclass"):
+        db.bucket("orders", type=annotation)
+
+
+def test_an_untyped_put_suggests_a_type(db):
+    with pytest.raises(TypeError, match="type="):
+        db.put("k", ORDER)
+
+
+def test_a_pickled_handle_keeps_its_type():
+    handle = Client("127.0.0.1:7400").bucket("ids", type=list[UUID])
+
+    assert pickle.loads(pickle.dumps(handle))._type == ValueType(list[UUID])
+
+
+@pytest.mark.zdynamo(nodes=1, partitions=4)
+def test_the_asyncio_client_has_typed_handles(zdynamo_cluster):
+    async def run():
+        async with zdynamo_cluster.async_client("a") as db:
+            orders = db.bucket("orders", type=Order)
+            await orders.put("k", ORDER)
+            await orders.update("k", lambda old: replace(old, state=State.PAID))
+            async with orders.watch("k") as watch:
+                return (await orders.get("k")).value, (await anext(watch)).value
+
+    assert asyncio.run(run()) == (PAID, PAID)

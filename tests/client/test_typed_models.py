@@ -1,0 +1,111 @@
+"""Typed handles with pydantic models."""
+
+from datetime import UTC, datetime
+from decimal import Decimal
+from types import SimpleNamespace
+from uuid import UUID
+
+import pytest
+from pydantic import BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretStr, computed_field
+
+from zdynamo.errors import Malformed
+from zdynamo.testkit import simulate
+
+pytestmark = pytest.mark.slow
+
+
+class Line(BaseModel):
+    price: Decimal
+    at: datetime | None = None
+
+
+class Order(BaseModel):
+    model_config = ConfigDict(strict=True, extra="forbid")
+
+    id: UUID = Field(alias="orderId")
+    count: int = Field(1, gt=0, serialization_alias="quantity")
+    lines: list[Line] = []
+    link: HttpUrl | None = None
+    secret: SecretStr | None = None
+
+    @computed_field
+    def total(self) -> Decimal:
+        return sum(line.price for line in self.lines)
+
+
+class Draft(BaseModel):
+    price: Decimal = 0  # pydantic does not validate defaults.
+    cached: str | None = Field(None, exclude=True)
+
+
+class Handmade(SimpleNamespace):
+    def model_dump(self, mode):
+        return {"name": self.name}
+
+    @classmethod
+    def model_validate(cls, data):
+        return cls(**data)
+
+
+ORDER = Order(orderId=UUID(int=7), count=2, lines=[Line(price="19.90")], link=HttpUrl("https://example.com/"))
+PLAIN = ORDER.model_dump(mode="json", exclude={"total"})
+
+
+@pytest.fixture(scope="module")
+def db():
+    return simulate(nodes=3, partitions=4).client()
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "plain"),
+    [
+        (Order, ORDER, PLAIN),
+        (list[Order], [ORDER], [PLAIN]),
+        (Order | None, None, None),
+        (RootModel[set[int]], RootModel[set[int]]({1}), [1]),
+        (Handmade, Handmade(name="tea"), {"name": "tea"}),
+    ],
+)
+def test_a_model_is_stored_as_plain_data(db, annotation, value, plain):
+    handle = db.bucket("default", type=annotation)
+
+    handle.put("k", value)
+
+    assert (handle.get("k").value, db.get("k").value) == (value, plain)
+
+
+def test_defaults_and_excluded_fields_are_accepted(db):
+    drafts = db.bucket("drafts", type=Draft)
+
+    drafts.put("k", Draft(cached="page"))
+
+    assert drafts.get("k").value == Draft()
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("count", "many"),
+        ("count", 0),
+        ("count", object()),
+        ("id", str(ORDER.id)),
+        ("lines", [{"price": "1"}]),
+        ("secret", SecretStr("password")),
+    ],
+)
+def test_a_model_with_an_invalid_field_is_refused(db, name, value):
+    orders = db.bucket("refused", type=Order)
+
+    with pytest.raises(TypeError, match=rf"^key 'bad': this Order does not fit Order: .*\b{name}\b.*$"):
+        orders.put_many({"good": ORDER, "bad": ORDER.model_copy(update={name: value})})
+
+    assert list(orders.keys(prefix="")) == []
+
+
+def test_values_of_untyped_clients_are_validated(db):
+    now = datetime(2026, 1, 2, tzinfo=UTC)
+    db.put_many({"line": {"price": "1", "at": now}, "order": PLAIN | {"lines": [{"price": "free"}]}})
+
+    assert db.bucket("default", type=Line).get("line").value == Line(price=1, at=now)
+    with pytest.raises(Malformed, match=r"^key 'order': .* field `lines.0.price`: .*$"):
+        db.bucket("default", type=Order).get("order")

@@ -1,0 +1,53 @@
+"""Input for mypy, which must infer these types. In strict mode, it also reports each `ignore` that hides no error."""
+
+from dataclasses import dataclass
+from typing import Any, assert_type
+
+from zdynamo import DELETE, AsyncClient, Client
+from zdynamo.testkit import simulate
+
+
+@dataclass
+class Order:
+    count: int
+
+
+def typed(db: Client) -> None:
+    orders = db.bucket("orders", type=Order)
+    assert_type(orders.get("7").value, Order | None)
+    assert_type(orders.get("7", resolver=lambda siblings: assert_type(siblings[0], Order)).siblings, list[Order])
+    assert_type(orders.submit_get("7").result().value, Order | None)
+    assert_type(orders.update("7", lambda old: assert_type(old, Order | None) or DELETE), Order | None)
+    assert_type(next(orders.watch("7")).value, Order | None)
+    for found in orders.get_many(["7"]).values():
+        if not isinstance(found, Exception):
+            assert_type(found.value, Order | None)
+    assert_type(db.bucket("tags", type=list[str]).get("7").value, list[str] | None)
+    assert_type(simulate().client().bucket("orders", type=Order).get("7").value, Order | None)
+    orders.put("7", Order(1))
+    orders.put("7", {"count": 1})  # type: ignore[arg-type]
+    orders.put_many({"7": 1})  # type: ignore[dict-item]
+    orders.compare_and_set("7", 1, version=0)  # type: ignore[arg-type]
+    annotated(orders)
+
+
+def annotated(orders: Client[Order, None]) -> None:
+    assert_type(orders.get("7").value, Order | None)
+    assert_type(orders.bucket("other").get("7").value, Any)
+
+
+async def awaited(db: AsyncClient) -> None:
+    orders = db.bucket("orders", type=Order)
+    assert_type((await orders.get("7")).value, Order | None)
+    assert_type(await orders.update("7", lambda old: old or Order(1)), Order | None)
+    async for event in orders.watch("7"):
+        assert_type(event.value, Order | None)
+    await orders.put("7", 1)  # type: ignore[arg-type]
+
+
+def untyped() -> None:
+    with Client() as db:
+        assert_type(db.get("7").value, Any)
+        assert_type(db.bucket("counts").update("7", lambda count: count + 1), Any)
+        assert_type(next(db.watch("7")).value, Any)
+        db.put_many({"a": 1, "b": "text"})

@@ -1,0 +1,1 @@
+"""Typed bucket handles: conversion between application classes and plain data."""
