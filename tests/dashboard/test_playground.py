@@ -38,6 +38,18 @@ WALK = """() => {
     return shown;
   });
 }"""
+# Return true if the edges and the centre of an element are in the window, and nothing covers them.
+IS_IN_VIEW = """element => {
+  const { x, y, width, height } = element.getBoundingClientRect();
+  return [[0.02, 0.1], [0.98, 0.1], [0.5, 0], [0.5, 0.5], [0.5, 1], [0.02, 0.9], [0.98, 0.9]].every(([across, down]) =>
+    element.contains(document.elementFromPoint(x + across * width, y + 1 + down * (height - 2))));
+}"""
+LINK_OF_0_4 = (
+    "eyJzZXR1cCI6eyJzZWVkIjowLCJub2RlcyI6NSwibiI6MywiciI6MiwidyI6MiwiYnVja2V0Ijoic2libGluZ3MiLCJzdHJpY3QiOmZhbHNlLCJ3"
+    "aXRob3V0IjpbXX0sImFjdGlvbnMiOlt7ImF0X21zIjowLCJraW5kIjoia2lsbCIsIm5vZGUiOiJjIn0seyJhdF9tcyI6NTAwLCJraW5kIjoicHV0"
+    "Iiwibm9kZSI6ImUiLCJrZXkiOiJjYXJ0IiwidmFsdWUiOiJtaWxrIn0seyJhdF9tcyI6NTUwLCJraW5kIjoiY3V0Iiwibm9kZSI6ImEiLCJvdGhl"
+    "ciI6ImIifV0sImVuZF9tcyI6NTUwfQ"
+)
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
@@ -74,12 +86,38 @@ def choose(page, preset):
     page.wait_for_selector(IDLE)
 
 
+def click(page, name):
+    """Click a button, or with a name such as "a: Kill", an item in the menu of a node."""
+    node, _, name = name.rpartition(": ")
+    if node:
+        page.get_by_role("button", name=f"Node {node},").click()
+    page.get_by_role("menuitem" if node else "button", name=name, exact=True).click()
+    page.wait_for_selector(IDLE)
+
+
 def press(page, *names):
-    """Press each button, and skip to the end of its effects."""
+    """Click each button, and skip to the end of its effects."""
     for name in names:
-        page.get_by_role("button", name=name, exact=True).click()
-        page.wait_for_selector(IDLE)
+        click(page, name)
         page.keyboard.press("End")
+
+
+def type_keys(page, *keys):
+    for key in keys:
+        page.keyboard.press(key)
+        page.wait_for_selector(IDLE)
+
+
+def tab_to(page, control):
+    for _ in range(40):
+        page.keyboard.press("Tab")
+        if control.evaluate("control => control === document.activeElement"):
+            return
+    pytest.fail(f"Tab does not reach {control}")
+
+
+def faulty_links(page):
+    return " ".join(each.get_attribute("data-link") for each in page.locator("[data-link]:has(.cut, .slow)").all())
 
 
 def story(page):
@@ -143,8 +181,14 @@ def test_playing_moves_messages_and_ends_with_the_lesson(page):
 
 
 def test_every_control_acts_and_an_action_after_rewinding_replaces_the_later_ones(page):
-    press(page, "Put", "Slow down", "Cut", "Heal all", "Pause", "Resume", "Delete", "Erase tombstones", "Add a node")
-    press(page, "Kill", "Wait 1 s", "Get", "Restart")
+    page.select_option("#link-fault", "slow")
+    press(page, "Put", "Slow down the link between a and b", "Repair the link between a and b")
+    page.select_option("#link-fault", "cut")
+    press(page, "Cut the link between b and e")
+    assert faulty_links(page) == "b-e"
+    press(page, "Heal all", "a: Pause", "a: Resume", "Delete", "Erase tombstones", "Add a node")
+    press(page, "a: Kill", "Wait 1 s", "Get", "a: Restart", "f: Isolate")
+    assert faulty_links(page) == "a-f b-f c-f d-f e-f"
     phrases = [
         "slows down",
         "is cut",
@@ -168,12 +212,56 @@ def test_every_control_acts_and_an_action_after_rewinding_replaces_the_later_one
 @pytest.mark.parametrize(("first", "order"), [([], "succeeds.*is killed"), (["Stop"], "is killed.*fails")])
 def test_an_action_follows_the_one_that_is_playing_unless_the_reader_stops_it(page, first, order):
     page.select_option("#speed", "0.5")
-    page.select_option("#node-form select", "a")
-    for name in ("Put", *first, "Kill"):
-        page.get_by_role("button", name=name, exact=True).click()
-        page.wait_for_selector(IDLE)
+    for name in ("Put", *first, "a: Kill"):
+        click(page, name)
 
     assert re.search(order, story(page), re.DOTALL)
+
+
+@pytest.mark.parametrize(("width", "height"), [(1366, 650), (390, 844)])
+def test_the_cluster_stays_in_view_during_a_put_a_split_and_its_healing(browser, url, tmp_path, width, height):
+    with open_page(browser, url, width=width, height=height) as opened:
+        page = opened.page
+        page.wait_for_selector(IDLE)
+        watched = page.locator("#stage, #sentence").all()
+
+        for name, sentence, links in [
+            ("Put", "succeeds", ""),
+            ("Split", "a and b on one side and c, d and e on the other", "a-c a-d a-e b-c b-d b-e"),
+            ("Heal all", "All links work", ""),
+        ]:
+            assert page.get_by_role("button", name=name, exact=True).evaluate(IS_IN_VIEW)
+            press(page, name)
+            (tmp_path / f"{name}.png").write_bytes(page.screenshot())
+            assert sentence in page.text_content("#sentence")
+            assert faulty_links(page) == links
+            assert all(each.evaluate(IS_IN_VIEW) for each in watched)
+
+        for control in ("[name=seed]", "[name=value]"):  # The focus scrolls the page down, and up again.
+            page.focus(control)
+            assert all(each.evaluate(IS_IN_VIEW) for each in [*watched, page.locator(control)])
+        assert opened.problems == []
+
+
+def test_a_chosen_split_replays_from_its_link(page):
+    page.select_option("#sides", "b d | a c e")
+    press(page, "Split", "Repair the link between a and b")
+
+    page.reload()
+    page.wait_for_selector(IDLE)
+    page.keyboard.press("End")
+
+    assert faulty_links(page) == "a-d b-c b-e c-d d-e"
+
+
+def test_a_link_of_release_0_4_replays_with_the_same_owners(page, url):
+    page.goto("about:blank")
+    page.goto(f"{url}#run={LINK_OF_0_4}")
+    page.wait_for_selector(IDLE)
+    page.keyboard.press("End")
+
+    assert "c is down, so a stores 'milk' under 'cart' with a hint for c" in story(page)
+    assert faulty_links(page) == "a-b"
 
 
 def test_a_changed_setting_replays_the_same_actions(page):
@@ -234,15 +322,22 @@ def test_the_keyboard_suffices_and_the_page_fits_a_phone(browser, url):
     with open_page(browser, url, width=360) as opened:
         page = opened.page
         page.wait_for_selector(IDLE)
-        for _ in range(20):
-            page.keyboard.press("Tab")
-            if page.evaluate("document.activeElement.name") == "value":
-                break
+        node = page.get_by_role("button", name="Node b,")
 
+        tab_to(page, node)
+        type_keys(page, "Enter")
+        assert page.get_by_role("menuitem").all_text_contents() == ["Kill", "Pause", "Isolate"]
+        type_keys(page, "Escape", "Space", "ArrowLeft", "Enter", "Enter", "Enter")
+        expect(node).to_be_focused()
+        expect(node).to_have_accessible_name("Node b, stopped")
+        tab_to(page, page.get_by_role("button", name="Repair the link between a and b"))
+        type_keys(page, "Enter")
+        assert faulty_links(page) == "b-c b-d b-e"
+
+        tab_to(page, page.locator("[name=value]"))
         page.keyboard.type("w" * 32 + "\n")
         page.wait_for_selector(IDLE)
-        for key in ("Tab", "End", "ArrowLeft", "ArrowRight"):
-            page.keyboard.press(key)
+        type_keys(page, "Tab", "End", "ArrowLeft", "ArrowRight")
 
         assert "succeeds" in page.inner_text("#sentence")
         assert page.evaluate("document.documentElement.scrollWidth") == 360

@@ -24,8 +24,8 @@ def replay(*actions, **settings):
     return record(run_of(*actions, **settings))
 
 
-def action(at_ms, kind, node="", key="", value="", other=""):
-    return {"at_ms": at_ms, "kind": kind, "node": node, "key": key, "value": value, "other": other}
+def action(at_ms, kind, node="", key="", value="", other="", side=""):
+    return {"at_ms": at_ms, "kind": kind, "node": node, "key": key, "value": value, "other": other, "side": [*side]}
 
 
 def run_test(source):
@@ -40,7 +40,7 @@ def run_test(source):
         ({"setup": {"nodes": 2}}, "N is 3, which is more than the number of nodes"),
         ({"setup": {"w": 4}}, "R and W cannot exceed N"),
         ({"setup": {"without": ["gossip"]}}, "start with 1 node"),
-        ({"end_ms": 10**15}, "a run with 5 nodes can last at most"),
+        ({"end_ms": 10**15}, "a run can last at most 30 s"),
         ({"actions": [action(10**15, "heal")]}, "can last at most"),
         ({"actions": [action(0, "heal")] * 31}, "at most 30 actions"),
         ({"actions": [action(0, "join")] * 2}, "at most 6 nodes"),
@@ -59,6 +59,9 @@ def test_a_run_beyond_the_limits_is_refused_before_it_starts(run, message):
     [
         (action(0, "kill", "f"), "lww", "cannot kill at 0 ms: there is no node f"),
         (action(0, "cut", "a", other="a"), "lww", "two different ends"),
+        (action(0, "split"), "lww", "one side is empty"),
+        (action(0, "split", side="ab"), "lww", "one side is empty"),
+        (action(0, "split", side="f"), "lww", "name each of a, b once"),
         (action(0, "add", "a", "key", "1"), "lww", "has no such request"),
         (action(0, "add", "a", "key", "milk"), "counter", "the amount is 'milk': enter a whole number"),
     ],
@@ -66,6 +69,10 @@ def test_a_run_beyond_the_limits_is_refused_before_it_starts(run, message):
 def test_an_impossible_action_is_explained(bad, bucket, message):
     with pytest.raises(InvalidRun, match=message):
         replay(bad, bucket=bucket)
+
+
+def test_a_sixth_node_can_join_after_30_seconds():
+    assert run_of(action(30_000, "join"), nodes=5).node_count == 6
 
 
 def test_a_put_is_described_and_its_messages_are_recorded():
@@ -125,7 +132,9 @@ def test_random_actions_are_refused_or_replayed_and_exported(bucket):
 
     for at_ms in range(0, 1_000, 50):
         node, other = random.sample("abcd", 2)
-        attempt = action(at_ms, random.choice(get_args(ActionKind)), node, random.choice("xy"), "1", other)
+        attempt = action(
+            at_ms, random.choice(get_args(ActionKind)), node, random.choice("xy"), "1", other, node + other
+        )
         try:
             recording = replay(*actions, attempt, nodes=4, n=3, bucket=bucket)
         except InvalidRun:

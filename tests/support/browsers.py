@@ -62,6 +62,7 @@ def open_page(
     url: str,
     *,
     width: int = 1280,
+    height: int = 800,
     scheme: str = "light",
     events: str | None = None,
     clock: bool = False,
@@ -72,7 +73,7 @@ def open_page(
     `events` replaces the cluster's event stream. `clock` installs a clock that the test controls. `token` is sent as
     the HTTP password.
     """
-    settings: dict[str, Any] = {"viewport": {"width": width, "height": 800}, "color_scheme": scheme}
+    settings: dict[str, Any] = {"viewport": {"width": width, "height": height}, "color_scheme": scheme}
     if token:
         settings["http_credentials"] = {"username": "anybody", "password": token}
     with browser.new_context(**settings) as context:

@@ -20,6 +20,9 @@ FAULTS = {
     "join": "A new node, {newest}, starts with an empty disk and the address of one member.",
     "cut": "The link between {node} and {other} is cut, so it loses every message.",
     "slow": f"The link between {{node}} and {{other}} slows down: a message takes {SLOW_MS} ms.",
+    "reconnect": "The link between {node} and {other} works normally again.",
+    "isolate": "{node} is isolated: its links to all other nodes are cut.",
+    "split": "The network splits, with {side} on one side and {rest} on the other.",
     "heal": "All links work normally again.",
     "purge": "The running nodes erase their tombstones, and so forget that the keys were deleted.",
 }
@@ -90,12 +93,11 @@ def describe_start(setup: Setup) -> Sentence:
 
 
 def describe_fault(action: Action, frame: Frame) -> Sentence:
-    return Sentence(
-        FAULTS[action.kind].format(
-            node=marked(action.node), other=marked(action.other), newest=marked(max(frame.processes))
-        ),
-        "action",
-    )
+    names = {"node": marked(action.node), "other": marked(action.other), "newest": marked(max(frame.processes))}
+    if action.kind == "split":
+        names["side"] = listed(action.side)
+        names["rest"] = listed(name for name in frame.processes if name not in action.side)
+    return Sentence(FAULTS[action.kind].format_map(names), "action")
 
 
 def describe_request(request: Request) -> Sentence:

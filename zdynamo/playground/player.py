@@ -77,7 +77,7 @@ class Player:
     def _inject(self, action: Action) -> None:
         sim = self._sim
         match action.kind:
-            case "kill" | "pause" | "resume":
+            case "kill" | "pause" | "resume" | "isolate":
                 self._call(sim, action.kind, action.node)
             case "restart":
                 self._call(sim, "start", action.node)
@@ -86,12 +86,17 @@ class Player:
                 if not running:
                     raise ValueError("no node is running: restart one first")
                 self._call(sim, "join", NAMES[len(self.sim.names)], via=running[0])
-            case "cut" | "slow" if action.node == action.other:
+            case "cut" | "slow" | "reconnect" if action.node == action.other:
                 raise ValueError("a link has two different ends: choose another node")
-            case "cut":
-                self._call(sim, "cut", action.node, action.other)
+            case "cut" | "reconnect":
+                self._call(sim, action.kind, action.node, action.other)
             case "slow":
                 self._call(sim, "delay", action.node, action.other, SLOW_MS)
+            case "split":
+                others = [name for name in self.sim.names if name not in action.side]
+                if not action.side or not others:
+                    raise ValueError("one side is empty: put at least one node on each side")
+                self._call(sim, "split", list(action.side), others)
             case "heal":
                 self._call(sim, "heal")
                 self._call(sim, "disturb", delay_ms=(HOP_MS, HOP_MS))

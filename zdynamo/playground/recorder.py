@@ -80,9 +80,9 @@ class Recorder:
 
     def record(self, run: Run) -> Recording:
         """Play a run, wait for its requests to end, and return its recording. Raises: InvalidRun."""
-        player, limit_ms = self._player, TIME_MS_MAX[run.node_count]
+        player = self._player
         self.play(run)
-        while player.time_ms < limit_ms and (self._pending or any(each.label in AWAITED for each in self._travelling)):
+        while player.time_ms < TIME_MS_MAX and self._is_busy():
             self._advance()
         self._observe([], [])
         steps = list(self.steps)
@@ -90,7 +90,10 @@ class Recorder:
             steps.append(self._step_of(Sentence(f"Nothing changes for {waited_ms:,} ms.")))
         partitions = {key: player.sim.partition(key, bucket=BUCKET) for key in player.keys}
         ended, test = replace(run, end_ms=player.time_ms), export_test(player)
-        return Recording(ended, limit_ms, partitions, steps, list(self.frames), list(self.flights), test)
+        return Recording(ended, TIME_MS_MAX, partitions, steps, list(self.frames), list(self.flights), test)
+
+    def _is_busy(self) -> bool:
+        return bool(self._pending) or any(flight.label in AWAITED for flight in self._travelling)
 
     def _perform(self, action: Action) -> None:
         self._observe([], [])  # Describe earlier changes now, so that they are not attributed to the action.

@@ -14,8 +14,7 @@ ACTIONS_MAX = 30
 KEYS_MAX = 6
 TEXT_MAX = 32  # Characters in a key or a value.
 RUN_BYTES_MAX = 32_768  # Above the JSON of any run that is within the other limits.
-# By number of nodes. A change may replay the whole run, and heartbeats cost the square of the number of nodes.
-TIME_MS_MAX = {1: 20_000, 2: 20_000, 3: 20_000, 4: 12_000, 5: 8_000, 6: 5_000}
+TIME_MS_MAX = 30_000  # A changed setting replays the whole run.
 
 Count = Annotated[int, Meta(ge=1, le=len(NAMES))]
 Time = Annotated[int, Meta(ge=0, multiple_of=HOP_MS)]
@@ -24,7 +23,8 @@ Name = Literal["", "a", "b", "c", "d", "e", "f"]
 BucketKind = Literal["siblings", "lww", "linearizable", "counter", "set"]
 ActionKind = Literal[
     "put", "get", "delete", "add", "remove",
-    "kill", "pause", "resume", "restart", "join", "cut", "slow", "heal", "purge",
+    "kill", "pause", "resume", "restart", "join", "purge",
+    "cut", "slow", "reconnect", "isolate", "split", "heal",
 ]  # fmt: skip
 REQUESTS = ("put", "get", "delete", "add", "remove")
 
@@ -55,6 +55,7 @@ class Action(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True
     key: Text = ""
     value: Text = ""
     other: Name = ""  # The other end of a link.
+    side: Annotated[tuple[Name, ...], Meta(max_length=len(NAMES))] = ()  # The nodes that a split cuts off.
 
 
 class Run(Struct, frozen=True, forbid_unknown_fields=True):
@@ -86,10 +87,8 @@ def decode_run(encoded: bytes) -> Run:
     times_ms = [action.at_ms for action in run.actions]
     if times_ms != sorted(times_ms):
         raise InvalidRun("the actions are not in order of time: copy the link again")
-    if max([run.end_ms, *times_ms]) > (limit_ms := TIME_MS_MAX[run.node_count]):
-        raise InvalidRun(
-            f"a run with {run.node_count} nodes can last at most {limit_ms // 1_000} s: rewind, or start a new run"
-        )
+    if max([run.end_ms, *times_ms]) > TIME_MS_MAX:
+        raise InvalidRun(f"a run can last at most {TIME_MS_MAX // 1_000} s: rewind, or start a new run")
     return run
 
 

@@ -191,6 +191,13 @@ class SimulatedCluster:
         links = [(one, other)] if one_way else [(one, other), (other, one)]
         self.simulation.network.slow.update(dict.fromkeys(links, (ms, ms)))
 
+    def reconnect(self, one: str, other: str) -> None:
+        """Repair the cut or delayed link between two nodes, in both directions. Other links keep their faults."""
+        self._record_fault(f"reconnect {self._known(one)} and {self._known(other)}")
+        for link in ((one, other), (other, one)):
+            self.simulation.network.cut.discard(link)
+            self.simulation.network.slow.pop(link, None)
+
     def heal(self) -> None:
         """Undo `cut`, `isolate`, `split`, `disturb` and `delay`. Clock skew and stopped nodes are unaffected."""
         self._record_fault("heal")

@@ -57,7 +57,7 @@ class Row(Struct):
 
 def longest_run(setup: Setup) -> Run:
     """Return a run that has room for one more request."""
-    end_ms = TIME_MS_MAX[setup.nodes] - 100
+    end_ms = TIME_MS_MAX - 100
     gap_ms = end_ms // ACTIONS_MAX // 5 * 5
     actions = [
         Action(

@@ -6,17 +6,15 @@ import { View, offer } from "./view.js";
 
 const FREE_PLAY = {
   title: "Free play",
-  introduction: "These nodes run zdynamo's production protocol in virtual time. Put a key, kill one of its owners, "
-    + "and get the key again. Or choose an experiment above, and press Play.",
+  introduction: "Put a key, and then click a node or a link to break it. Time stops between actions, so press Wait to see the nodes react.",
   variants: [],
 };
 const COUNTS = ["1", "2", "3", "4", "5", "6"];
 const WRITES = { counter: ["add"], set: ["add", "remove"] };  // By kind of bucket. The others have put.
-const NEEDS = { kill: ["running", "paused"], restart: ["stopped"], pause: ["running"], resume: ["paused"] };
 const WAIT_MS = 1_000;
 
-const [requestForm, nodeForm, linkForm, setupForm] = ["request", "node", "link", "setup"].map(name => byId(`${name}-form`));
-const view = new View(index => playback.stopAt(index));
+const [requestForm, setupForm] = ["request", "setup"].map(name => byId(`${name}-form`));
+const view = new View(index => playback.stopAt(index), action => act([action]));
 const playback = new Playback(view, showControls);
 let presets = new Map();
 let recording = null;
@@ -76,7 +74,7 @@ async function openLink() {
   const preset = name ? presets.get(name) : FREE_PLAY, variant = preset?.variants[(link.get("variant") ?? 1) - 1];
   if (name && !variant) throw new Error("this link names an unknown experiment: choose one from the list");
   const next = preset.variants[preset.variants.indexOf(variant) + 1];
-  if (variant) await replay(JSON.stringify(variant.run), variant.lesson + (next ? ` Next, compare "${next.label}" above.` : ""));
+  if (variant) await replay(JSON.stringify(variant.run), variant.lesson + (next ? ` Next, compare "${next.label}".` : ""));
   else await replay(link.has("run") ? decodeRun(link.get("run")) : "{}");
   showExperiment(name, preset, variant);
   playback.stopAt(0);
@@ -139,30 +137,31 @@ function showSetup(setup) {
   for (const button of requestForm.querySelectorAll("button")) button.hidden = button.disabled = !kinds.includes(button.value);
 }
 
-function showControls() {
-  const { processes } = recording.frames[recording.steps[playback.index].frame];
-  for (const select of byId("actions").querySelectorAll("select")) offer(select, Object.keys(processes));
-  const { node, other } = linkForm.elements;
-  if (node.value === other.value) other.selectedIndex = (node.selectedIndex + 1) % other.length;
-  // A disabled button would lose the keyboard's focus.
-  for (const button of nodeForm.querySelectorAll("button")) {
-    button.ariaDisabled = String(NEEDS[button.value]?.includes(processes[nodeForm.elements.node.value]) === false);
-  }
-  setText(byId("lesson"), playback.isAtEnd ? lesson : "");
-  byId("idle").hidden = !playback.isAtEnd || lesson !== "";
+/** List the ways to divide the nodes in two, as in "a b | c d e", with the most even first. */
+function splitsOf(names) {
+  const subsets = names.reduce((found, name) => [...found, ...found.map(subset => [...subset, name])], [[]]);
+  const isFirstSide = side => 2 * side.length < names.length || (2 * side.length === names.length && side[0] === names[0]);
+  return subsets.filter(side => side.length && isFirstSide(side))
+    .sort((one, other) => other.length - one.length || one.join().localeCompare(other.join()))
+    .map(side => [...side, "|", ...names.filter(name => !side.includes(name))].join(" "));
 }
 
-for (const form of [requestForm, nodeForm, linkForm]) {
-  form.addEventListener("change", showControls);
-  form.addEventListener("submit", event => {
-    event.preventDefault();
-    if (event.submitter.ariaDisabled === "true") return;
-    act([{ kind: event.submitter.value, ...Object.fromEntries(new FormData(form)) }]);
-  });
+function showControls() {
+  const names = Object.keys(recording.frames[recording.steps[playback.index].frame].processes);
+  offer(requestForm.elements.node, names);
+  offer(byId("sides"), splitsOf(names));
+  byId("split").disabled = names.length < 2;
+  setText(byId("lesson"), playback.isAtEnd ? lesson : "");
 }
+
+requestForm.addEventListener("submit", event => {
+  event.preventDefault();
+  act([{ kind: event.submitter.value, ...Object.fromEntries(new FormData(requestForm)) }]);
+});
 setupForm.addEventListener("change", () => setupForm.reportValidity() && changeSetup());
 setupForm.addEventListener("submit", event => event.preventDefault());
-byId("purge").addEventListener("click", () => act([{ kind: "purge" }]));
+for (const kind of ["heal", "join", "purge"]) byId(kind).addEventListener("click", () => act([{ kind }]));
+byId("split").addEventListener("click", () => act([{ kind: "split", side: byId("sides").value.split(" | ")[0].split(" ") }]));
 byId("wait").addEventListener("click", () => act([], WAIT_MS));
 byId("preset").addEventListener("change", ({ target }) => go(target.value && `preset=${target.value}`));
 byId("reset").addEventListener("click", () => change(async () => {

@@ -5,9 +5,18 @@ import { svg } from "./page/dom.js";
 const RADIUS = 24;
 const CAPTION_MAX = 18;  // Characters. The table shows whole values.
 
+/** List every link of a frame. Its `fault` is "cut", "slow" or empty. */
+export function linksOf(frame) {
+  const names = Object.keys(frame.processes);
+  return names.flatMap((one, index) => names.slice(index + 1).map(other => {
+    const delayMs = frame.links.find(link => link[0] === one && link[1] === other)?.[2];
+    return { one, other, delayMs, fault: delayMs === undefined ? "" : delayMs === null ? "cut" : "slow" };
+  }));
+}
+
 export class Stage {
-  #scene = svg("g");
-  #flights = svg("g");
+  #scene = svg("g", { "aria-hidden": "true" });
+  #flights = svg("g", { "aria-hidden": "true" });
   #places = new Map();
   #element;
 
@@ -15,6 +24,8 @@ export class Stage {
     this.#element = element;
     element.append(this.#scene, this.#flights);
   }
+
+  get places() { return this.#places; }
 
   /** Reserve a place for every node of the run, so that none moves when another joins. */
   arrange(names) {
@@ -28,8 +39,7 @@ export class Stage {
   /** Draw a frame, with the copies of one key and a client beside each node in `clients`. */
   show(frame, copies, clients, colours) {
     const names = Object.keys(frame.processes);
-    const links = names.flatMap((one, index) => names.slice(index + 1).map(other =>
-      this.#link(one, other, frame.links.find(link => link[0] === one && link[1] === other))));
+    const links = linksOf(frame).map(link => this.#link(link));
     this.#scene.replaceChildren(...links, ...clients.map(name => this.#client(name)),
       ...names.map(name => this.#node(name, frame.processes[name], copies[name], colours.get(name))));
   }
@@ -46,12 +56,11 @@ export class Stage {
       this.#flight({ ...lane[0], label: [...new Set(lane.map(flight => flight.label))].join(", ") }, timeMs)));
   }
 
-  #link(one, other, fault) {
+  #link({ one, other, fault, delayMs }) {
     const [from, to] = [this.#places.get(one), this.#places.get(other)];
-    const kind = !fault ? "" : fault[2] === null ? "cut" : "slow";
     return svg("g", { "data-link": `${one}-${other}` },
-      svg("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: `link ${kind}` }),
-      fault && svg("text", { ...between(from, to, 0.5), dy: -20, class: `caption ${kind}` }, kind === "cut" ? "✕ cut" : `${fault[2]} ms`));
+      svg("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: `link ${fault}` }),
+      fault && svg("text", { ...between(from, to, 0.5), class: `caption ${fault}` }, fault === "cut" ? "✕" : `${delayMs} ms`));
   }
 
   #node(name, process, copy, colour) {

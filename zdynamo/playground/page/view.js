@@ -4,6 +4,7 @@ import { coloursOf } from "./page/colours.js";
 import { byId, html, setText, table } from "./page/dom.js";
 import { Ring } from "./page/ring.js";
 import { Stage } from "./stage.js";
+import { Targets } from "./targets.js";
 
 const COLUMNS = ["Node", "Copy", "Vector", "Hint for", "View of the others"].map(title => ({ title }));
 const RING_STATES = { running: "alive", paused: "paused", stopped: "down" };
@@ -24,9 +25,11 @@ export class View {
   #recording = null;
   #partitions = new Map();
   #index = 0;
+  #targets;
 
-  constructor(onStepChosen) {
-    byId("key").addEventListener("change", () => this.#showState());
+  constructor(onStepChosen, onAction) {
+    this.#targets = new Targets(onAction);
+    for (const id of ["key", "link-fault"]) byId(id).addEventListener("change", () => this.#showState());
     byId("steps").addEventListener("click", ({ target }) => {
       const item = target.closest("li");
       if (item) onStepChosen([...byId("steps").children].indexOf(item));
@@ -55,8 +58,10 @@ export class View {
 
   show(index) {
     const step = this.#recording.steps[index], list = byId("steps"), item = list.children[index];
+    // A jump selects the key that playing up to this step would have selected.
+    const passed = this.#recording.steps.slice(index < this.#index ? 0 : Math.min(this.#index + 1, index), index + 1);
+    byId("key").value = passed.findLast(each => each.key !== null)?.key ?? byId("key").value;
     this.#index = index;
-    if (step.key !== null) byId("key").value = step.key;
     byId("sentence").replaceChildren(sentenceOf(step));
     byId("sentence").className = step.tone;
     byId("position").value = index;
@@ -82,6 +87,7 @@ export class View {
     const colours = coloursOf(nodes);
     const clients = new Set(run.actions.slice(0, step.actions).filter(action => action.key).map(action => action.node));
     this.#stage.show(frame, copies, [...clients], colours);
+    this.#targets.show(frame, this.#stage.places);
     byId("copies").replaceChildren(table("Copies", COLUMNS, names.map(name => [
       nodeCell(name, frame.processes[name], owners.includes(name), colours.get(name)),
       ...copyCells(copies[name]), opinionsOf(name, frame),
