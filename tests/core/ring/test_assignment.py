@@ -3,8 +3,10 @@
 import hashlib
 from collections import Counter
 from collections.abc import Sequence
+from cProfile import Profile
 from functools import partial
 from math import ceil, floor
+from pstats import Stats
 
 import pytest
 from hypothesis import given, settings
@@ -234,3 +236,14 @@ def test_only_a_pending_conversion_rearranges_a_balanced_table():
     assert owners(plain(8), before) == before
     assert owner_sets(converted) == 8 < owner_sets(before)
     assert owners(plain(8), converted, placement="pending") == converted
+
+
+@pytest.mark.slow
+def test_planning_a_large_conversion_takes_fewer_calls_than_planning_a_new_cluster():
+    """The router thread sends no heartbeats while it plans."""
+    with Profile() as creation:
+        before = scattered(plain(48), partitions=1024)
+    with Profile() as conversion:
+        owners(plain(48), before, partitions=1024, placement="pending")
+
+    assert Stats(conversion).total_calls < Stats(creation).total_calls

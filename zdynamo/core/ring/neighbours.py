@@ -21,7 +21,7 @@ from zdynamo.protocol.cluster import NodeId
 
 DECAY = 0.6  # The weight of an owner on the circle, relative to its successor, in the choice of the next owner.
 EPSILON = 1e-6  # In partitions. Smaller differences are rounding errors.
-SEARCH_STEPS_MAX = 60_000  # Bounds the search for the best starting point. One trial takes members squared steps.
+SEARCH_STEPS_MAX = 60_000  # Bounds the search for the best starting point, which runs on the router thread.
 
 Group = tuple[int, ...]  # The indexes of a partition's owners.
 
@@ -56,7 +56,10 @@ def circle_of(table: Sequence[Sequence[NodeId]]) -> list[NodeId]:
 
 def arrange(before: Sequence[Sequence[int]], circle: Sequence[int], shares: Shares) -> list[Group]:
     """Return the neighbour placement that moves the fewest replicas. `circle` has the members that keep their order."""
-    trials = max(1, min(len(circle), SEARCH_STEPS_MAX // len(shares.targets) ** 2))
+    members = len(shares.targets)
+    old_sets = len(set(map(frozenset, before)))
+    trial_steps = members * max(members, old_sets)  # Each new owner set is compared with each old one.
+    trials = max(1, min(len(circle), SEARCH_STEPS_MAX // trial_steps))
     tables = []
     for trial in range(trials):
         start = trial * len(circle) // trials
