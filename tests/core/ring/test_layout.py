@@ -274,3 +274,16 @@ def test_all_members_restore_the_replicas_of_a_removed_owner_before_the_circle_c
     assert max(Counter(member for old, new in moves for member in {*new} - {*old}).values()) <= 4
     assert (restoring.placement, closing.placement, leaving.placement) == ("pending", "neighbours", "neighbours")
     assert len(set(map(frozenset, with_reads_moved(closing).places))) <= 2 * len(others)
+
+
+def test_a_join_spares_unavailable_members_and_the_circle_closes_later() -> None:
+    constants = Constants(64, 3, HASH_VERSION, 1)
+    members = [LayoutMember(name, "", 1) for name in "abcdefg"]
+    before = first_layout(members[:-1], constants)
+
+    sparing = change_to(members, before, constants, away="abc")
+    cancelled = roll_back(range(32), change_to(members, before, constants))
+
+    moves = zip(before.owners, with_reads_moved(sparing).owners, strict=True)
+    assert {member for old, new in moves for member in {*new} - {*old}} == {"g"}
+    assert sparing.placement == cancelled.placement == "pending"

@@ -108,6 +108,8 @@ def all_own(simulation: Simulation) -> Iterator[Violation]:
             yield Violation("owners-follow", f"{name} sees {len(owning)} owners instead of {len(expected)}")
         if needs_spreading(view.layout, view.level.active):
             yield Violation("owners-follow", f"{name} sees replicas that are not spread evenly over the zones")
+        if view.layout.placement == "pending":
+            yield Violation("owners-follow", f"{name} sees an incomplete neighbour placement")
         if simulation.priorities and not _follows_priorities(view):
             yield Violation("owners-follow", f"{name} sees owners that are not ordered by priority")
 
