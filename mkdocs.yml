@@ -114,7 +114,6 @@ nav:
       - reference/compatibility.md
       - reference/glossary.md
       - reference/benchmarks.md
-      - reference/costs.md
   - Design:
       - design/internals.md
       - design/failure-handling.md

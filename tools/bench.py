@@ -18,6 +18,7 @@ Run a benchmark. Use an otherwise idle machine.
   volume        a million keys or more, compared with etcd
   reclaim       time to free the disk space of deleted values
   expiry        backlog of expired keys at the full write rate
+  scrub         latency of requests during a scrub
   balance       load balance of placement strategies
   scale         membership cost by cluster size
   capacity      cost of a request, and implied capacity, by cluster size
@@ -48,7 +49,7 @@ from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "browser.playground",
-    "calls", "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "balance", "scale",
+    "calls", "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "balance", "scale",
     "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
     "consensus.linearizable", "consensus.locks", "watches.watch", "rebalance.grow", "rebalance.refill",
     "rebalance.drain", "rebalance.throttle", "rebalance.backup", "redis_gateway.failover",

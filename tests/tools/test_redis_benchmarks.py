@@ -42,26 +42,16 @@ def test_isolated_client_counts_toward_lost_writes_but_not_toward_gaps() -> None
     assert figures == Figures(11, lost=4, lost_in_majority=0, unknown=1, gap_ms=3000, reconnect_gap_ms=4000)
 
 
-def failover_comparison(*problems: str) -> failover.Comparison:
+def failover_comparison() -> failover.Comparison:
     rows = [
         failover.Row("cut", "zdynamo", Figures(1500, 0, 0, 9, 400, 1200), []),
         failover.Row("cut", "Redis", Figures(1000, 450, 0, 3, 6000, 6100), []),
     ]
-    return failover.Comparison(rows, "7.0", 5000, 1000, problems=list(problems))
+    return failover.Comparison(rows, "7.0", 5000, 1000)
 
 
 def test_gap_ratio_compares_the_longer_gap_of_zdynamo_with_the_shorter_gap_of_redis() -> None:
     assert failover_comparison().gap_ratios == {"cut": 0.2}
-
-
-def test_page_shows_the_failover_figures_and_violations(tmp_path) -> None:
-    section = page.Section("", 1, 1.0, failover=failover_comparison("zdynamo, cut: the counter is 1"))
-
-    text = page.write_page({"failover": section}, tmp_path).read_text()
-
-    assert "| Measurement | zdynamo, cut | Redis, cut |" in text
-    assert "| Lost acknowledged writes | 0 | 450 |" in text
-    assert "the counter is 1" in text and not section.is_valid
 
 
 def test_page_shows_the_median_of_the_throughput_ratios_within_each_round(tmp_path) -> None:

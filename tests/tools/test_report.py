@@ -6,8 +6,10 @@ import msgspec
 import peers
 import pytest
 from benchmarks import report
+from benchmarks.tables import TABLES, throughput
 from harness.output import format_figure
 
+from zdynamo import __version__
 from zdynamo.console import WrongUsage
 
 
@@ -56,6 +58,22 @@ def test_the_published_page_is_rendered_from_the_saved_results(tmp_path):
     assert (tmp_path / "benchmarks.md").read_text() == (published / "benchmarks.md").read_text()
 
 
+def test_every_table_has_a_place_on_the_page():
+    assert set(TABLES) <= set(report.SECTIONS)
+
+
+def test_measuring_one_table_keeps_the_release_of_the_others(tmp_path):
+    saved = report.Report({"reclaim": report.Section("zdynamo 0.3.0", 1, 0, {"Seconds": {"Result": 14}})})
+    (tmp_path / "generated").mkdir()
+    (tmp_path / "generated" / "benchmarks.json").write_bytes(msgspec.json.encode(saved))
+
+    report.run(report.Options(only=["large-counters"], rounds=2, seconds=9, folder=tmp_path))
+
+    _, old, new = (tmp_path / "benchmarks.md").read_text().split("\n### ")
+    assert "Measured with zdynamo 0.3.0: one run." in old and "--only reclaim" in old
+    assert f"Measured with zdynamo {__version__}," in new and "medians of 2 rounds." in new
+
+
 def test_rendering_without_saved_results_writes_no_page(tmp_path):
     with pytest.raises(WrongUsage, match="cannot read saved results"):
         report.run(report.Options(render=True, folder=tmp_path))
@@ -68,15 +86,15 @@ def test_separate_runs_keep_their_methods_and_the_comparison_comes_first(tmp_pat
     report.run(report.Options(only=["workloads"], seconds=0.1, rounds=2, folder=tmp_path))
     report.run(report.Options(render=True, peers_json=peers_json, folder=tmp_path))
 
-    introduction, comparison, workloads = (tmp_path / "benchmarks.md").read_text().split("\n## ")
-    assert "2 rounds of 0.1 s" in introduction
+    _, comparison, workloads = (tmp_path / "benchmarks.md").read_text().split("\n### ")
+    assert "2 rounds of 0.1 s" in workloads
     assert "5 rounds of 2 s" in comparison
     assert "| Workload | A | B | C |" in workloads
 
 
 @pytest.mark.slow
 def test_increments_are_compared_with_puts_on_many_keys_and_on_one(tmp_path):
-    figures = report.counters(report.Options(seconds=0.1, rounds=1), many_keys=50)
+    figures = throughput.counters(rounds=1, seconds=0.1, many_keys=50)
 
     page = report.write_page({"counters": report.Section("", 1, 0.1, figures)}, tmp_path)
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from statistics import median, mode
+from statistics import median
 from textwrap import fill
 
 from harness.output import draw_lines, format_figure
@@ -15,26 +15,27 @@ from benchmarks.failures.availability import SETTLING_SECONDS, FailureTable
 from benchmarks.failures.clusters import SLOW_MS
 from benchmarks.failures.load import DEADLINE_SECONDS
 from benchmarks.rebalance.throttle import Result as ThrottleResult
-from benchmarks.redis_gateway.failover import Comparison as FailoverComparison
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
 from benchmarks.redis_gateway.redis_import import Result as ImportResult
 from benchmarks.redis_gateway.sentinel_clients import Comparison as SentinelComparison
 from benchmarks.redis_gateway.writers import INTERVAL_MS
+from benchmarks.tables import TABLES
+from benchmarks.tables.failures import FAILED, FAULTS
+from benchmarks.tables.table import Cell, Figures
 from benchmarks.volume import volume as large
 from benchmarks.watches.watch import Result as WatchResult
 from benchmarks.wide_area.deployment import ROUND_TRIPS_MS
 from benchmarks.wide_area.sites import SiteLatencies
 
-Figures = dict[str, dict[str, list[float] | float]]  # All rounds, or only their median, by row and column.
-
-INTRODUCTION = """`make bench` generates this page. {method} They are rounded to two significant digits, with the
-range of the rounds in parentheses. A median has no range if its rounds were not saved.
-Unless stated otherwise, clusters have three nodes, N=3,
-R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache. Nodes and clients share one machine,
-whose speed varies between runs, so compare figures only within a table. Rounds of one workload can differ by a factor
-of two, so a small difference between medians shows nothing. [Resource costs](costs.md) has further
-measurements."""
+INTRODUCTION = """All figures are from one shared machine that runs the nodes and their clients. Its speed varies, so
+compare figures only within a table. Rounds of one workload can differ by a factor of two, so a small difference between
+medians shows nothing. Figures have two significant digits, with the range of the rounds in parentheses. A median has no
+range if its rounds were not saved. Unless stated otherwise, clusters have three nodes, N=3, R=W=2, and 10,000 keys with
+100-byte values, which fit in a node's record cache."""
+COMMANDS = """**Each table names the release that it measured,** possibly at a commit during that release's development.
+The command below a table measures your checkout on your machine, and rewrites that table. `--rounds` and `--seconds`
+change the length of a measurement."""
 AVAILABILITY = """`tools/bench.py availability` sends {rate:,} requests per second, half gets and half puts, while one
 of three nodes has failed. Latencies are in milliseconds and count from the intended send time. The late p99 covers the
 requests from {settling:g} s after the fault began. A request fails after an error or {deadline:g} s, and counts as
@@ -51,11 +52,9 @@ the request on a healthy endpoint, and accepts the first response. This retry ti
 is paused, slow or isolated."""
 SYSTEMS = {
     "ordinary": "zdynamo, ordinary bucket",
-    "linearizable": "zdynamo, linearizable bucket",
     "etcd-leader": "etcd {version}, leader fails",
     "etcd-follower": "etcd {version}, follower fails",
 }
-FAULTS = {"none": "None", "kill": "Killed", "pause": "Paused", "slow": f"{SLOW_MS} ms slow", "isolate": "Isolated"}
 SITES = """`tools/bench.py sites` delays packets between three sites. Round trips take {ab} ms between A and B, {ac} ms
 between A and C, {bc} ms between B and C, and {aa} ms within a site. A is zdynamo's home site, and has
 etcd's leader. A client in each site sends one request
@@ -75,9 +74,8 @@ rates of the same round, so it can differ from the quotient of the medians.
 CPU time is that of the nodes, plus the gateway if there is one, plus the client."""
 PEERS_ROWS = """`put:64` means 64 concurrent puts from one minimal pipelining client, and `connections` uses independent
 clients. `async` is `AsyncClient` and `blocking` is `Client`; both are compared with etcd's Python client aetcd, and
-with a minimal Redis client. `linearizable` uses a linearizable bucket. `redis` and `http` use one gateway with one
-connection per request, and are compared with etcd's gRPC and JSON interfaces. `+context` and `+ttl` add that argument
-to each put, `+token` uses a cluster key, and `+watch` keeps a watch open on another key."""
+with a minimal Redis client. `redis` and `http` use one gateway with one connection per request, and are compared with
+etcd's gRPC and JSON interfaces."""
 THROTTLE = """`tools/bench.py throttle` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends
 gets and puts of random keys at half of its maximum rate, regardless of the responses. Latencies are in milliseconds and
 count from the intended send time. The undisturbed figures are measured before the work."""
@@ -111,13 +109,6 @@ cache. etcd's gets are omitted, because they are several times slower than in th
 reason. Only zdynamo
 restarts with an empty page cache. The restarted etcd member is a follower. Rows other than gets and puts are measured
 once. See [Data size](../operations/data-size.md) for larger stores."""
-FAILOVER = """`tools/bench.py failover` runs zdynamo and Redis {version} with Sentinel (`down-after-milliseconds
-{down_after_ms}`, `appendfsync always`) on three servers. The server with the primary, or the key's first owner, is
-killed or cut off. Four clients each send INCR every 20 ms, and switch to another server's sentinel or gateway after an
-error or a {timeout_ms:,} ms timeout. A cut isolates one client with the failed server. The gaps are those of the other
-three, one of which began via that server."""
-FAILOVER_NOTES = """A client of a cut-off gateway waits for its timeout. Redis's `min-replicas-to-write`, off by
-default, would limit its losses."""
 SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
 [Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
 server that it uses fails. Cells show the longest interval between acknowledged writes in seconds.
@@ -127,7 +118,7 @@ SENTINEL_METHOD = """Each of three servers has its own network namespace, and ru
 processes, and `freeze` SIGSTOP. `isolate` drops its packets to and from the other servers, and `unreachable` also those
 of the clients. A fault lasts until every client has written again after the failover. An isolated Redis primary keeps
 acknowledging writes, so its gaps are short and its losses grow with the fault. `min-replicas-to-write`, off by default,
-would limit them."""
+would limit them. `tools/bench.py failover` compares clients that choose another gateway without Sentinel."""
 REDIS = """`tools/bench.py redis-benchmark` uses {connections} connections to one gateway. The ratio divides its
 requests per second by those of `AsyncClient` on the same bucket, and is the median of the ratios of the rounds. Redis
 {version} is one server without replicas."""
@@ -142,21 +133,21 @@ DURABILITY = {
     FSYNC: "**On disk.** A put completes after fsync on two nodes. etcd's reads are linearizable in every row.",
     MEMORY: "**In memory.** A put completes on two nodes. Redis reads one node, and zdynamo reads two.",
 }
-EARLIER_RELEASE = "**Earlier release.** Each release uses its own nodes, gateways and clients, with fsync."
-# Title, name of the varied parameter, and description.
-TABLES = {
-    "counters": ("Counters", "Keys", "Operations per second, in memory, concurrency 64. Increments have no ID."),
-    "engines": ("Storage engines", "Concurrency", "Operations per second. RocksDB has the default durability."),
-    "workloads": ("YCSB", "Workload", "50% (A), 95% (B) or 100% (C) gets, Zipfian keys, concurrency 64, RocksDB."),
-    "sizes": ("Value size", "Bytes", "MB per second, in memory, concurrency 16. Values of 10 kB or more use 100 keys."),
-}
-# In the order of the page.
-SECTIONS = (
-    "availability", "sites", "throttle", "peers", "linearizable", "watch", "volume", "failover", "sentinel", "redis",
-    "import", *TABLES,
-)  # fmt: skip
+EARLIER_RELEASE = """**Earlier release.** Each release uses its own nodes, gateways and clients, with fsync.
+`tools/peers.py --help` explains the further rows."""
+CHAPTERS = {  # The sections of each chapter, in the order of the page.
+    "Failures": ("availability", "linearizable-faults", "detection"),
+    "Throughput": (
+        "peers", "linearizable", "routing", "watch", "counters", "engines", "workloads", "sizes", "capacity-model",
+        "capacity",
+    ),
+    "Sites": ("sites",),
+    "Data size": ("volume", "ten-million", "throttle", "expiry", "scrub", "reclaim", "large-values", "large-counters"),
+    "Redis": ("sentinel", "redis", "import"),
+    "Resources": ("idle-memory", "key-memory", "members", "monitoring"),
+}  # fmt: skip
+SECTIONS = tuple(name for names in CHAPTERS.values() for name in names)
 GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
-PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg"}
 
 
 class Section(Struct, omit_defaults=True):
@@ -169,7 +160,6 @@ class Section(Struct, omit_defaults=True):
     comparison: Comparison | None = None
     linearizable: consensus.Comparison | None = None
     watch: WatchResult | None = None
-    failover: FailoverComparison | None = None
     sentinel: SentinelComparison | None = None
     redis: RateComparison | None = None
     idle_connections: IdleResult | None = None
@@ -186,69 +176,72 @@ class Section(Struct, omit_defaults=True):
 
     @property
     def is_valid(self) -> bool:
-        comparison = self.comparison or self.linearizable or self.watch or self.failover or self.idle_connections
+        comparison = self.comparison or self.linearizable or self.watch or self.idle_connections
         clients = self.availability or self.sentinel
         result = comparison or clients or self.sites or self.throttle or self.volume or self.redis_import
-        return result.holds if result else all(all(map(_median, row.values())) for row in self.figures.values())
+        if result:
+            return result.holds
+        cells = ((column, cell) for row in self.figures.values() for column, cell in row.items())
+        return all(isinstance(cell, str) or _median(cell) or column == FAILED for column, cell in cells)
 
-    def method(self, stated_environment: str = "") -> str:
-        """Describe the measurement, omitting the environment if the page has already stated the same one."""
-        environment = "" if self.environment == stated_environment else f" ({self.environment})"
+    @property
+    def method(self) -> str:
+        duration = f" of {self.seconds:g} s" if self.seconds else ""
         if self.earlier:
-            runs = f"{len(self.runs)} runs" + (f" of {self.seconds:g} s" if self.availability else "")
-            return f"Figures are from {runs}, which may have used different commits of this version{environment}."
+            return f"{len(self.runs)} runs{duration if self.availability else ''}, possibly of different commits"
         if self.watch or self.sites or self.throttle or self.redis_import:
-            return f"Figures are from one run{environment}."
-        if self.rounds == 1:
-            return f"Figures are from one run of {self.seconds:g} s{environment}."
-        return f"Figures are medians of {self.rounds} rounds of {self.seconds:g} s{environment}."
+            return "one run"
+        return f"one run{duration}" if self.rounds == 1 else f"medians of {self.rounds} rounds{duration}"
 
 
 def write_page(sections: dict[str, Section], folder: Path) -> Path:
-    """Write benchmarks.md and its plots to `folder`, and return the page's path.
-
-    The introduction states the most common measurement settings. Only sections with other settings state their own.
-    """
-    method, environment = mode([(section.method(), section.environment) for section in sections.values()] or [("", "")])
-    blocks = ["# Benchmarks", INTRODUCTION.format(method=method)]
-    for name in filter(sections.__contains__, SECTIONS):
-        section = sections[name]
-        if section.availability:
-            blocks += _availability([run.availability for run in section.runs if run.availability])
-        elif section.sites:
-            blocks += _sites(section.sites)
-        elif section.throttle:
-            blocks += _throttle([run.throttle for run in section.runs if run.throttle])
-        elif section.comparison:
-            blocks += _comparison(section.comparison)
-        elif section.linearizable:
-            blocks += _linearizable(section.linearizable)
-        elif section.watch:
-            blocks += _watch(section.watch)
-        elif section.volume:
-            blocks += _volume(section.volume)
-        elif section.failover:
-            blocks += _failover(section.failover)
-        elif section.sentinel:
-            blocks += _sentinel(section.sentinel)
-        elif section.redis and section.idle_connections:
-            blocks += _redis(section.redis, section.idle_connections)
-        elif section.redis_import:
-            blocks += _import(section.redis_import)
-        else:
-            blocks += _figures(name, section.figures, folder)
-        if section.method() != method:
-            blocks.append(section.method(environment))
+    """Write benchmarks.md and its plots to `folder`, and return the page's path."""
+    blocks = ["# Benchmarks", INTRODUCTION, COMMANDS]
+    for chapter, names in CHAPTERS.items():
+        measured = {name: sections[name] for name in names if name in sections}
+        blocks += [f"## {chapter}"] if measured else []
+        for name, section in measured.items():
+            blocks += _render(name, section, folder)
+            blocks.append(f"Measured with {section.environment}: {section.method}.")
+            blocks.append(f"```sh\nmake bench ARGS='--only {name}'\n```")
     page = folder / "benchmarks.md"
-    wrapped = (block if block.startswith("|") else fill(block, 120, break_on_hyphens=False) for block in blocks)
-    page.write_text("\n\n".join(wrapped) + "\n")
+    page.write_text("\n\n".join(map(_wrap, blocks)) + "\n")
     return page
+
+
+def _wrap(block: str) -> str:
+    return block if block.startswith(("|", "```")) else fill(" ".join(block.split()), 120, break_on_hyphens=False)
+
+
+def _render(name: str, section: Section, folder: Path) -> Iterator[str]:
+    if section.availability:
+        yield from _availability([run.availability for run in section.runs if run.availability])
+    elif section.sites:
+        yield from _sites(section.sites)
+    elif section.throttle:
+        yield from _throttle([run.throttle for run in section.runs if run.throttle])
+    elif section.comparison:
+        yield from _comparison(section.comparison)
+    elif section.linearizable:
+        yield from _linearizable(section.linearizable)
+    elif section.watch:
+        yield from _watch(section.watch)
+    elif section.volume:
+        yield from _volume(section.volume)
+    elif section.sentinel:
+        yield from _sentinel(section.sentinel)
+    elif section.redis and section.idle_connections:
+        yield from _redis(section.redis, section.idle_connections)
+    elif section.redis_import:
+        yield from _import(section.redis_import)
+    else:
+        yield from _figures(name, section.figures, folder)
 
 
 def _availability(runs: list[FailureTable]) -> Iterator[str]:
     table = runs[-1]
     results = [row for run in runs for row in run.results]
-    yield "## Node failures"
+    yield "### Node failures"
     yield AVAILABILITY.format(rate=table.rate, settling=SETTLING_SECONDS, deadline=DEADLINE_SECONDS)
     titles = {system: title.format(version=table.etcd_version) for system, title in SYSTEMS.items()}
     rows = []
@@ -262,12 +255,9 @@ def _availability(runs: list[FailureTable]) -> Iterator[str]:
     yield _table(["System", "Fault", "Failed", "p50", "p99", "p99.9", "Late p99"], rows, labels=2)
     yield AVAILABILITY_METHOD.format(delay=SLOW_MS / 2)
     yield AVAILABILITY_ETCD.format(retry_ms=table.etcd_retry_ms)
-    shares = []
-    for system in SYSTEMS:
-        if slow := [row for row in results if row.system == system and row.slow_puts_percent is not None]:
-            shares.append(f"{_format_field(slow, 'slow_puts_percent')} percent of the {system} puts")
-    if shares:
-        yield f"While it was slow, the zdynamo node coordinated {' and '.join(shares)}."
+    if slow := [row for row in results if row.slow_puts_percent is not None]:
+        share = _format_field(slow, "slow_puts_percent")
+        yield f"While it was slow, the zdynamo node coordinated {share} percent of the puts."
     yield from (f"Error in {problem}." for run in runs for problem in run.problems)
 
 
@@ -278,14 +268,14 @@ def _format_field(rounds: Iterable[Struct], name: str) -> str:
 
 def _sites(result: SiteLatencies) -> Iterator[str]:
     header, *rows = result.tabulate()
-    yield from ("## Several sites", SITES.format(samples=result.samples, **ROUND_TRIPS_MS), _table(header, rows))
+    yield from ("### Several sites", SITES.format(samples=result.samples, **ROUND_TRIPS_MS), _table(header, rows))
     yield SITES_METHOD.format(version=result.etcd_version)
     yield SITES_REFILL.format(seconds=result.refill_s, keys=result.keys)
     yield from (f"Error: {problem}." for problem in result.problems)
 
 
 def _throttle(runs: list[ThrottleResult]) -> Iterator[str]:
-    yield from ("## Background work under load", THROTTLE.format(keys=runs[-1].keys))
+    yield from ("### Background work under load", THROTTLE.format(keys=runs[-1].keys))
     results = [row for run in runs for row in run.results]
     columns = {WORK[row.work]: [each for each in results if each.work == row.work] for row in results}
     rows = [["Keys", *(f"{rounds[-1].keys:,}" for rounds in columns.values())]]
@@ -299,7 +289,7 @@ def _throttle(runs: list[ThrottleResult]) -> Iterator[str]:
 
 
 def _comparison(comparison: Comparison) -> Iterator[str]:
-    yield from ("## Comparison with etcd and Redis", PEERS, PEERS_ROWS)
+    yield from ("### Comparison with etcd and Redis", PEERS, PEERS_ROWS)
     for name in sorted(comparison.compared_systems(), key=BASELINE.__eq__):
         pairs = comparison.pairs_with(name)
         other = f"{name.split()[0].rstrip(',')} {comparison.versions[name]}"
@@ -325,7 +315,7 @@ def _cpu(row: Row) -> str:
 
 
 def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:
-    yield "## Linearizable buckets"
+    yield "### Linearizable buckets"
     yield LINEARIZABLE.format(in_flight=comparison.in_flight, failures=comparison.failures)
     rows = []
     for row in comparison.results:
@@ -337,7 +327,7 @@ def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:
 
 
 def _watch(result: WatchResult) -> Iterator[str]:
-    yield from ("## Watches", WATCH.format(samples=result.samples))
+    yield from ("### Watches", WATCH.format(samples=result.samples))
     rows = (
         [f"etcd {result.etcd_version}" if system == "etcd" else system, *map(format_figure, figures)]
         for system, *figures in map(astuple, result.latencies)
@@ -354,7 +344,7 @@ def _watch(result: WatchResult) -> Iterator[str]:
 
 
 def _volume(result: large.Result) -> Iterator[str]:
-    yield from ("## Large data sets", VOLUME.format(keys=result.keys, in_flight=large.IN_FLIGHT))
+    yield from ("### Large data sets", VOLUME.format(keys=result.keys, in_flight=large.IN_FLIGHT))
     rows = []
     for row in result.results:
         if row.measurement.startswith("Uncached"):  # At this size, the node's own cache still serves these requests.
@@ -364,25 +354,15 @@ def _volume(result: large.Result) -> Iterator[str]:
     yield _table(["Measurement", "zdynamo", f"etcd {result.etcd_version}"], rows)
 
 
-def _failover(comparison: FailoverComparison) -> Iterator[str]:
-    yield "## Redis gateway failover"
-    yield FAILOVER.format(
-        version=comparison.redis_version, down_after_ms=comparison.down_after_ms, timeout_ms=comparison.timeout_ms
-    )
-    header, *rows = ([format_figure(cell) for cell in row] for row in comparison.tabulate())
-    yield from (_table(header, rows), FAILOVER_NOTES)
-    yield from (f"Error in {problem}." for problem in comparison.problems)
-
-
 def _sentinel(comparison: SentinelComparison) -> Iterator[str]:
     header, *rows = comparison.tabulate()
-    yield from ("## Sentinel clients", SENTINEL.format(interval_ms=INTERVAL_MS), _table(header, rows, labels=2))
+    yield from ("### Sentinel clients", SENTINEL.format(interval_ms=INTERVAL_MS), _table(header, rows, labels=2))
     yield SENTINEL_METHOD.format(version=comparison.versions["Redis"], down_after_ms=comparison.down_after_ms)
     yield from (f"Error in {problem}." for problem in comparison.problems)
 
 
 def _redis(rates: RateComparison, memory: IdleResult) -> Iterator[str]:
-    yield "## Redis gateway throughput"
+    yield "### Redis gateway throughput"
     yield REDIS.format(connections=rates.connections, version=rates.redis_version)
     header, *rows = ([format_figure(cell) for cell in row] for row in rates.tabulate())
     yield _table(header, rows)
@@ -391,26 +371,28 @@ def _redis(rates: RateComparison, memory: IdleResult) -> Iterator[str]:
 
 
 def _import(result: ImportResult) -> Iterator[str]:
-    yield "## Import from Redis"
+    yield "### Import from Redis"
     yield IMPORT.format(keys=result.keys, version=result.redis_version, changes=result.changes_s)
     yield _table(["Measurement", "Result"], ([name, format_figure(each)] for name, each in result.tabulate().items()))
     yield from (f"Error: {problem}." for problem in result.problems)
 
 
 def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
-    title, parameter, description = TABLES[name]
-    columns = list(next(iter(figures.values())))
-    lines = {row: list(values.values()) for row, values in figures.items()}
-    yield from (f"## {title}", description)
-    yield _table([parameter, *columns], ([row, *map(format_figure, values)] for row, values in lines.items()))
-    if name in PLOTS:
-        medians = {row: list(map(_median, values)) for row, values in lines.items()}
-        draw_lines(folder / GENERATED / PLOTS[name], columns, medians, "o", xlabel=parameter, ylim=(0, None))
-        yield f"![{title}]({GENERATED}/{PLOTS[name]})"
+    table = TABLES[name]
+    columns = list(dict.fromkeys(column for cells in figures.values() for column in cells))
+    rows = ([row, *(format_figure(cells.get(column)) for column in columns)] for row, cells in figures.items())
+    yield f"### {table.title}"
+    yield from table.description.split("\n\n")
+    yield _table([table.corner, *columns], rows)
+    if table.has_plot:
+        plot = f"{GENERATED}/{name}.svg"
+        medians = {row: list(map(_median, cells.values())) for row, cells in figures.items()}
+        draw_lines(folder / plot, columns, medians, "o", xlabel=table.corner, ylim=(0, None))
+        yield f"![{table.title}]({plot})"
 
 
-def _median(figure: list[float] | float) -> float:
-    return median(figure) if isinstance(figure, list) else figure
+def _median(cell: Cell) -> float:
+    return median(cell) if isinstance(cell, list) else float(cell)
 
 
 def _table(header: list[str], rows: Iterable[list[str]], labels: int = 1) -> str:

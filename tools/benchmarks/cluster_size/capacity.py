@@ -3,7 +3,6 @@
 Each node has 21 requests in flight, either from one client per request or from one pipelining client per three nodes.
 Real nodes use RocksDB and share one core, so that requests queue at the nodes, and the load generator has the others.
 Their idle CPU time and frames are subtracted. Modelled nodes run in virtual time, and their calls are counted.
-The output is the tables of "Cluster size" in docs/reference/costs.md.
 
     tools/bench.py capacity
     tools/bench.py capacity --only real --real 3 6 --json
@@ -22,7 +21,7 @@ from typing import Annotated, Literal
 import psutil
 from harness.cluster import KillableCluster, node_status, running_cluster, wait_until
 from harness.measurement import Rounds, Seconds, measure_without_errors
-from harness.output import format_figure, track
+from harness.output import format_figure, show_rows, track
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -40,6 +39,8 @@ PATIENT = {  # A node that waits for the shared core has not failed.
     "ZDYNAMO_MEMBERSHIP_PROBE_TIMEOUT_MS": "5000",
     "ZDYNAMO_LIMITS_CLOCK_SKEW_MS": "5000",
 }
+REAL_CELL = "CPU µs; frames; capacity"
+MODEL_CELL = "Node calls; client calls; frames; capacity"
 
 Costs = dict[str, list[Cost]]  # The rounds of each workload.
 
@@ -138,20 +139,23 @@ def _processes(cluster: KillableCluster) -> list[psutil.Process]:
 
 
 def show(result: Result) -> None:
-    _show_table("Real: CPU µs; frames; **capacity**", result.real, ("cpu_us",))
-    _show_table("Model: node calls; client calls; frames; **capacity**", result.modelled, ("calls", "client_calls"))
+    for title, by_size in ((REAL_CELL, result.real), (MODEL_CELL, result.modelled)):
+        if by_size:
+            rows = ([name, *cells.values()] for name, cells in tabulate(by_size).items())
+            show_rows([title, *(f"{nodes} nodes" for nodes in by_size)], rows)
+            print()
 
 
-def _show_table(title: str, by_size: dict[int, Costs], fields: Sequence[str]) -> None:
-    """Print a Markdown table, with capacities relative to the smallest cluster."""
-    if not by_size:
-        return
-    print(f"| {title} | {' | '.join(f'{nodes} nodes' for nodes in by_size)} |\n|---|{'--:|' * len(by_size)}")
-    for name, smallest in by_size[min(by_size)].items():
-        cells = []
-        for rounds in (costs[name] for costs in by_size.values()):
-            capacity = median(each.busiest_us for each in smallest) / median(each.busiest_us for each in rounds)
-            figures = "; ".join(format_figure([getattr(each, field) for each in rounds]) for field in fields)
-            cells.append(f"{figures}; {median(each.frames for each in rounds):.2f}; **{capacity:.1f}**")
-        print(f"| {name} | {' | '.join(cells)} |")
-    print()
+def tabulate(by_size: dict[int, Costs]) -> dict[str, dict[str, str]]:
+    """Return the cells by workload and size, with capacities relative to the smallest cluster."""
+    return {
+        name: {f"{nodes} nodes": _format_costs(costs[name], smallest) for nodes, costs in by_size.items()}
+        for name, smallest in by_size[min(by_size)].items()
+    }
+
+
+def _format_costs(rounds: list[Cost], smallest: list[Cost]) -> str:
+    fields = ("cpu_us",) if rounds[0].calls is None else ("calls", "client_calls")
+    figures = "; ".join(format_figure([getattr(each, field) for each in rounds]) for field in fields)
+    capacity = median(each.busiest_us for each in smallest) / median(each.busiest_us for each in rounds)
+    return f"{figures}; {median(each.frames for each in rounds):.2f}; {capacity:.1f}"

@@ -28,6 +28,7 @@ from zdynamo.client import AsyncClient, Client
 
 BUCKET = "sessions"
 ROWS = 20
+FIFTH = ROWS // 5 - 1  # The row that ends after a fifth of the run.
 BATCH = 64
 POLL_SECONDS = 0.5
 GROWTH_MAX = 1.2
@@ -53,7 +54,7 @@ class Result(CheckedResult):
 
     @property
     def growth(self) -> float:
-        return self.rows[-1].backlog / max(1, self.rows[ROWS // 5 - 1].backlog)
+        return self.rows[-1].backlog / max(1, self.rows[FIFTH].backlog)
 
 
 def run(options: Options) -> Result:

@@ -1,0 +1,37 @@
+"""The definition of a table of the benchmarks page."""
+
+from collections.abc import Callable, Mapping
+
+from msgspec import Struct
+
+Cell = list[float] | float | str  # All rounds, a single figure, or formatted text.
+Figures = Mapping[str, Mapping[str, Cell]]  # By row and column.
+Samples = dict[str, dict[str, list[float]]]
+Sample = dict[str, dict[str, float]]  # The figures of one round.
+Measure = Callable[[int, float], Figures]  # Receives the number of rounds, and the seconds of each.
+
+
+class Table(Struct, frozen=True, kw_only=True):
+    """The text of a table, and the function that measures its figures."""
+
+    title: str
+    description: str
+    corner: str  # The heading of the first column.
+    measure: Measure
+    rounds: int = 3  # If zero, the measurement is deterministic, and runs once.
+    seconds: float = 0.0  # If zero, a round has no fixed duration.
+    has_plot: bool = False
+
+
+def repeated(measure_round: Callable[[float], Sample]) -> Measure:
+    """Turn the measurement of one round, which receives its seconds, into that of all rounds."""
+
+    def measure(rounds: int, seconds: float) -> Samples:
+        samples: Samples = {}
+        for _ in range(rounds):
+            for row, columns in measure_round(seconds).items():
+                for column, figure in columns.items():
+                    samples.setdefault(row, {}).setdefault(column, []).append(figure)
+        return samples
+
+    return measure
