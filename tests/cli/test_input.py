@@ -1,6 +1,7 @@
 """The data commands read files and standard input as people write them, and report true outcomes."""
 
 import codecs
+import gzip
 import json
 from datetime import timedelta
 
@@ -18,6 +19,7 @@ from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import Refused
 from zdynamo.security.tokens import credentials_of, grant_of
 
+VALID = b'{"key": "refused", "value": 1}\n'
 MERGES = {"carts": "merge:zdynamo.merge:union", "broken": "merge:missing:function"}
 
 
@@ -100,6 +102,12 @@ def test_load_applies_the_lines_of_a_file_in_order(run, db, tmp_path):
     assert run("dump", "--bucket=copy").stderr == "zdynamo: 1 key dumped from bucket copy\n"
 
 
+def test_load_continues_once_a_line_is_valid(run):
+    loaded = run("load", stdin=b"a,b\n" * 19 + b'{"key": "valid", "value": 1}\n' + b"a,b\n" * 21)
+
+    assert (loaded.stdout, loaded.stderr.count("\n")) == ("1 key written, 40 failed\n", 40)
+
+
 def test_load_reports_the_outcome_of_every_line(run, db):
     lines = b"""{"key": "good", "value": [1]}
         {"key": "half
@@ -124,6 +132,13 @@ def test_load_reports_the_outcome_of_every_line(run, db):
     ("arguments", "make_input", "cause"),
     [
         (["load"], lambda: b'[\n{"key": "refused", "value": 1}\n]', "expected JSON Lines"),
+        (["load"], lambda: b"id;name\n" + b"1;Ann\n" * 50, "JSON Lines, such as {"),
+        (["load"], lambda: b"id,name\n1,Ann\n", "CSV"),
+        (["load"], lambda: gzip.compress(VALID, mtime=0), "gzip -dc"),
+        (["load"], lambda: VALID.decode().encode("utf-16-le"), "UTF-16"),
+        (["load"], lambda: b'{"header":{},"kvs":[]}', "etcd"),
+        (["load"], lambda: b'{"Item":{}}\n' * 2, "DynamoDB"),
+        (["load"], lambda: b'{"id": 1, "name": 2}\n' * 20 + VALID, "unknown field `id`; loading stopped"),
         (["load", "--line-bytes-max=1KiB"], lambda: bytes(2000), "more than 1024 bytes"),
         (["put", "refused", "-"], lambda: bytes(INPUT_BYTES_MAX + 1), "standard input has more than"),
         (["put", "refused", "v", "--ttl=36601d"], bytes, "at most 100 years"),

@@ -5,13 +5,14 @@ import shlex
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import groupby
+from itertools import chain, groupby, islice
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from zdynamo.backup.convergent import replacing_updates
 from zdynamo.backup.jsonl import SETTINGS_LINE, BucketLine, Stored, parse_line
+from zdynamo.backup.other_formats import EXPECTED, JSON_DOCUMENT, START_BYTES, describe_format, starts_json_document
 from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.linearizable import make_compare_and_set
 from zdynamo.client.api.validation import make_get, make_put
@@ -27,6 +28,7 @@ BATCH_LINES = 200
 BATCH_BYTES = 16 * 2**20
 BATCH_BUCKETS = 32  # Buckets that are created concurrently, and therefore share changes of the layout.
 CREATION_MS = 60_000
+INVALID_LINES_MAX = 20  # Loading stops if the input starts with this many invalid lines.
 SEVERAL_BUCKETS = "loading stopped because the file is from dump --all: omit --bucket, which would merge its buckets"
 NOT_LINEARIZABLE = (
     "loading stopped because the key is from a linearizable bucket, which this cluster lacks: "
@@ -48,6 +50,7 @@ class Line(Struct):
     stored: Stored | None = None  # Set for a valid line with a key.
     settings: BucketLine | None = None  # Set for a valid line with a bucket's settings.
     error: str = ""
+    invalid_text: bytes = b""  # The start of a line that cannot be parsed.
     is_fatal: bool = False  # Loading stops after this line's batch.
     is_expired: bool = False
     is_weakened: bool = False  # A key of a linearizable bucket is loaded into an eventually consistent one.
@@ -75,7 +78,7 @@ async def load_lines(
 ) -> None:
     """Apply numbered lines and report each, in order. If `throttle`, pause after each write for as long as it took."""
     buckets = {each.name: each for each in await client.buckets()}
-    batches = _batches(_parse(lines, bucket))
+    batches = _batches(_stop_at_other_format(_parse(lines, bucket)))
     while batch := await asyncio.to_thread(lambda: next(batches, [])):  # Reading may block.
         started = time.monotonic()
         if is_settings := batch[0].settings is not None:
@@ -97,8 +100,8 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
     number = 0
     try:
         for index, (number, text) in enumerate(lines):
-            if index == 0 and (text.strip() in (b"[", b"{") or text.lstrip()[:16].replace(b" ", b"").startswith(b"[{")):
-                yield Line(number, error="expected JSON Lines, one object per line: convert an array with jq -c '.[]'")
+            if index == 0 and starts_json_document(text):
+                yield Line(number, error=JSON_DOCUMENT)
                 return
             try:
                 parsed = parse_line(text)
@@ -106,7 +109,7 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
                 if SETTINGS_LINE.match(text):
                     yield Line(number, error=f"loading stopped because a bucket's settings are invalid: {error}")
                     return
-                yield Line(number, error=str(error))
+                yield Line(number, error=str(error), invalid_text=text[:START_BYTES])
                 continue
             if isinstance(parsed, Stored):
                 parsed.bucket = bucket or parsed.bucket
@@ -118,6 +121,27 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
                 yield Line(number, settings=parsed)
     except ValueError as error:
         yield Line(number + 1, error=f"loading stopped because {error}; check the input, or raise --line-bytes-max")
+
+
+def _stop_at_other_format(lines: Iterator[Line]) -> Iterator[Line]:
+    """Yield the lines, or only one error if the input is in another format."""
+    invalid: list[Line] = []
+    for line in islice(lines, INVALID_LINES_MAX):
+        if not line.invalid_text:
+            yield from chain(invalid, [line], lines)
+            return
+        invalid.append(line)
+    if not invalid:
+        return
+    first = invalid[0]
+    if description := describe_format(first.invalid_text):
+        yield Line(first.number, error=description)
+    elif len(invalid) == INVALID_LINES_MAX:
+        reason = f"loading stopped because the first {INVALID_LINES_MAX} lines are invalid"
+        yield Line(first.number, error=f"{first.error}; {reason}: {EXPECTED}")
+    else:
+        first.error += f"; {EXPECTED}"
+        yield from invalid
 
 
 def _batches(lines: Iterable[Line]) -> Iterator[list[Line]]:
