@@ -284,7 +284,7 @@ def test_names_from_the_cluster_are_escaped(browser: Browser, server: RunningSer
     with open_page(browser, server.url, events=event_stream(bad, silent, cluster=HOSTILE)) as opened:
         page = opened.page
         expect(page.locator("#seen-by")).to_have_text(f"Cluster {HOSTILE}, as {HOSTILE} sees it.")
-        for part in ("#nodes", "#legend", "#activity"):
+        for part in ("#nodes", "#legend", "#activity", "#notices"):
             expect(page.locator(part)).to_contain_text(HOSTILE)
         page.get_by_role("slider", name="Partition").press("ArrowRight")
 
@@ -306,6 +306,7 @@ def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, 
         description("b", uptime_ms=2_000, compare__known=1, compare__known_ms=90_000, repairs__sent=2),
     )
     with open_page(browser, server.url, events=stream_of_snapshots(before, after)) as opened:
+        expect(opened.page.locator("#notices")).to_be_hidden()
         expect(opened.page.locator("#activity li")).to_have_text(
             [
                 "transfera is copying 3 partitions from the other owners: 40 records/s, about 1 min 15 s left "
@@ -472,7 +473,8 @@ def test_a_phone_never_scrolls_sideways(browser: Browser, server: RunningServer,
     events = event_stream(node(name, "alive", zone=name, address=name, hints=hints, notices=[name], uptime_ms=1), other)
     with open_page(browser, server.url, width=PHONE, events=events) as opened:
         page = opened.page
-        expect(page.locator("#activity li")).to_have_count(2)
+        expect(page.locator("#activity li")).to_have_count(1)
+        expect(page.locator("#notices li")).to_be_in_viewport()
         assert width_of(page) <= PHONE
 
         page.get_by_label("Key", exact=True).fill(name)

@@ -11,22 +11,31 @@ const TRANSFERS = {
 };
 
 export class Activity {
-  #container;
+  #container; #notices;
 
-  constructor(container) {
+  constructor(container, noticesCard) {
     this.#container = container;
+    this.#notices = noticesCard;
   }
 
   show(snapshot) {
     const changes = snapshot.change ? [["change", snapshot.change.says]] : [];
-    const lines = [...changes, ...hints(snapshot), ...transfers(snapshot), ...repairs(snapshot), ...notices(snapshot)];
-    const key = JSON.stringify(lines);
-    if (this.#container.dataset.key === key) return;
-    this.#container.dataset.key = key;
-    this.#container.replaceChildren(lines.length
-      ? html("ul.activity", {}, ...lines.map(([kind, text]) => html("li", {}, html(`span.kind.${kind}`, {}, kind), html("span", {}, text))))
-      : html("p.empty", {}, "No pending hints, transfers or known differences."));
+    const lines = [...changes, ...hints(snapshot), ...transfers(snapshot), ...repairs(snapshot)];
+    showLines(this.#container, lines, "No pending hints, transfers or known differences.");
+    const reported = notices(snapshot);
+    this.#notices.hidden = !reported.length;
+    showLines(this.#notices, reported, "");
   }
+}
+
+/** Show `[kind, text]` pairs. Unchanged lines are not replaced, so that a selection survives. */
+function showLines(container, lines, emptyText) {
+  const key = JSON.stringify(lines);
+  if (container.dataset.key === key) return;
+  container.dataset.key = key;
+  container.replaceChildren(lines.length
+    ? html("ul.activity", {}, ...lines.map(([kind, text]) => html("li", {}, html(`span.kind.${kind}`, {}, kind), html("span", {}, text))))
+    : html("p.empty", {}, emptyText));
 }
 
 function hints({ nodes }) {

@@ -15,7 +15,7 @@ import { plural } from "./format.js";
 const history = new History();
 const ring = new Ring(byId("ring"), byId("partition"), byId("legend"), byId("ring-about"));
 const nodes = new Nodes(byId("nodes"), byId("nodes-about"), id => ring.highlight(id));
-const activity = new Activity(byId("activity"));
+const activity = new Activity(byId("activity"), byId("notices"));
 const charts = new Charts(byId("charts"), byId("charts-of"), history);
 const explorer = new Explorer(byId("explorer"), partition => ring.choose(partition));
 new Buckets(name => explorer.open(name));
