@@ -42,6 +42,19 @@ def test_the_examples_produce_the_documented_output(cluster: InProcessCluster, p
     )
 
 
+@pytest.mark.slow
+def test_the_javascript_example_shares_values_with_python(cluster: InProcessCluster) -> None:
+    [example] = re.findall(r"```javascript\n(.*?)```", (GUIDES / "http.md").read_text(), re.DOTALL)
+
+    with http_server(cluster) as place:
+        script = example.replace("localhost:7403", f"127.0.0.1:{place.port}")
+        output = subprocess.check_output(["node", "--input-type=module"], input=script, text=True, timeout=60)
+
+    assert output.splitlines() == re.findall(r"; // (.*)", example)
+    with cluster.client() as db:
+        assert db.get("user:ada", bucket="profiles").value == {"city": "Oslo"}
+
+
 def without_line_ends(text: str) -> str:
     """Remove newlines, because most responses do not end with one."""
     return text.replace("\n", "")

@@ -98,3 +98,13 @@ def test_the_viewer_loads_no_external_resources(http: Http) -> None:
     assert (page.status, page.headers["content-type"]) == (200, "text/html; charset=utf-8")
     assert not re.search(rb"https?://|//[a-z]+\.", page.body)
     assert "default-src 'self'" in page.headers["content-security-policy"]
+
+
+def test_no_request_body_has_a_default_that_generated_types_would_require() -> None:
+    pending = [API["paths"][path][method].get("requestBody") for method, path in OPERATIONS]
+    while pending:
+        text = json.dumps(pending.pop())
+        pending += [API["components"]["schemas"][name] for name in re.findall(r"#/components/schemas/(\w+)", text)]
+
+        assert '"default":' not in text
+    assert API["components"]["schemas"]["KeyValue"]["properties"]["bucket"] == {"description": 'Default: `"default"`.'}

@@ -111,9 +111,21 @@ def _answer(answer: Answer, components: dict[str, Any]) -> dict[str, Any]:
 
 
 def _body(body: Body, components: dict[str, Any]) -> dict[str, Any]:
-    media = {"schema": _schema(body.schema, components)} | ({"example": body.example} if body.example else {})
+    used: dict[str, Any] = {}
+    media = {"schema": _schema(body.schema, used)} | ({"example": body.example} if body.example else {})
+    for name, schema in used.items():
+        _describe_defaults(schema)
+        components[name] = schema
     kinds = body.types or ("application/octet-stream", "text/plain")
     return {"description": body.about, "required": bool(body.types), "content": dict.fromkeys(kinds, media)}
+
+
+def _describe_defaults(schema: Schema) -> None:
+    """Move each default to its description, because openapi-typescript makes a property with a default required."""
+    for field in schema.get("properties", {}).values():
+        if "default" in field:
+            default = msgspec.json.encode(field.pop("default")).decode()
+            field["description"] = f"{field.get('description', '')} Default: `{default}`.".lstrip()
 
 
 def _query(query: Query) -> dict[str, Any]:
