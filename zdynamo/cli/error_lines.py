@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from zdynamo.console import FAILED, QUORUM_NOT_MET, USAGE, WrongUsage, one_line
-from zdynamo.errors import QuorumNotMet, ZdynamoError
+from zdynamo.errors import NO_NODE_RUNNING, QuorumNotMet, Unreachable, ZdynamoError
 
 DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
 PASSWORD_OPTION = re.compile(r"-a|--(pass|password|auth|token|user)\b")  # Of redis-cli, etcdctl and similar tools.
@@ -37,6 +37,8 @@ def describe_error(error: Exception, arguments: list[str]) -> tuple[str, int]:
         return _format_usage_error(error, arguments), int(getattr(error, "exit_code", FAILED))
     if isinstance(error, QuorumNotMet):
         return one_line(error), QUORUM_NOT_MET
+    if isinstance(error, Unreachable) and str(error).endswith(NO_NODE_RUNNING):
+        return f"{one_line(error)}, or pass its address with --node or ZDYNAMO_NODES", FAILED
     if isinstance(error, ZdynamoError):
         return one_line(error), USAGE if isinstance(error, WrongUsage) else FAILED
     if isinstance(error, ModuleNotFoundError) and error.name == "rocksdict":

@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 from harness.cluster import wait_until
-from support.cli import zdynamo
+from support.cli import ENVIRONMENT, zdynamo
 from support.local import WITHIN_SECONDS, Local, local
 from support.terminals import LEAVE_SCREEN, terminal
 
@@ -392,3 +392,16 @@ def test_local_with_a_cluster_key_needs_no_token_to_become_ready(tmp_path: Path,
         done = zdynamo("put", "k", "v", "-w1", ZDYNAMO_NODES=started.addresses[0], ZDYNAMO_TOKEN=token)
 
     assert done.returncode == 0, done.stderr
+
+
+def test_local_prints_the_variable_that_leads_commands_to_its_cluster() -> None:
+    port = free_ports(1)
+    command = [sys.executable, "-m", "zdynamo", "local", "--memory", "--nodes=1", f"--port={port}"]
+    environment = ENVIRONMENT | {"ZDYNAMO_NODE_HTTP": "off"}
+
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            next(line for line in process.stdout if line.startswith("cluster ready"))
+            assert next(process.stdout) == f"to use this cluster: export ZDYNAMO_NODES=127.0.0.1:{port}\n"
+        finally:
+            process.terminate()

@@ -412,3 +412,4 @@ def test_an_error_names_all_addresses_that_were_tried() -> None:
     silent = zdynamo("get", "k", "--node", "127.0.0.1:1,127.0.0.1:2")
 
     assert b"no node could be reached at 127.0.0.1:1, 127.0.0.1:2" in silent.stderr
+    assert b"--node or ZDYNAMO_NODES" in silent.stderr

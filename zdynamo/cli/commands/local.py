@@ -234,6 +234,7 @@ def _show_ready(cluster: "LocalCluster", http: dict[str, str], redis: dict[str, 
     if redis:
         print(f"Redis: {' '.join(redis.values())}", flush=True)
         print(f"Redis Sentinel: the same ports, with the master name {sentinel_name}", flush=True)
+    print(f"to use this cluster: export ZDYNAMO_NODES={','.join(cluster.addresses)}", flush=True)
     if sys.stdout.isatty():
         name = program()
         print(f"in another terminal: {name} put greeting hello; {name} get greeting; Ctrl-C here stops the cluster")
