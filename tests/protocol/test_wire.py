@@ -473,18 +473,18 @@ PEER: dict[PeerMessage, str] = {
     DropStatusResponse(5, "b", 300, "s", 7, 2, "c"): "983f05a162cd012ca1730702a163",
     BucketStatusRequest(REQUEST, 5, "b"): "9439c410000102030405060708090a0b0c0d0e0f05a162",
     BucketStatusResponse(REQUEST, 5, 300, "none"): "9538c410000102030405060708090a0b0c0d0e0f05cd012ca46e6f6e65",
-    Prepare(9, 5, 2, b"\x00\x01\x01bk", 300, True, 2**30): "9832090502c405000101626bcd012cc3ce40000000",
+    Prepare(9, 5, 2, b"\x00\x01\x01bk", 300, True, 2**30, 7): "9932090502c405000101626bcd012cc3ce4000000007",
     Accept(9, 5, 2, b"\x00\x01\x01bk", 300, b"record"): "9833090502c405000101626bcd012cc4067265636f7264c0",
     RegisterVote(
         9, "granted", 300, 2**30, 1000, b"record", 1
-    ): "983409a76772616e746564cd012cce40000000cd03e8c4067265636f726401",
+    ): "993409a76772616e746564cd012cce40000000cd03e8c4067265636f726401c2",
     FetchRegisters(
         9, 5, 1, b"after", False, ((b"last", 7),), 4096
     ): "9935090501c4056166746572c29192c4046c61737407cd100090",
     Ballots(
         9, (Prepare(0, 5, 2, b"k", 300, True, 7), Accept(0, 5, 2, b"l", 300, b"record"))
-    ): "933a09929832000502c4016bcd012cc3079833000502c4016ccd012cc4067265636f7264c0",
-    BallotVotes(9, (None, RegisterVote(0, "outbid", 301))): "933b0992c0983400a66f7574626964cd012d0000c40000",
+    ): "933a09929932000502c4016bcd012cc307c09833000502c4016ccd012cc4067265636f7264c0",
+    BallotVotes(9, (None, RegisterVote(0, "outbid", 301))): "933b0992c0993400a66f7574626964cd012d0000c40000c2",
     NotVoting((3, 17)): "9237920311",
     RegisterPage(
         9, True, 2, 300, 1000, ((b"key", b"record"),), True, b"last"

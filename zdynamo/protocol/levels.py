@@ -33,6 +33,7 @@ TTL_LEVEL = 3  # A put may keep a TTL, a register's TTL may be replaced, and a c
 BOUNDS_LEVEL = 3  # An increment may have a minimum and a maximum.
 BUNDLES_LEVEL = 3  # The ballots of several keys share a message; see `core/linearizable/bundles.py`.
 PLACEMENT_LEVEL = 4  # Partitions may be placed on neighbours; see `core/ring/neighbours.py`.
+PREPARED_TERMS_LEVEL = 4  # One `Prepare` can cover a whole partition; see `core/linearizable/proposer.py`.
 HINT_BATCHES_LEVEL = 4  # The writes of a batch share one message to a fallback.
 RECEIPTS_LEVEL = 4  # Records keep all receipts, of which release 0.4 keeps 16; see `core/records/receipts.py`.
 CUTOFF_LEVEL = 4  # Every node honours the cutoff of a delete; see `client/api/bulk_delete.py`.

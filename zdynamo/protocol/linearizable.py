@@ -36,6 +36,7 @@ class Prepare(Struct, array_like=True, tag=50, frozen=True):
     term: TermNumber
     is_held: bool  # False for a claim, which is granted only if the term is above every earlier promise.
     known_stamp: int  # The response omits a register with this stamp or a lower one.
+    digest: int | None = None  # The proposer's register digest of the partition. Releases before 0.5 ignore it.
 
 
 @final
@@ -61,6 +62,7 @@ class RegisterVote(Struct, array_like=True, tag=52, frozen=True):
     horizon_ms: UnixMs = 0  # The partition's horizon.
     record: bytes = b""
     partition: int = 0  # The partition of `promised`, for a refusal that arrives after its round has ended.
+    has_same_registers: bool = False  # The voter has granted a `Prepare`, and has its `digest`.
 
 
 Ballot = Prepare | Accept

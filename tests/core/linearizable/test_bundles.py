@@ -63,8 +63,9 @@ def test_writes_that_arrive_together_share_one_message_to_each_voter():
     assert not any(owners.nodes["a"].in_progress().values())
 
 
-def test_both_phases_are_bundled_after_a_change_of_term():
+def test_both_phases_are_bundled_in_a_term_that_is_not_prepared():
     owners = written()
+    owners.run(owners.put("a", b"", b"missed by c"), "ab")
     owners.run(owners.put("c", b"claims the term"), "abc")
 
     writes = together(owners, "c", puts(owners, b"new"))
@@ -154,7 +155,9 @@ def test_a_bundled_read_commits_a_value_that_only_the_proposer_has():
 
 
 def test_a_bundled_creation_starts_from_the_horizon_of_a_voter():
-    owners = written()
+    owners = Owners()
+    owners.run(owners.put("b", b"", b"missed by a"), "bc")
+    owners.run(owners.put("a", b"claims the term without preparing it"), "abc")
     writes = puts(owners, b"may have run before", [b"p", b"q"])
     owners.nodes["b"].replica.votes.raise_horizon(0, writes[0].issued_ms)
 

@@ -96,7 +96,7 @@ def test_trees_are_rebuilt_after_a_detected_loss():
 
 def test_trees_in_an_unknown_format_are_rebuilt():
     node = filled()
-    node.store.save_summary(b"\x93\x02\x80\x90")
+    node.store.save_summary(b"\x93\x7f\x80\x90")
 
     assert is_rebuilding(restarted(node, cleanly=False))
 

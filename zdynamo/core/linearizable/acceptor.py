@@ -100,10 +100,14 @@ class Acceptor(Service):
         return "unavailable" if message.term > promised and self._store.disk_space == "none" else "granted"
 
     def _report(self, message: Prepare, number: int) -> RegisterVote | None:
-        """Report a register that differs from the proposer's. The horizon matters only for a key without one."""
+        """Report a matching digest or a differing register. The horizon matters only for keys without a register."""
+        is_same = message.digest is not None and message.digest == self._partitions[number].register_digest
         encoded = self._replica.fetch(message.key)
         stamp = stamp_of(decode_stored(encoded)) if encoded else 0
-        if stamp == message.known_stamp and (stamp or not self._votes.horizon_ms(number)):
+        if stamp == message.known_stamp and (stamp or not self._votes.horizon_ms(number)) and not is_same:
             return None
         record = encoded if stamp > message.known_stamp else b""
-        return RegisterVote(message.request, "granted", message.term, stamp, self._votes.horizon_ms(number), record)
+        horizon_ms = self._votes.horizon_ms(number)
+        return RegisterVote(
+            message.request, "granted", message.term, stamp, horizon_ms, record, has_same_registers=is_same
+        )

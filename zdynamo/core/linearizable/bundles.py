@@ -17,6 +17,7 @@ from zdynamo.core.linearizable.proposals import Bundle, Proposal, VoterSet
 from zdynamo.core.pending import Handler
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.levels import PREPARED_TERMS_LEVEL
 from zdynamo.protocol.linearizable import (
     BUNDLE_BALLOTS_MAX,
     BUNDLE_BYTES_MAX,
@@ -72,14 +73,30 @@ class Bundles(Service):
                 self._pending.drop(bundle)
 
     def flush(self, placement: Placement, now: Now) -> list[Effect]:
-        """Send the collected bundles."""
-        effects: list[Effect] = []
+        """Send the collected bundles.
+
+        Each `Prepare` follows every `Accept` that its digest includes, or digests would rarely match under load.
+        """
+        accepts: list[Effect] = []
+        prepares: list[Effect] = []
         for bundle in self.unsent:
-            if bundle.proposals:
-                effects += self._send(bundle, placement, now.monotonic_ms)
+            if not bundle.proposals:
+                continue
+            if type(bundle.ballots[0]) is Prepare:
+                self._add_digests(bundle, placement)
+                prepares += self._send(bundle, placement, now.monotonic_ms)
+            else:
+                accepts += self._send(bundle, placement, now.monotonic_ms)
         self.unsent.clear()
         self._open.clear()
-        return effects
+        return accepts + prepares
+
+    def _add_digests(self, bundle: Bundle, placement: Placement) -> None:
+        """Add the current register digest to each `Prepare` whose term is not prepared."""
+        for index, proposal in bundle.proposals.items():
+            if not proposal.term.is_prepared and placement.level >= PREPARED_TERMS_LEVEL:
+                digest = self._partitions[proposal.term.partition].register_digest
+                bundle.ballots[index] = replace(bundle.ballots[index], digest=digest)
 
     def _send(self, bundle: Bundle, placement: Placement, now_ms: int) -> list[Effect]:
         voters, ballots = bundle.voters, bundle.ballots

@@ -44,12 +44,28 @@ class Term:
         self.voters = voters
         self.number = 0  # Zero while this node neither holds nor claims a term.
         self.is_held = False  # A quorum has granted the term.
+        self.matching = voters.me  # The voters that had this node's register digest after they granted the term.
+        self.is_prepared = False  # They form a quorum, so no write needs a `Prepare`.
+        self.horizon_ms = 0  # The highest partition horizon that a matching voter has reported.
         self.sequence = 0
         self.highest_seen = 0
         self.losses = 0  # Consecutive terms that were lost before a proposal completed.
         self.latency_ms = 0  # The response time of the latest vote.
         self.retry_at_ms = 0  # No term is claimed before this time.
         self.proposals: dict[bytes, Proposal] = {}  # By storage key.
+
+    def add_matching(self, voter: Nodes, horizon_ms: int) -> None:
+        """Count a voter that has granted the term and has this node's register digest."""
+        self.matching |= voter
+        self.horizon_ms = max(self.horizon_ms, horizon_ms)
+        self.is_prepared = self.voters.is_quorum(self.matching)
+
+    def end(self) -> None:
+        """Forget the term and the votes for it."""
+        self.number = 0
+        self.is_held = False
+        self.matching = self.voters.me
+        self.is_prepared = False
 
     def draw(self) -> int:
         """Return the next stamp or version."""

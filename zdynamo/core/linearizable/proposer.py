@@ -3,11 +3,20 @@
 Any voting owner may claim the next *term* of a partition, with the `Prepare` that also reads the first key. There is no
 election and no lease. The holder of a term needs one round trip for most operations:
 
-- A write builds on the local register if that was written in the held term. Otherwise it first reads the highest stamp
-  from a quorum. The result is stored under a new stamp and is committed once a quorum has accepted it.
+- A write builds on the local register if the term is *prepared*, or if the register was written in it. Otherwise it
+  first reads the highest stamp from a quorum. The result gets a new stamp, and is committed once a quorum accepts it.
 - A read always queries a quorum. The value is returned directly only if a quorum has it from the held term. Agreement
   on an older stamp proves nothing, because anti-entropy also copies uncommitted registers. Such a register, like an
   expired one, is first rewritten under a new stamp.
+
+Until the term is prepared, each `Prepare` carries the digest of the proposer's registers in the partition. A voter that
+grants the term and has the same digest has in effect answered a `Prepare` for every key, including absent ones. The
+term is prepared once a quorum has done so. The local registers then remain a valid base:
+
+- A copy from an earlier term is one that a larger quorum could have reported. A copy from a later term ends this one.
+- Reaping removes only committed tombstones, and the local horizon replaces their receipts. The voters' horizons count
+  too, because dropping a bucket also removes registers that the proposer has missed.
+- A node that loses a register in any other way stops voting until a new layout, which ends the term.
 
 Ballots leave before the proposer's own fsync, so that all disks sync concurrently. This is safe for three reasons:
 
@@ -186,7 +195,7 @@ class Proposer(Service):
         proposal.horizon_ms = self._votes.horizon_ms(partition)
         proposal.reaping_round = self._partitions[partition].round
         proposal.has_writes = _has_writes(proposal.batch)
-        if term.is_held and proposal.has_writes and proposal.register.term == term.number:
+        if term.is_held and proposal.has_writes and (term.is_prepared or proposal.register.term == term.number):
             return self._accept(proposal, placement, now)
         if not term.number:
             if self._store.disk_space == "none":
@@ -282,6 +291,8 @@ class Proposer(Service):
             return self._prepare(proposal, 0, placement, now, may_share=False)
         elif proposal.phase == "accepting" or _merge_report(proposal, voter, vote):
             proposal.votes |= voter
+            if vote.has_same_registers:
+                proposal.term.add_matching(voter, vote.horizon_ms)
         return self._advance(proposal, placement, now)
 
     def _advance(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
@@ -318,7 +329,7 @@ class Proposer(Service):
         if self._votes.promised(term.partition) > term.number:
             return self._back_off(term, placement, now)
         if not register.stamp:  # The key may have been reaped together with its receipts.
-            register.horizon_ms = proposal.horizon_ms
+            register.horizon_ms = max(proposal.horizon_ms, term.horizon_ms)
         key, old_version, old_expires_ms = proposal.key, register.version, register.expires_ms
         self._executor.execute(proposal.batch, register, key, term.draw)
         register.stamp = term.draw()
@@ -447,7 +458,7 @@ class Proposer(Service):
 
     def _end(self, term: Term) -> None:
         """End the term and all its proposals, and queue their commands again."""
-        term.number, term.is_held = 0, False
+        term.end()
         for proposal in term.proposals.values():
             self.bundles.remove(proposal)
             proposal.phase, proposal.queue, proposal.batch = "waiting", proposal.batch + proposal.queue, []

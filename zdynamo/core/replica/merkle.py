@@ -7,6 +7,9 @@ A record with only tombstones is excluded: it may be purged at any time, and tom
 An expired value is included until it is removed, as is a value hidden by a later tombstone in an `lww` bucket.
 Inclusion depends only on the record, so owners with different bucket tables have identical trees.
 
+A tree also keeps the *register digest*: the sum of the hashes of all registers, including tombstones, whose receipts a
+write must not miss. The proposer compares it (`linearizable/proposer.py`), and anti-entropy ignores it.
+
 A clean stop saves the trees for the next process. Otherwise an incremental scan builds them. A write to a key that was
 already scanned updates the tree, and any other write is included when the scan reaches it.
 """
@@ -22,7 +25,8 @@ from xxhash import xxh3_64_intdigest
 from zdynamo.core.background.slices import SLICE_BYTES, SLICE_RECORDS
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.record import Record, current, decode_record
+from zdynamo.core.records.record import EMPTY, Record, current, decode_record
+from zdynamo.core.records.register import stamp_of
 from zdynamo.core.store import Store
 from zdynamo.keyspace import partition_range
 from zdynamo.protocol.cluster import Succession
@@ -42,9 +46,10 @@ class SavedTree(Struct, array_like=True):
     leaves: bytes
     records: int
     scanned_to: bytes | None
+    register_sum: int
 
 
-class SavedTrees(Struct, array_like=True, tag=1):
+class SavedTrees(Struct, array_like=True, tag=2):
     """The trees at a clean stop. Change the tag if this format or the hashes change."""
 
     trees: dict[int, SavedTree] = {}  # By partition.
@@ -54,34 +59,41 @@ class SavedTrees(Struct, array_like=True, tag=1):
 class MerkleTree:
     """The tree of one partition."""
 
-    __slots__ = ("_leaves", "_mask", "_root", "records", "scanned_to")
+    __slots__ = ("_leaves", "_mask", "_register_sum", "_root", "records", "scanned_to")
 
     def __init__(self, leaves: int, scanned_to: bytes | None) -> None:
         """Create an empty tree. Keys greater than `scanned_to` await the scan; None means that no scan is needed."""
         self._leaves = array("Q", bytes(8 * leaves))
         self._mask = leaves - 1
         self._root = 0  # Cached root, or 0 if it must be recomputed.
+        self._register_sum = 0  # Only the bits of `MASK` count.
         self.records = 0  # Number of records included in the tree.
         self.scanned_to = scanned_to
 
     def save(self) -> SavedTree:
-        return SavedTree(self.encoded, self.records, self.scanned_to)
+        return SavedTree(self.encoded, self.records, self.scanned_to, self._register_sum & MASK)
 
     def restore(self, saved: SavedTree) -> None:
         """Continue from a saved tree, unless it has another number of leaves."""
         if len(saved.leaves) == 8 * len(self._leaves):
             self._leaves = array("Q", unpack(f"<{len(self._leaves)}Q", saved.leaves))
             self._root, self.records, self.scanned_to = 0, saved.records, saved.scanned_to
+            self._register_sum = saved.register_sum
 
     def clear(self) -> None:
         """Remove all records, so that every key awaits the scan."""
-        self.restore(SavedTree(bytes(8 * len(self._leaves)), 0, b""))
+        self.restore(SavedTree(bytes(8 * len(self._leaves)), records=0, scanned_to=b"", register_sum=0))
 
     def replace(self, key: bytes, old: Record, old_encoded: bytes, record: Record, encoded: bytes) -> None:
-        """Replace `old` with `record`. Call for every change, with b"" for a missing record."""
+        """Replace `old` with `record`. Call for every change, with `EMPTY` and b"" for a missing record."""
         if self.scanned_to is not None and key > self.scanned_to:
             return
         seed = xxh3_64_intdigest(key)
+        # A register's dot has no birth. Testing that first saves ordinary writes a call.
+        if record.siblings and not record.siblings[0].dot[1] and stamp_of(record):
+            self._register_sum += xxh3_64_intdigest(encoded, seed)
+        if old.siblings and not old.siblings[0].dot[1] and stamp_of(old):
+            self._register_sum -= xxh3_64_intdigest(old_encoded, seed)
         change = 0
         if encoded and is_included(record):
             change = xxh3_64_intdigest(encoded, seed)
@@ -102,6 +114,13 @@ class MerkleTree:
             self._root = 0
             if not succession.old_hash:
                 self.records += 1
+            if not succession.time:  # Only registers have no hybrid time.
+                self._register_sum += succession.new_hash - succession.old_hash
+
+    @property
+    def register_digest(self) -> int | None:
+        """The digest of all registers, or None until the scan completes."""
+        return self._register_sum & MASK if self.scanned_to is None else None
 
     @property
     def root(self) -> int:
@@ -191,7 +210,7 @@ class TreeBuilder:
                 record = decode_record(encoded)
                 self._on_record(key, record)
                 tree.scanned_to = key
-                tree.replace(key, record, b"", record, encoded)
+                tree.replace(key, EMPTY, b"", record, encoded)
             tree.scanned_to = None
             del self._waiting[partition]
         return size

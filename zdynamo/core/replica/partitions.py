@@ -106,6 +106,11 @@ class Partition:
         """True if the tombstone GC round is reliable. Rounds are fsynced, so a power cut does not affect them."""
         return self.state == "settled" or (self.state == "comparing" and self.reason == POWER_CUT)
 
+    @property
+    def register_digest(self) -> int | None:
+        """The digest of the partition's registers (see `merkle.py`), or None if it is unknown."""
+        return self.tree.register_digest if self.tree else None
+
     def own(self) -> None:
         """Mark this node as an owner. Records left from an earlier ownership become part of its copy again."""
         self.owned = True
