@@ -146,9 +146,9 @@ def test_linearizable_operations_go_to_the_home_site(route):
     def lock(client, key):
         client.lock(f"lock-{key}", bucket="exact", ttl_ms=60_000, auto_renew=False).acquire()
 
-    for round_trips, call in ((2, partial(put, bucket="exact")), (1, partial(put, bucket="exact")),
-                              (1, partial(get, bucket="exact")), (2, lock)):  # fmt: skip
-        sites.check_latency(lambda site, count=round_trips: HOME_MS[site] + count * NEAREST_MS["A"], call)
+    create = overwrite = partial(put, bucket="exact")
+    for call in (create, overwrite, partial(get, bucket="exact"), lock):
+        sites.check_latency(lambda site: HOME_MS[site] + NEAREST_MS["A"], call)
 
 
 @pytest.mark.slow

@@ -49,8 +49,8 @@ FSYNC = {"ZDYNAMO_STORAGE_DURABILITY": "always"}
 SIX_REPLICAS = {"ZDYNAMO_CLUSTER_N": "6", "ZDYNAMO_QUORUM_R": "2", "ZDYNAMO_QUORUM_W": "2"}
 
 
-def _via_home_ms(rounds: int, site: str) -> int:
-    return (round_trip_ms(site, HOME) if site != HOME else 0) + rounds * nearest_ms(HOME)
+def _via_home_ms(site: str) -> int:
+    return (round_trip_ms(site, HOME) if site != HOME else 0) + nearest_ms(HOME)
 
 
 TARGETS_MS: dict[str, Callable[[str], int]] = {  # In the order of the table. Each function takes the client's site.
@@ -62,10 +62,10 @@ TARGETS_MS: dict[str, Callable[[str], int]] = {  # In the order of the table. Ea
     "Get, R=1": lambda site: 0,
     "Put, N=6, W=2": lambda site: 0,
     "Get, N=6, R=2": lambda site: 0,
-    "Linearizable put of a new key": partial(_via_home_ms, 2),
-    "Linearizable overwrite": partial(_via_home_ms, 1),
-    "Linearizable get": partial(_via_home_ms, 1),
-    "Lock": partial(_via_home_ms, 2),
+    "Linearizable put of a new key": _via_home_ms,
+    "Linearizable overwrite": _via_home_ms,
+    "Linearizable get": _via_home_ms,
+    "Lock": _via_home_ms,
 }
 
 
