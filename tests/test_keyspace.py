@@ -33,12 +33,12 @@ def test_partitions_and_storage_keys_are_frozen(
     bucket: bytes, key: bytes, partitions: int, partition: int, stored: str
 ) -> None:
     assert partition_of(bucket, key, partitions) == partition
-    assert storage_key(bucket, key, partitions).hex() == stored
+    assert storage_key(bucket, key, partitions, grouped=()).hex() == stored
 
 
 @given(buckets, keys, partition_counts)
 def test_a_storage_key_encodes_its_partition_bucket_and_key(bucket: bytes, key: bytes, partitions: int) -> None:
-    stored = storage_key(bucket, key, partitions)
+    stored = storage_key(bucket, key, partitions, grouped=())
 
     assert split_storage_key(stored) == (partition_of(bucket, key, partitions), bucket, key)
     assert partition_of_storage_key(stored) < partitions
@@ -54,11 +54,13 @@ def test_halving_the_partition_count_merges_pairs_of_partitions(bucket: bytes, k
 def test_different_names_have_different_storage_keys(one: bytes, key: bytes, other: bytes, other_key: bytes) -> None:
     same = (one, key) == (other, other_key)
 
-    assert (storage_key(one, key, 256) == storage_key(other, other_key, 256)) is same
+    assert (storage_key(one, key, 256, grouped=()) == storage_key(other, other_key, 256, grouped=())) is same
 
 
 def test_a_bucket_is_one_range_in_its_partition() -> None:
-    stored = sorted(storage_key(bucket, b"%d" % number, 4) for bucket in (b"a", b"ab", b"b") for number in range(50))
+    stored = sorted(
+        storage_key(bucket, b"%d" % number, 4, grouped=()) for bucket in (b"a", b"ab", b"b") for number in range(50)
+    )
 
     named = [split_storage_key(key)[:2] for key in stored]
     changes = sum(one != other for one, other in pairwise(named))
@@ -79,7 +81,7 @@ def test_an_invalid_storage_key_is_rejected(garbage: bytes) -> None:
 
 
 def test_a_storage_key_with_the_wrong_partition_is_invalid() -> None:
-    stored = storage_key(b"", b"cart", 256)
+    stored = storage_key(b"", b"cart", 256, grouped=())
     elsewhere = (partition_of_storage_key(stored) ^ 1).to_bytes(2, "big") + stored[2:]
 
     assert not is_storage_key(elsewhere, 256)
@@ -92,7 +94,7 @@ def test_splitting_an_invalid_storage_key_is_an_error(garbage: bytes) -> None:
 
 
 def test_a_partition_range_contains_only_keys_with_its_prefix() -> None:
-    stored = storage_key(b"", b"cart", 256)
+    stored = storage_key(b"", b"cart", 256, grouped=())
     partition = partition_of_storage_key(stored)
 
     assert [is_in_partition(partition, key) for key in (stored, stored[:2], stored[:1], b"")] == [

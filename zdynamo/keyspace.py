@@ -1,4 +1,10 @@
-"""Key partitioning (Dynamo paper, section 6.2, strategy 3) and the format of storage keys."""
+"""Key partitioning (Dynamo paper, section 6.2, strategy 3) and the format of storage keys.
+
+A key is placed by its hash, or by the hash of its *group* if its bucket is grouped. The argument `grouped` contains the
+encoded names of the grouped buckets (`Layout.grouped`).
+"""
+
+from collections.abc import Container
 
 import xxhash
 
@@ -8,11 +14,18 @@ BUCKET_BYTES_MAX = 255
 _LENGTH_BYTE = tuple(length.to_bytes() for length in range(BUCKET_BYTES_MAX + 1))  # Every request needs one.
 PREFIX_BYTES = 2
 DEFAULT_BUCKET = "default"
+GROUP_END = b"/"
 
 
-def partition_of(bucket: bytes, key: bytes, partitions: int) -> int:
-    """Return a key's partition, which is the top bits of `hash_of`. `partitions` must be a power of two."""
-    return xxhash.xxh3_64_intdigest(_LENGTH_BYTE[len(bucket)] + bucket + key) * partitions >> 64
+def group_of(key: bytes) -> bytes:
+    """Return a key up to and including its first slash, or the whole key if it has none."""
+    return key[: key.find(GROUP_END) + 1] or key
+
+
+def partition_of(bucket: bytes, key: bytes, partitions: int, grouped: Container[bytes] = ()) -> int:
+    """Return a key's partition: the top bits of `hash_of` the key or its group. `partitions` is a power of two."""
+    hashed = group_of(key) if bucket in grouped else key
+    return xxhash.xxh3_64_intdigest(_LENGTH_BYTE[len(bucket)] + bucket + hashed) * partitions >> 64
 
 
 def hash_of(bucket: bytes, key: bytes) -> int:
@@ -25,12 +38,14 @@ def hash_of_storage_key(key: bytes) -> int:
     return xxhash.xxh3_64_intdigest(key[PREFIX_BYTES:])
 
 
-def storage_key(bucket: bytes, key: bytes, partitions: int) -> bytes:
+def storage_key(bucket: bytes, key: bytes, partitions: int, grouped: Container[bytes]) -> bytes:
     """Encode a storage key as `[partition: 2 bytes][bucket length: 1 byte][bucket][key]`.
 
     Each partition is a contiguous key range, as is each bucket within a partition.
     """
     named = _LENGTH_BYTE[len(bucket)] + bucket + key
+    if bucket in grouped:
+        return partition_of(bucket, key, partitions, grouped).to_bytes(PREFIX_BYTES, "big") + named
     return (xxhash.xxh3_64_intdigest(named) * partitions >> 64).to_bytes(PREFIX_BYTES, "big") + named
 
 
@@ -70,10 +85,17 @@ def split_storage_key(key: bytes) -> tuple[int, bytes, bytes]:
 
 
 def is_storage_key(key: bytes, partitions: int) -> bool:
-    """Return True if `key` is a well-formed storage key whose partition prefix matches its hash."""
+    """Return True if `key` is a well-formed storage key whose partition prefix matches its hash or its group's.
+
+    The result does not depend on bucket settings, so hints, repairs and transfers need no agreement on them.
+    """
     named = key[PREFIX_BYTES:]
-    is_complete = len(named) > 1 and len(named) > 1 + named[0]
-    return is_complete and xxhash.xxh3_64_intdigest(named) * partitions >> 64 == key[0] << 8 | key[1]
+    if len(named) <= 1 or len(named) <= 1 + named[0]:
+        return False
+    if xxhash.xxh3_64_intdigest(named) * partitions >> 64 == key[0] << 8 | key[1]:
+        return True
+    partition, bucket, name = split_storage_key(key)
+    return partition == partition_of(bucket, name, partitions, grouped=(bucket,))
 
 
 def looks_like_storage_key(key: bytes, partitions: int) -> bool:

@@ -142,7 +142,7 @@ def test_owners_rounds_hints_and_tombstones_are_preserved(version):
             assert list(map(list, saved.layout.owners)) == expected["owners"]
             assert not saved.layout.is_forming(saved.constants)
             assert saved.generation == 1
-            for key in (storage_key(b"default", key.encode(), 16) for key in DELETED):
+            for key in (storage_key(b"default", key.encode(), 16, grouped=()) for key in DELETED):
                 if saved.node in saved.layout.owners[partition_of_storage_key(key)]:
                     assert is_indexed_as_deleted(store, key, saved.level.active)
             hint_counts[directory.name] = len(list(store.scan(hints.KEY, hints.KEY + b"\xff")))

@@ -229,7 +229,7 @@ def test_a_node_recovers_from_peers_of_the_other_release_after_a_power_cut_and_a
 
 def remove_some_records(directory, bucket):
     with closing(open_database(directory / "store", MEMORY_BYTES_MIN)) as database:
-        keys = [storage_key(bucket.encode(), b"key-%d" % number, 2) for number in range(0, 2_000, 100)]
+        keys = [storage_key(bucket.encode(), b"key-%d" % number, 2, grouped=()) for number in range(0, 2_000, 100)]
         for key in keys:
             database.delete(key)
     return keys

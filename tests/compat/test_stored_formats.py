@@ -57,7 +57,7 @@ STORED_FIELDS = {
     Addresses: "client peer gossip http",
     Layout: "number digest step members places others buckets voter_ids amendments drops placement",
     BucketDrop: "name since",
-    ClusterBucket: "settings consistency state creator revision",
+    ClusterBucket: "settings consistency state creator revision grouped",
     Bucket: "name r w pr pw expiry_ms conflict",
     LayoutMember: "id zone weight priority",
     Record: "clock siblings",

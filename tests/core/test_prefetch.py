@@ -15,7 +15,7 @@ from zdynamo.protocol.levels import NEWEST
 from zdynamo.protocol.linearizable import Accept, Ballots, Prepare
 from zdynamo.storage.memory import MemoryStore
 
-KEY = storage_key(b"default", b"k", 16)
+KEY = storage_key(b"default", b"k", 16, grouped=())
 
 
 class AnnouncedStore(MemoryStore):

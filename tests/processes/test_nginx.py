@@ -66,7 +66,7 @@ def test_the_longest_key_and_the_largest_value_pass(proxy):
 
 def test_the_context_of_a_key_that_many_processes_have_written_passes(proxy):
     clock = VersionVector(tuple((2**63 + actor, 1_000, 50_000) for actor in range(1_000)))
-    context = encode_context(contexts.encode_context(clock, storage_key(b"b", b"old", PARTITIONS)))
+    context = encode_context(contexts.encode_context(clock, storage_key(b"b", b"old", PARTITIONS, grouped=())))
 
     status, headers, _ = send(proxy, "PUT", KEYS + "old", b"x", {"Zdynamo-Context": context})
 

@@ -125,7 +125,9 @@ def test_a_new_sibling_has_a_later_timestamp_than_one_from_the_future():
 
     put(simulation, "a", b"k", b"new", context=stale)
 
-    stored = simulation.nodes["a"].node.replica.fetch(storage_key(BUCKET.encode(), b"k", simulation.partitions))
+    stored = simulation.nodes["a"].node.replica.fetch(
+        storage_key(BUCKET.encode(), b"k", simulation.partitions, grouped=())
+    )
     times = {sibling.value: sibling.time for sibling in decode_record(stored).siblings}
     assert times[b"new"] > times[b"future"]
 

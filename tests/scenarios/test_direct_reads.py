@@ -26,7 +26,7 @@ def test_repeated_gets_repair_any_replica_and_count_once_each(stale: str) -> Non
     put(simulation, "a", b"k", b"v")
     simulation.run(1_000)
     read()  # The first get fetches the topology.
-    simulation.nodes[stale].node.replica.drop(storage_key(BUCKET.encode(), b"k", simulation.partitions))
+    simulation.nodes[stale].node.replica.drop(storage_key(BUCKET.encode(), b"k", simulation.partitions, grouped=()))
 
     for _ in range(10):
         read()

@@ -15,7 +15,7 @@ PAST_WRITERS = VersionVector(tuple((2**63 + number, 2**40, 2**40) for number in 
 def add_past_writers(sim, key="key", bucket="default"):
     """Give every copy of a key the clock that many restarts would leave."""
     sim.run(50)
-    stored = storage_key(bucket.encode(), key.encode(), sim.simulation.partitions)
+    stored = storage_key(bucket.encode(), key.encode(), sim.simulation.partitions, grouped=())
     for each in sim.simulation.nodes.values():
         local = each.node.replica.load(stored)
         aged = Record(join(local.record.clock, PAST_WRITERS), local.record.siblings)

@@ -18,7 +18,9 @@ def test_a_wrong_tree_is_rebuilt_once_on_either_side_of_the_exchange(victim):
     simulation = cluster(names=("a", "b"), partitions=1)
     put(simulation, "a", b"k", b"v", w=2)
     trees = {name: node.node.replica.partitions[0].tree for name, node in simulation.nodes.items()}
-    trees[victim].replace(storage_key(BUCKET.encode(), b"lost", 1), EMPTY, b"", decode_record(record()), record())
+    trees[victim].replace(
+        storage_key(BUCKET.encode(), b"lost", 1, grouped=()), EMPTY, b"", decode_record(record()), record()
+    )
     assert violations(simulation) == ["trees-match"]
 
     simulation.run(4_000)

@@ -37,7 +37,7 @@ from zdynamo.protocol.traces import is_sampled, packed
 from zdynamo.server.tracing import EXPIRY_INTERVAL_MS, OPEN_MAX, RequestKey, Tracer
 
 CLIENT = b"client"
-KEY = storage_key(b"default", b"key", 16)
+KEY = storage_key(b"default", b"key", 16, grouped=())
 FETCH = FetchReplica(5, 1_000, (), KEY)
 
 

@@ -20,7 +20,7 @@ def operation(kind, at_ms, **fields):
 def test_a_reply_requires_earlier_commits_on_w_disks(before_reply, violations):
     log, history = CommitLog(), History(operations=[operation("put", 0, request=b"r")], ended_ms=1_000)
     record = merged(Sibling((1, 1, 1), 0, 0, False, "", b"v", b"r"))
-    staged = {storage_key(b"b", b"k", 16): bytes(BIRTH_BYTES) + encode_record(record)}
+    staged = {storage_key(b"b", b"k", 16, grouped=()): bytes(BIRTH_BYTES) + encode_record(record)}
 
     for node in before_reply:
         log.on_commit(node, staged)

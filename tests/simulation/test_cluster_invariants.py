@@ -15,7 +15,7 @@ from zdynamo.simulation.disk import DISK_FAILED
 from zdynamo.simulation.simulator import Simulation
 
 KEY = b"k"
-STORED = storage_key(BUCKET.encode(), KEY, 16)
+STORED = storage_key(BUCKET.encode(), KEY, 16, grouped=())
 DOT = (1, 1, 1)
 
 

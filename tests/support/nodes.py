@@ -210,7 +210,7 @@ class LoneNode:
         return [effect for peer, response in empty for effect in self.receive(peer, response)]
 
     def key(self, name: bytes, bucket: str = "default") -> bytes:
-        return storage_key(bucket.encode(), name, PARTITIONS)
+        return storage_key(bucket.encode(), name, PARTITIONS, grouped=())
 
     def record(self, key: bytes) -> bytes:
         """Return the encoded record under a storage key, or empty bytes if there is none."""

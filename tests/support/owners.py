@@ -31,7 +31,7 @@ from zdynamo.protocol.peer import ClockReading, Forward, Forwarded, Frame, Hello
 from zdynamo.simulation.disk import SimulatedStore
 
 BUCKET = "exact"
-KEY = storage_key(BUCKET.encode(), b"k", 1)
+KEY = storage_key(BUCKET.encode(), b"k", 1, grouped=())
 VOTING = (Prepare, Accept, RegisterVote, Ballots, BallotVotes, Forward, Forwarded)
 CATCH_UP = (FetchRegisters, RegisterPage)
 

@@ -103,7 +103,7 @@ def values(answer: ClientAnswer) -> set[bytes]:
 
 def stored_record(simulation: Simulation, name: str, key: bytes) -> Record | None:
     """Return the key's record on the node's disk, or None."""
-    stored = simulation.disks[name].store.get(storage_key(BUCKET.encode(), key, simulation.partitions))
+    stored = simulation.disks[name].store.get(storage_key(BUCKET.encode(), key, simulation.partitions, grouped=()))
     return None if stored is None else decode_record(stored[BIRTH_BYTES:])
 
 

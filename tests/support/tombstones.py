@@ -38,7 +38,7 @@ def keys_of(count: int, first: str = "a", layout: str = "abc") -> list[bytes]:
     number = 0
     while len(keys) < count:
         number += 1
-        key = storage_key(b"default", b"key-%d" % number, PARTITIONS)
+        key = storage_key(b"default", b"key-%d" % number, PARTITIONS, grouped=())
         if partition_of_storage_key(key) == partition:
             keys.append(key)
     return sorted(keys)
@@ -108,7 +108,7 @@ def run(node, for_ms):
 
 
 def store_records(node, name, count, **fields):
-    keys = [storage_key(b"default", b"%s-%d" % (name, number), PARTITIONS) for number in range(count)]
+    keys = [storage_key(b"default", b"%s-%d" % (name, number), PARTITIONS, grouped=()) for number in range(count)]
     for key in keys:
         node.node.replica.merge(0, key, record_of(sibling(2, **fields)), node.node.replica.partitions.of(key).round)
     node.store.commit()

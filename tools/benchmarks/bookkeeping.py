@@ -149,7 +149,7 @@ def _counter(slots: int) -> dict[str, Callable[[], object]]:
 def _tree_update(first: Record, second: Record) -> Callable[[], object]:
     """Return an action that replaces one record in a Merkle tree."""
     tree = MerkleTree(leaves_of(256), None)
-    key = storage_key(b"default", b"key-0000000", 256)
+    key = storage_key(b"default", b"key-0000000", 256, grouped=())
     previous, encoded = encode_record(first), encode_record(second)
     return lambda: tree.replace(key, first, previous, second, encoded)
 

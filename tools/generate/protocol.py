@@ -116,7 +116,8 @@ A, B = "0123456789abcdef", "fedcba9876543210"
 SECRET = bytes(range(32))
 TOKEN = token_for(ClusterKey(SECRET), Grant("shop", ("orders",), ("carts",)))
 [CREDENTIAL] = credentials_of(TOKEN)
-STORAGE_KEY = storage_key(b"default", b"key", 256)
+LOCK_KEY = storage_key(b"locks", b"key", 256, grouped=())
+STORAGE_KEY = storage_key(b"default", b"key", 256, grouped=())
 CONTEXT = encode_context(VersionVector(((1, 2, 300),), ((7, 8, 9),)), STORAGE_KEY)
 ISSUED_MS = 1_800_000_000_000
 KEYS = [
@@ -230,7 +231,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("progress of rebuilding trees", RebuildProgress(ID, 64, 256)),
     ("progress of a compaction", CompactionProgress(ID, False, 1, 4, 2**30, "")),
     ("the result of an increment", Mutated(ID, 2**20 + 1, 42)),
-    ("a failed condition at version 7", ConditionFailed(ID, version_context(7, storage_key(b"locks", b"key", 256)))),
+    ("a failed condition at version 7", ConditionFailed(ID, version_context(7, LOCK_KEY))),
     ("an increment of a list", WrongType(ID, "the value is not an integer")),
     ("an outdated request", Stale(ID, ISSUED_MS)),
     ("progress of a drop", DropProgress(ID, 10, True, True, 3000, 64, 256)),

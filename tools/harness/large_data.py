@@ -99,7 +99,7 @@ def _records(keys: int, value_bytes: int, partitions: int) -> Iterator[tuple[byt
             dot, request = (ACTOR, number + 1, number + 1), number.to_bytes(16, "big")
             sibling = Sibling(dot, written + number % 2**16, 0, False, CONTENT_TYPE, os.urandom(value_bytes), request)
             record = Record(VersionVector((dot,)), (sibling,))
-            yield storage_key(bucket, key_name(number), partitions), NO_BIRTH + encode_record(record)
+            yield storage_key(bucket, key_name(number), partitions, grouped=()), NO_BIRTH + encode_record(record)
 
 
 def _write_tables(folder: Path, records: Iterator[tuple[bytes, bytes]], value_bytes: int) -> list[str]:

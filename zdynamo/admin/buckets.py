@@ -21,6 +21,6 @@ def name_warning(name: str) -> str:
     return f"the name {name!r} has surrounding spaces or invisible characters, which every request must repeat"
 
 
-def are_valid_settings(name: str, consistency: Consistency, settings: dict[str, Any], n: int) -> bool:
+def are_valid_settings(name: str, consistency: Consistency, settings: dict[str, Any], n: int, *, grouped: bool) -> bool:
     """Return True if a bucket can have these settings in a cluster with `n` replicas."""
-    return not settings_error(ClusterBucket(Bucket(name, **settings), consistency), n)
+    return not settings_error(ClusterBucket(Bucket(name, **settings), consistency, grouped=grouped), n)

@@ -65,6 +65,7 @@ class LineSettings(Struct, forbid_unknown_fields=True):
     pw: int = 0
     expiry_ms: int = 0
     conflict: str = "siblings"
+    grouped: bool = False
 
     def __post_init__(self) -> None:
         self.conflict = parse_conflict(self.conflict)
@@ -100,7 +101,10 @@ class Stored(Struct):
 
 def format_bucket_line(info: BucketInfo) -> bytes:
     settings = msgspec.convert(info, LineSettings, from_attributes=True)
-    return msgspec.json.encode(BucketLine(info.name, settings)) + b"\n"
+    line = msgspec.to_builtins(BucketLine(info.name, settings))
+    if not info.grouped:  # Release 0.4 refuses a line with this field.
+        del line["settings"]["grouped"]
+    return msgspec.json.encode(line) + b"\n"
 
 
 def format_line(bucket: str, key: bytes, found: Found, element_expires_ms: Sequence[int] = ()) -> bytes:

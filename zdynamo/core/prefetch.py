@@ -59,6 +59,6 @@ def _owned(requests: Sequence[Any], placement: Placement) -> Iterator[bytes]:
     """Yield the storage keys of the requests for keys that this node owns. It forwards the others."""
     for request in requests:
         if type(request) in REQUESTS_WITH_KEY and len(bucket := request.bucket.encode()) <= BUCKET_BYTES_MAX:
-            key = storage_key(bucket, request.key, placement.partitions)
+            key = storage_key(bucket, request.key, placement.partitions, placement.grouped)
             if placement.me in placement.writers[partition_of_storage_key(key)]:
                 yield key

@@ -107,7 +107,8 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         numbers = random.Random(0).sample(range(among or keys), keys)
         self.names = [f"{named}-{number:07}".encode() for number in numbers]
         partitions = len(topology.owners)
-        self._keys = [(key, partition_of(bucket.encode(), key, partitions)) for key in self.names]
+        grouped = topology.layout.grouped
+        self._keys = [(key, partition_of(bucket.encode(), key, partitions, grouped)) for key in self.names]
         address = next(member.record.addresses.client for member in topology.members if member.state == "alive")
         self._credential = credential_for(address, DEADLINE_MS)
         self._context = zmq.Context()

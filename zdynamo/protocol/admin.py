@@ -26,6 +26,7 @@ class ChangeBucket(Struct, array_like=True, tag=16, frozen=True):
     conflict: str | None = None
     revision: int = 0  # `set` is refused unless this is the bucket's revision, or 0 for a bucket not in the layout
     token: bytes = b""
+    grouped: bool = False  # only for `create`; requires feature level 4, because older nodes ignore it
 
 
 class MeasureBuckets(Struct, array_like=True, tag=25, frozen=True):

@@ -117,6 +117,7 @@ class ClusterBucket(Struct, array_like=True, frozen=True):
     state: Literal["creating", "active"] = "active"  # a bucket refuses requests while it is being created
     creator: int = 0  # a hash of the ID of the request that created the bucket, by which a retry recognizes it
     revision: int = 0  # the number of times that the settings have been changed
+    grouped: bool = False  # keys are placed by their bytes up to the first slash; always false below feature level 4
 
     @property
     def name(self) -> str:
@@ -124,8 +125,13 @@ class ClusterBucket(Struct, array_like=True, frozen=True):
 
     @property
     def must_start_empty(self) -> bool:
-        """True if the bucket cannot interpret ordinary records, and therefore passes through the state `creating`."""
-        return self.consistency == "linearizable" or self.settings.conflict in DATA_TYPES
+        """True if the bucket cannot read ordinary records, and therefore passes through the state `creating`."""
+        return self.grouped or self.consistency == "linearizable" or self.settings.conflict in DATA_TYPES
+
+    @property
+    def digested(self) -> object:
+        """The fields that digests include. They omit a false `grouped`, as earlier releases do."""
+        return self if self.grouped else (self.settings, self.consistency, self.state, self.creator, self.revision)
 
 
 class BucketDrop(Struct, array_like=True, frozen=True, order=True):
@@ -175,6 +181,11 @@ class Layout(Struct, array_like=True, frozen=True):
     def voters(self) -> set[NodeId]:
         """The nodes that serve reads, and therefore vote on the next layout."""
         return {owner for owners in self.owners for owner in owners}
+
+    @property
+    def grouped(self) -> frozenset[bytes]:
+        """The encoded names of the grouped buckets. A bucket that is being created may still have ordinary records."""
+        return frozenset(each.name.encode() for each in self.buckets if each.grouped and each.state == "active")
 
     def revision_of(self, bucket: str) -> int:
         """Return the `ClusterBucket.revision` of the named bucket, or 0 if the layout does not include it."""

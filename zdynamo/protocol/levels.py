@@ -40,6 +40,7 @@ CUTOFF_LEVEL = 4  # Every node honours the cutoff of a delete; see `client/api/b
 SURVEY_LEVEL = 4  # One request lists many partitions; see `core/listing/survey.py`.
 ABSENT_ANCHOR_LEVEL = 4  # A Redis cursor may point at a key without a value, which a gateway of 0.4 cannot find.
 TRAFFIC_LEVEL = 4  # Nodes report their busiest keys and clients; see `core/admin/traffic.py`.
+GROUPS_LEVEL = 4  # Buckets may be grouped; see `keyspace.py`.
 LARGE_PASSES_LEVEL = 4  # A reaping pass may have more than 256 keys.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.

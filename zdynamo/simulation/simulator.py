@@ -14,9 +14,10 @@ from zdynamo.core.events import LogEvent, Now
 from zdynamo.core.membership.discovery import constants_for
 from zdynamo.core.membership.events import Profile
 from zdynamo.core.settings import MembershipTiming, NodeLimits
+from zdynamo.keyspace import storage_key
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
-from zdynamo.protocol.cluster import Addresses, NodeId, PlacementMode
+from zdynamo.protocol.cluster import Addresses, Layout, NodeId, PlacementMode
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.levels import NEWEST, level_of
 from zdynamo.protocol.peer import Forward, PeerMessage
@@ -87,6 +88,17 @@ class Simulation:
     @property
     def time_ms(self) -> int:
         return self._events.time_ms
+
+    @property
+    def newest_layout(self) -> Layout | None:
+        """The newest layout that any node has saved."""
+        layouts = (disk.kept.layout for disk in self.disks.values() if disk.kept.layout)
+        return max(layouts, key=lambda layout: layout.number, default=None)
+
+    def storage_key(self, bucket: str, key: bytes) -> bytes:
+        """Return the key under which nodes with the newest layout store a client's key."""
+        layout = self.newest_layout
+        return storage_key(bucket.encode(), key, self.partitions, layout.grouped if layout else ())
 
     def start(self, name: str, *seeds: str, listen: bool = False, replaces: str = "") -> SimulatedNode:
         """Start a node with the client address `NAME:client`, from its existing disk if it has one.

@@ -11,7 +11,7 @@ from zdynamo.core.records import convergent
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, decode_stored
 from zdynamo.core.records.register import register_in, stamp_of
-from zdynamo.keyspace import BUCKET_BYTES_MAX, storage_key
+from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol import codec, peer
 from zdynamo.protocol.background import AntiEntropyMessage, BackgroundMessage
 from zdynamo.protocol.client import DescribeCluster, Topology
@@ -113,16 +113,15 @@ class Inspector:
             raise TypeError(f"the key is {key!r}: pass str or bytes")
         if not isinstance(bucket, str) or not 0 < len(bucket.encode()) <= BUCKET_BYTES_MAX:
             raise ValueError(f"the bucket is {bucket!r}: pass a name of 1 to {BUCKET_BYTES_MAX} bytes")
-        return storage_key(bucket.encode(), key.encode() if isinstance(key, str) else key, self._simulation.partitions)
+        return self._simulation.storage_key(bucket, key.encode() if isinstance(key, str) else key)
 
     def owners(self, partition: int) -> list[str]:
         return [name for owners in self.ring().owners[partition : partition + 1] for name in owners]
 
     def ring(self) -> Ring:
-        layouts: list[Layout] = [disk.kept.layout for disk in self._simulation.disks.values() if disk.kept.layout]
-        if not layouts:
+        layout = self._simulation.newest_layout
+        if layout is None:
             return Ring((), "rest")
-        layout = max(layouts, key=lambda layout: layout.number)
         if self._ring is None or self._ring[0] is not layout:
             names = {member.id: self._name_of(member.id) for member in layout.members}
             self._ring = layout, Ring(tuple(tuple(map(names.__getitem__, ids)) for ids in layout.owners), layout.step)

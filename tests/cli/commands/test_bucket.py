@@ -14,7 +14,7 @@ from support.secured import secured_node, token
 
 DEFAULTS = {
     "consistency": "eventual", "state": "active", "source": "cluster", "r": 0, "w": 0, "pr": 0, "pw": 0,
-    "expiry_ms": 0, "conflict": "siblings", "obstacle": "",
+    "expiry_ms": 0, "conflict": "siblings", "obstacle": "", "grouped": False,
 }  # fmt: skip
 
 

@@ -38,7 +38,7 @@ def scanned(node):
 def test_a_scan_finds_exactly_the_wanted_buckets_that_have_records(stored, wanted, partitions):
     store, scan = MemoryStore(), BucketScan(wanted, partitions)
     for bucket in stored:
-        store.put(storage_key(bucket.encode(), b"key", partitions), b"record")
+        store.put(storage_key(bucket.encode(), b"key", partitions, grouped=()), b"record")
 
     assert any(scan.advance(store) for _ in range(10))
     assert scan.occupied == {bucket: bucket in stored for bucket in wanted}
@@ -47,7 +47,7 @@ def test_a_scan_finds_exactly_the_wanted_buckets_that_have_records(stored, wante
 def test_a_scan_for_many_buckets_seeks_about_once_per_partition_in_short_slices():
     store, scan = CountingStore(), BucketScan([f"redis-{number}" for number in range(16)], 1024)
     for number in range(3_000):
-        store.put(storage_key(b"default", b"%d" % number, 1024), b"record")
+        store.put(storage_key(b"default", b"%d" % number, 1024, grouped=()), b"record")
     store.commit()
 
     is_complete, first_slice = scan.advance(store), store.seeks

@@ -15,7 +15,7 @@ DOT = (1, 1, 1)
 def fill(node, bucket, keys, *, value=b"v", tombstone=False):
     stored = NO_BIRTH + encode_record(Record(VersionVector((DOT,)), (Sibling(DOT, 1, 0, tombstone, "", value, b"r"),)))
     for number in range(keys):
-        node.store.put(storage_key(bucket.encode(), b"%d" % number, node.node.placement.partitions), stored)
+        node.store.put(storage_key(bucket.encode(), b"%d" % number, node.node.placement.partitions, grouped=()), stored)
     node.store.commit()
 
 

@@ -46,7 +46,7 @@ def keys_in(partition: int, count: int) -> list[bytes]:
     found: list[bytes] = []
     number = 0
     while len(found) < count:
-        key = storage_key(b"default", b"%d" % number, PARTITIONS)
+        key = storage_key(b"default", b"%d" % number, PARTITIONS, grouped=())
         number += 1
         if partition_of_storage_key(key) == partition:
             found.append(key)

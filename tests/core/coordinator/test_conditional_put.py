@@ -46,7 +46,7 @@ from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import FetchReplica, Forward, Forwarded, ReplicaFetched, ReplicaStored, StoreReplica
 
 ANOTHER_CLIENT = 1 << 64
-KEY = storage_key(b"default", b"k", PARTITIONS)
+KEY = storage_key(b"default", b"k", PARTITIONS, grouped=())
 
 
 def owner(order="abc", *, down="", **options):

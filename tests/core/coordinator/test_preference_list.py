@@ -31,7 +31,7 @@ def list_of(lost: Iterable[str] = (), full: Iterable[str] = ()) -> PreferenceLis
 def build_case(names: str, states: States, partition: int) -> tuple[PreferenceList, Placement, bytes]:
     """Return the state of node `a`, and a storage key of the partition."""
     by_state = {state: [name for name in names[1:] if states[name] == state] for state in ("down", "lost", "full")}
-    keys = (storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(10_000))
+    keys = (storage_key(b"default", b"%d" % number, PARTITIONS, grouped=()) for number in range(10_000))
     key = next(key for key in keys if partition_of_storage_key(key) == partition)
     placement = Placement(view(others=names[1:], layout=names, down="".join(by_state["down"])))
     return list_of(by_state["lost"], by_state["full"]), placement, key

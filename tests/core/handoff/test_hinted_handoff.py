@@ -35,7 +35,7 @@ def key_where(owning: bool) -> tuple[bytes, bytes]:
     placement = Placement(view(others="bcde", layout=LAYOUT))
     for number in range(100):
         name = b"%d" % number
-        key = storage_key(b"default", name, PARTITIONS)
+        key = storage_key(b"default", name, PARTITIONS, grouped=())
         if ("a" in placement.readers_of(key)) == owning:
             return name, key
     raise AssertionError("there is one")
@@ -244,7 +244,7 @@ def test_a_new_hint_retracts_the_reaping_confirmation_of_a_fallback() -> None:
 
 
 def keys_of_partition() -> list[bytes]:
-    keys = (storage_key(b"default", b"key-%d" % number, PARTITIONS) for number in range(200))
+    keys = (storage_key(b"default", b"key-%d" % number, PARTITIONS, grouped=()) for number in range(200))
     return [key for key in keys if partition_of_storage_key(key) == PARTITION]
 
 

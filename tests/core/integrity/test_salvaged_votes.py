@@ -6,7 +6,7 @@ from zdynamo.keyspace import storage_key
 
 
 def lose(owners, name, key, bucket=BUCKET):
-    stored = storage_key(bucket.encode(), key, 1)
+    stored = storage_key(bucket.encode(), key, 1, grouped=())
     owners.salvage(name, stored, stored + b"\0")
 
 

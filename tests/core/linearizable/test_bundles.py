@@ -255,7 +255,7 @@ def test_a_sole_owner_replies_only_after_its_fsync():
 
 
 def test_a_proposer_that_loses_a_register_after_sending_it_never_repeats_its_stamp():
-    owners, key = written(), storage_key(BUCKET.encode(), b"x", 1)
+    owners, key = written(), storage_key(BUCKET.encode(), b"x", 1, grouped=())
     turn = Turn(owners.nodes["a"])
     turn.begin(Incoming(requests=[(b"client", puts(owners, b"lost"))]), owners.now("a"))
     owners.deliver([("a", "b", message) for message in turn.before_commit().to_peers["b"]])

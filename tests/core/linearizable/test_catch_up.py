@@ -171,7 +171,7 @@ def test_a_stale_owner_receives_only_the_registers_that_differ():
     owners.catch_up("b", "ac")
 
     assert owners.can_vote("b")
-    assert owners.register("b", storage_key(BUCKET.encode(), keys[12], 1)).value == b"new"
+    assert owners.register("b", storage_key(BUCKET.encode(), keys[12], 1, grouped=())).value == b"new"
     assert owners.nodes["b"].counters["transfers.records"] == 1
 
 
@@ -247,4 +247,4 @@ def test_a_node_catches_up_on_values_that_are_larger_than_a_page():
     owners.catch_up("d", "abc")
 
     for key, value in values.items():
-        assert owners.register("d", storage_key(BUCKET.encode(), key, 1)).value == value
+        assert owners.register("d", storage_key(BUCKET.encode(), key, 1, grouped=())).value == value

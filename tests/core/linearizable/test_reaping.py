@@ -168,7 +168,7 @@ def test_a_tombstone_is_reaped_although_the_slowest_owner_has_promised_a_higher_
 
 def test_an_ordinary_record_is_not_taken_for_a_register_because_of_a_context():
     owners = Owners()
-    key = storage_key(b"default", b"k", 1)
+    key = storage_key(b"default", b"k", 1, grouped=())
     owners.send("a", delete(key=b"k", context=encode_context(VersionVector(((0, 0, 5),)), key)))
     owners.flow("abc", (FetchReplica, ReplicaFetched, StoreReplica, ReplicaStored))
     assert all(node.replica.fetch(key) for node in owners.nodes.values())

@@ -29,7 +29,7 @@ def names(count: int, start: bytes = b"") -> list[bytes]:
 
 
 def key_of(name: bytes, bucket: bytes = b"default") -> bytes:
-    return storage_key(bucket, name, 16)
+    return storage_key(bucket, name, 16, grouped=())
 
 
 def replicate(node: LoneNode, *names: bytes, encoded: bytes | None = None, bucket: bytes = b"default") -> None:
@@ -453,7 +453,7 @@ def test_a_range_holds_no_other_bucket(bucket: str, key: bytes) -> None:
     assert (start <= place < end) == (bucket == "b")
 
 
-OUTSIDE = storage_key(b"other", b"k", 16)
+OUTSIDE = storage_key(b"other", b"k", 16, grouped=())
 
 
 @pytest.mark.parametrize(

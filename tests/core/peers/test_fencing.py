@@ -19,7 +19,7 @@ from zdynamo.protocol.peer import (
 )
 
 TAKING = layout_changing("abc", "abcd")  # number 2
-KEYS = [storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(99)]
+KEYS = [storage_key(b"default", b"%d" % number, PARTITIONS, grouped=()) for number in range(99)]
 MOVES = next(key for key in KEYS if TAKING.others[partition_of_storage_key(key)])
 STAYS = next(key for key in KEYS if not TAKING.others[partition_of_storage_key(key)])
 

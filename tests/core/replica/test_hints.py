@@ -27,7 +27,7 @@ def index(
 
 
 def key(number: int) -> bytes:
-    return storage_key(b"default", b"%d" % number, 16)
+    return storage_key(b"default", b"%d" % number, 16, grouped=())
 
 
 def test_an_entry_is_counted_once_however_often_it_is_added() -> None:

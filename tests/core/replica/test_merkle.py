@@ -22,7 +22,7 @@ from zdynamo.keyspace import PARTITIONS_MAX, partition_of_storage_key, partition
 from zdynamo.protocol.peer import ReplicaStored
 from zdynamo.storage.memory import MemoryStore
 
-KEYS = [storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(40)]
+KEYS = [storage_key(b"default", b"%d" % number, PARTITIONS, grouped=()) for number in range(40)]
 
 
 class ReplicaWithTrees:

@@ -14,7 +14,7 @@ from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.storage.memory import MemoryStore
 
-KEYS = [storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(SLICE_RECORDS + 50)]
+KEYS = [storage_key(b"default", b"%d" % number, PARTITIONS, grouped=()) for number in range(SLICE_RECORDS + 50)]
 LWW = Bucket("default", conflict="lww")
 
 

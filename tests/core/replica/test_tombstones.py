@@ -25,8 +25,8 @@ LAST_DELETED = sibling(6, tombstone=True, ahead_ms=1)
 LAST_EXPIRES = sibling(5, expires_ms=EXPIRES_MS, ahead_ms=1)
 LAST_VALUE = sibling(7, ahead_ms=1)
 LWW_TABLE = (Bucket("last", conflict="lww"),)
-LWW_KEY = storage_key(b"last", b"k", 1)
-KEYS = sorted(storage_key(b"default", b"%d" % number, 1) for number in range(5))
+LWW_KEY = storage_key(b"last", b"k", 1, grouped=())
+KEYS = sorted(storage_key(b"default", b"%d" % number, 1, grouped=()) for number in range(5))
 
 
 @pytest.fixture(params=["by time", "by key"])
@@ -174,7 +174,7 @@ def test_renewing_an_entry_that_is_already_gone_keeps_the_count():
     index = Tombstones(MemoryStore(), Buckets((), NodeLimits()), timer=Timers().add())
     index.is_by_time, expiring = True, record(sibling(1, expires_ms=EXPIRES_MS))
     for name in (b"kept", b"quarantined"):
-        index.replace(storage_key(b"default", name, 1), EMPTY, expiring)
+        index.replace(storage_key(b"default", name, 1, grouped=()), EMPTY, expiring)
     _, entry = index.entries(0)
     index.replace(entry.key, expiring, EMPTY)
 

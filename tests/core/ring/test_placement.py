@@ -11,7 +11,7 @@ from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.cluster import Layout, MemberState
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaStored, StoreReplica
 
-KEY = storage_key(b"default", b"key", PARTITIONS)
+KEY = storage_key(b"default", b"key", PARTITIONS, grouped=())
 
 
 @pytest.mark.parametrize(

@@ -547,7 +547,7 @@ def dead_in(count: int, *, each: int = 1, first: str = "abc") -> dict[int, list[
     owners = Placement(view()).readers
     found: dict[int, list[bytes]] = {}
     for number in range(100_000):
-        key = storage_key(b"default", b"key-%d" % number, nodes.PARTITIONS)
+        key = storage_key(b"default", b"key-%d" % number, nodes.PARTITIONS, grouped=())
         partition = partition_of_storage_key(key)
         if owners[partition][0] in first and (partition in found or len(found) < count):
             if len(found.setdefault(partition, [])) < each:

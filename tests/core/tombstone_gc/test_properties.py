@@ -25,7 +25,7 @@ OWNERS = "abc"
 FIVE = "abcde"
 LIMITS = NodeLimits(reap_interval_ms=100)
 NAMES = [b"one", b"two"]
-KEYS = [storage_key(b"default", name, PARTITIONS) for name in NAMES]
+KEYS = [storage_key(b"default", name, PARTITIONS, grouped=()) for name in NAMES]
 RECORDS = (StoreReplica, StoreHint, ReplayHint, ReplicaFetched, PartitionPage)
 CALM_STEPS = 50  # Two-second steps, enough to reap every tombstone.
 SEEDS = range(60)

@@ -56,7 +56,7 @@ def keys_in(partition: int, count: int, bucket: bytes = b"default") -> list[byte
     found = []
     number = 0
     while len(found) < count:
-        key = storage_key(bucket, b"%d" % number, PARTITIONS)
+        key = storage_key(bucket, b"%d" % number, PARTITIONS, grouped=())
         number += 1
         if partition_of_storage_key(key) == partition:
             found.append(key)

@@ -328,7 +328,7 @@ def test_a_write_on_a_lagging_member_cancels_the_creation() -> None:
 def test_a_bucket_refuses_requests_and_replica_writes_while_it_is_being_created() -> None:
     simulation = cluster()
     start_creating(simulation, cut_off="c")
-    node, key = simulation.nodes["a"].node, storage_key(b"locks", b"k", simulation.partitions)
+    node, key = simulation.nodes["a"].node, storage_key(b"locks", b"k", simulation.partitions, grouped=())
     send_request(simulation, "c", put("locks", w=1))
     record = simulation.nodes["c"].node.replica.fetch(key)
 
@@ -341,7 +341,7 @@ def test_a_bucket_refuses_requests_and_replica_writes_while_it_is_being_created(
 def test_a_creation_that_may_be_cancelled_does_not_discard_quarantined_records() -> None:
     simulation = cluster()
     start_creating(simulation, cut_off="c")
-    replica, key = simulation.nodes["a"].node.replica, storage_key(b"locks", b"k", simulation.partitions)
+    replica, key = simulation.nodes["a"].node.replica, storage_key(b"locks", b"k", simulation.partitions, grouped=())
     send_request(simulation, "c", put("locks", w=1))
 
     replica.restore(key, simulation.disks["c"].store.get(key) or b"")

@@ -27,7 +27,7 @@ from zdynamo.protocol.cluster import DATA_TYPES, Consistency
 if TYPE_CHECKING:
     from zdynamo.client import BucketInfo
 
-COLUMNS = ("NAME", "CONSISTENCY", "STATE", "SOURCE", "R", "W", "PR", "PW", "EXPIRY", "CONFLICT")
+COLUMNS = ("NAME", "CONSISTENCY", "STATE", "SOURCE", "R", "W", "PR", "PW", "EXPIRY", "CONFLICT", "GROUPED")
 USAGE_COLUMNS = ("KEYS", "SIZE")
 CHANGE_PENDING = "the change may still take effect, and the command is safe to repeat"
 SUGGESTIONS = dict.fromkeys(("delete", "del", "remove", "rm"), "drop") | {
@@ -98,12 +98,16 @@ def create(
     if_not_exists: Annotated[
         bool, typer.Option("--if-not-exists", help="Accept an existing bucket of the same consistency and data type.")
     ] = False,
+    grouped: Annotated[
+        bool, typer.Option("--grouped", help="Store keys together if they are equal up to their first slash.")
+    ] = False,
 ) -> None:
     """Create a bucket on all nodes.
 
     A linearizable bucket supports compare-and-set, atomic increments and locks. Its only setting is --expiry. With
-    --conflict counter, set or map, a bucket stores that type, which cannot be changed later. Creating either kind of
-    bucket requires that all members are up and that no key is stored under its name.
+    --conflict counter, set or map, a bucket stores that type. A bucket of any type can be --grouped, which zdynamo
+    range requires. These three choices cannot be changed later. Each requires that all members are up and that no key
+    is stored under the bucket's name.
 
     The command is safe to repeat: it succeeds if the bucket exists with the same settings. With --if-not-exists, an
     existing bucket keeps its settings even if they differ, and the token needs no write access.
@@ -113,11 +117,13 @@ def create(
     Example: zdynamo bucket create sessions --expiry 30m --conflict lww
 
     Example: zdynamo bucket create carts --conflict set
+
+    Example: zdynamo bucket create orders --grouped
     """
     model: Any = parse_option(partial(parse_choice, choices=get_args(Consistency)), consistency, "--consistency")
     settings = _given_settings(r, w, pr, pw, expiry, conflict)
     with connect(nodes, timeout_ms) as client, exit_if_unknown(CHANGE_PENDING):
-        info = client.create_bucket(name, consistency=model, exist_ok=if_not_exists, **settings)
+        info = client.create_bucket(name, consistency=model, grouped=grouped, exist_ok=if_not_exists, **settings)
     if warning := name_warning(name):
         note(f"warning: {warning}")
     if as_json:
@@ -207,7 +213,7 @@ def _row(info: "BucketInfo") -> tuple[object, ...]:
     expiry = f"{info.expiry_ms} ms" if info.expiry_ms % 1000 else short_duration(info.expiry_ms)
     conflict = "-" if info.consistency == "linearizable" else info.conflict
     usage = () if info.keys is None else (short_count(info.keys), short_bytes(info.size_bytes or 0))
-    settings = *quorums, expiry if info.expiry_ms else "-", conflict
+    settings = *quorums, expiry if info.expiry_ms else "-", conflict, "yes" if info.grouped else "-"
     return _shown_name(info.name), info.consistency, info.state, info.source, *settings, *usage
 
 

@@ -177,7 +177,8 @@ def _creation_flags(info: "BucketInfo") -> list[str]:
         "--pr": info.pr,
         "--pw": info.pw,
     }
-    return [word for flag, value in values.items() if value for word in (flag, str(value))]
+    flags = [word for flag, value in values.items() if value for word in (flag, str(value))]
+    return [*flags, "--grouped"] if info.grouped else flags
 
 
 async def _advice_if_unknown(client: "LoopClient", bucket: str, r: int) -> str:

@@ -2,6 +2,7 @@
 
 from zdynamo.protocol.client import (
     REDIS_SORTED_SET,
+    ChangeBucket,
     ClientLimits,
     ClientRequest,
     ListKeys,
@@ -10,7 +11,7 @@ from zdynamo.protocol.client import (
     Put,
     Topology,
 )
-from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL, SORTED_SETS_LEVEL, level_required
+from zdynamo.protocol.levels import GROUPS_LEVEL, NEWEST_LEVEL, OLDEST_LEVEL, SORTED_SETS_LEVEL, level_required
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.protocol.request_types import KEYED_REQUESTS, REQUEST_TYPES
 
@@ -46,6 +47,8 @@ class Limits:
             return request_type.level_error(self.level)
         if self.level < SORTED_SETS_LEVEL and type(request) is Mutate and request.content_type == REDIS_SORTED_SET:
             return level_required("a sorted set", SORTED_SETS_LEVEL)
+        if self.level < GROUPS_LEVEL and type(request) is ChangeBucket and request.grouped:
+            return level_required("a grouped bucket", GROUPS_LEVEL)  # An older node would ignore the setting.
         return ""
 
     def violation(self, request: ClientRequest, value_bytes: int) -> str:

@@ -56,6 +56,7 @@ class Routes:
         self.newest_topology: Topology | None = None  # The topology with the highest layout number so far.
         self.linearizable: set[str] = set()  # The linearizable buckets of the newest layout and of later responses.
         self._lww: set[str] = set()  # The last-write-wins buckets of the newest layout.
+        self.grouped: frozenset[bytes] = frozenset()  # From the newest layout. If outdated, requests need another hop.
         self.has_zones = False  # The members are in several zones, which may be distant.
         self.has_receipts = True  # False if the feature level is too low for records to keep all receipts.
         self.is_pipelining = False
@@ -162,14 +163,14 @@ class Routes:
             return replace(request, limit=1)
         if not (self.partitions and isinstance(request, DataRequest)):
             return None
-        partition = partition_of(request.bucket.encode(), request.key, len(self.partitions))
+        partition = partition_of(request.bucket.encode(), request.key, len(self.partitions), self.grouped)
         return ListKeys(b"", "", 0, request.bucket, partition, request.key, limit=1, token=request.token)
 
     def owners(self, request: ClientRequest) -> tuple[Link, ...]:
         """Return the owners of the request's key or partition, or an empty tuple if they are unknown."""
         partitions = self.partitions
         if partitions and (type(request) is Mutate or isinstance(request, DataRequest)):  # The first test is faster.
-            return partitions[partition_of(request.bucket.encode(), request.key, len(partitions))]
+            return partitions[partition_of(request.bucket.encode(), request.key, len(partitions), self.grouped)]
         if isinstance(request, ListKeys) and request.partition < len(partitions):
             return partitions[request.partition]
         return ()
@@ -233,6 +234,7 @@ class Routes:
         if newest and topology.layout.number > newest.layout.number:  # A bucket may have been dropped.
             self.linearizable = set()
         self.newest_topology = topology
+        self.grouped = topology.layout.grouped
         self._lww = {bucket.name for bucket in topology.buckets if bucket.conflict == "lww"}
         for bucket in topology.layout.buckets:
             if bucket.consistency == "linearizable" and bucket.state == "active":

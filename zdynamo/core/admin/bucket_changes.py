@@ -37,7 +37,7 @@ from zdynamo.protocol.client import (
 from zdynamo.protocol.cluster import BUCKETS_MAX, ClusterBucket, NodeId
 from zdynamo.protocol.internal import AmendLayout
 from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
-from zdynamo.protocol.levels import BUCKETS_LEVEL, level_required
+from zdynamo.protocol.levels import BUCKETS_LEVEL, GROUPS_LEVEL, level_required
 
 CHANGES_MAX = 32  # Changes in progress. Further requests are shed, and the node's own changes wait.
 POLL_MS = 20  # The interval at which changes in progress are advanced.
@@ -100,6 +100,8 @@ class BucketChanges(Service):
         """Start a change, or direct the response of a change in progress to its latest attempt."""
         if request.deadline_ms - (due_ms - now.monotonic_ms) >= WRITE_WAIT_MS_MAX:  # Its client may have given up.
             return [Reply(client, Refused(request.request, LATE, retry=True))]
+        if request.grouped and placement.level < GROUPS_LEVEL:
+            return [Reply(client, Refused(request.request, level_required("a grouped bucket", GROUPS_LEVEL)))]
         if change := self._changes.get(request.request):
             change.client, change.due_ms = client, due_ms
         elif len(self._changes) >= CHANGES_MAX:
@@ -194,7 +196,7 @@ class BucketChanges(Service):
                 bucket, id = self._buckets.definition(name), xxhash.xxh3_128_digest(name.encode())
                 assert bucket is not None, "an awaited bucket has a definition"
                 request = ChangeBucket(id, "", 0, name, "create", bucket.consistency, *astuple(bucket.settings)[1:])
-                self._changes.setdefault(id, Change(None, request, NEVER))
+                self._changes.setdefault(id, Change(None, replace(request, grouped=bucket.grouped), NEVER))
                 self._unattended_due_ms[name] = now_ms + RETRY_MS
 
     def _next_step(self, change: Change, placement: Placement, now_ms: int) -> Step:
@@ -344,6 +346,8 @@ def _query(survey: Survey | None, placement: Placement, now_ms: int) -> list[Eff
 
 
 def _kind_of(entry: ClusterBucket) -> str:
+    if entry.grouped:
+        return "grouped"
     return "linearizable" if entry.consistency == "linearizable" else entry.settings.conflict
 
 

@@ -1,8 +1,8 @@
 """Surveys, in which members report their layout and whether they store records of a bucket.
 
-A linearizable, counter, set or map bucket must start empty, because its reads would not see an ordinary record. Under
-the layout in which the bucket is `creating`, nodes refuse its writes. The bucket is therefore empty for good once
-*every* member has reported so under that layout.
+A linearizable, grouped, counter, set or map bucket must start empty, because its reads would not see an ordinary
+record. Under the layout in which the bucket is `creating`, nodes refuse its writes. The bucket is therefore empty for
+good once *every* member has reported so under that layout.
 """
 
 from bisect import bisect_left

@@ -47,7 +47,7 @@ class Explanations(Service):
 
     def begin(self, client: bytes, request: Explain, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Start an admitted request by querying the key's owners and fallbacks."""
-        key = storage_key(request.bucket.encode(), request.key, placement.view.constants.partitions)
+        key = storage_key(request.bucket.encode(), request.key, placement.partitions, placement.grouped)
         due_ms = min(due_ms, now.monotonic_ms + self._timeout_ms)
         operation = Explanation(client, self._placement_of(request, key, placement), due_ms)
         if placement.me in operation.explained.owners or self._replica.hints.targets_of(key):

@@ -29,7 +29,7 @@ class Buckets:
     """
 
     def __init__(self, sections: Iterable[Section], limits: NodeLimits) -> None:
-        self._sections = {each.name: ClusterBucket(each) if isinstance(each, Bucket) else each for each in sections}
+        self._sections = {each.name: _as_entry(each) for each in sections}
         self._limits = limits
         self._default = self._with_defaults(Bucket(""))
         self._unconfigured: dict[str, int] = {}  # Time of the last put to each unconfigured bucket, oldest first.
@@ -167,8 +167,10 @@ class Buckets:
 
 def table_digest(sections: Iterable[Section]) -> int:
     """Return a 64-bit hash with which nodes compare their sections. Release 0.2 computes the same hash."""
-    table = (
-        each.settings if isinstance(each, ClusterBucket) and each.consistency == "eventual" else each
-        for each in sections
-    )
-    return xxhash.xxh3_64_intdigest(msgpack.encode(sorted(table, key=lambda bucket: bucket.name)))
+    entries = map(_as_entry, sorted(sections, key=lambda section: section.name))
+    table = [each.settings if each.consistency == "eventual" else each.digested for each in entries]
+    return xxhash.xxh3_64_intdigest(msgpack.encode(table))
+
+
+def _as_entry(section: Section) -> ClusterBucket:
+    return ClusterBucket(section) if isinstance(section, Bucket) else section

@@ -29,7 +29,8 @@ def requested_entry(request: ChangeBucket, buckets: Buckets, n: int) -> ClusterB
         settings = replace(current.settings, **_changes(request))
         entry = replace(current, settings=settings, revision=current.revision + (settings != current.settings))
         return settings_error(entry, n) or forbidden or _data_type_error(entry, current) or entry
-    entry = ClusterBucket(Bucket(request.bucket, **_changes(request)), request.consistency, creator=creator_of(request))
+    settings = Bucket(request.bucket, **_changes(request))
+    entry = ClusterBucket(settings, request.consistency, creator=creator_of(request), grouped=request.grouped)
     if entry.must_start_empty:
         entry = replace(entry, state="creating")
     if reason := settings_error(entry, n) or forbidden or (current and _creation_conflict(entry, current)):
@@ -64,6 +65,9 @@ def _creation_conflict(entry: ClusterBucket, current: ClusterBucket) -> str:
     exists = f"bucket {entry.name!r} already exists with"
     if entry.consistency != current.consistency:
         return f"{exists} {current.consistency} consistency, which cannot change: choose another name"
+    if entry.grouped != current.grouped:
+        keys = "grouped keys" if current.grouped else "keys that are not grouped"
+        return f"{exists} {keys}, which cannot change: choose another name"
     if reason := _data_type_error(entry, current):
         return reason
     differences = ", ".join(

@@ -18,6 +18,8 @@ def settings_error(bucket: ClusterBucket, n: int) -> str:
         return f"the bucket's name has {len(settings.name.encode())} bytes: use 1 to {BUCKET_BYTES_MAX}"
     if not 0 <= settings.expiry_ms <= TTL_MS_MAX:
         return f"expiry_ms is {settings.expiry_ms}: use 1 to {TTL_MS_MAX}, or 0 for never"
+    if bucket.grouped and settings.name == DEFAULT_BUCKET:
+        return f"the bucket {DEFAULT_BUCKET} cannot be grouped: choose another name"
     if bucket.consistency == "linearizable":
         return _linearizable_error(settings)
     for name in ("r", "w", "pr", "pw"):

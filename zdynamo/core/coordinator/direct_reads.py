@@ -58,7 +58,8 @@ class DirectReads(Service):
         """Reply with only the local record's version, for the client to compare. Clock skew does not affect this."""
         bucket, copy = request.bucket.encode(), None
         if len(bucket) <= BUCKET_BYTES_MAX and not placement.forming:
-            copy = self._read(storage_key(bucket, request.key, placement.partitions), request.layout, placement)
+            key = storage_key(bucket, request.key, placement.partitions, placement.grouped)
+            copy = self._read(key, request.layout, placement)
         if copy is None:
             return [Reply(client, Refused(request.request, NO_VOTE, retry=True))]
         return [Reply(client, Vote(request.request, placement.me, copy[0]))]

@@ -87,7 +87,7 @@ class Dispatcher(Service):
         if refusal := bucket_refusal(message, kind, self._buckets):
             self._counters["requests.refused"] += 1
             return answer(origin, refusal)
-        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        key = storage_key(message.bucket.encode(), message.key, placement.partitions, placement.grouped)
         partition = key[0] << 8 | key[1]  # `partition_of_storage_key`, inlined because every request passes here.
         if kind == "linearizable":
             return self._begin_linearizable(origin, message, key, partition, due_ms, hops, placement, now)
@@ -194,7 +194,7 @@ class Dispatcher(Service):
             self._counters["requests.refused"] += 1
             refusal = refusal or Refused(message.request, NEWLY_LINEARIZABLE, retry=True)
             return answer(origin, OutcomeUnknown(message.request, 1, 0) if may_be_stored else refusal)
-        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        key = storage_key(message.bucket.encode(), message.key, placement.partitions, placement.grouped)
         begin, partition, due_ms = self._begin_write[kind], partition_of_storage_key(key), forward.deadline_at_ms
         return begin(origin, message, key, partition, due_ms, placement, now, may_be_stored=may_be_stored)
 

@@ -59,7 +59,7 @@ class PlainLane(Service):
         leader = self.leaders.get(OPTIONS_OF[kind](request)) if kind in OPTIONS_OF else None
         if leader is None or not 0 < len(request.key) <= limits.key_bytes_max or self._pending.is_full(limits):
             return False
-        key = storage_key(request.bucket.encode(), request.key, placement.partitions)
+        key = storage_key(request.bucket.encode(), request.key, placement.partitions, placement.grouped)
         number, batcher = key[0] << 8 | key[1], self._batchers[kind]
         batch = batcher.open.get(placement.ring.groups[number])
         if batch is None or batch.entry.quorum != leader.quorum or self._partitions[number].state != "settled":

@@ -130,7 +130,7 @@ class LinearizableRequests(Service):
     def _take_over(self, forwarding: Forwarding, placement: Placement, now: Now) -> list[Effect]:
         assert isinstance(forwarding, ProposerForwarding)
         message = forwarding.message
-        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        key = storage_key(message.bucket.encode(), message.key, placement.partitions, placement.grouped)
         partition = partition_of_storage_key(key)
         command = Command(forwarding.origin, message.request, key, partition, forwarding.deadline_at_ms)
         command.may_be_applied = forwarding.may_be_stored and type(message) is not Get

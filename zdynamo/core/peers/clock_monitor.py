@@ -77,7 +77,7 @@ class ClockMonitor(Component):
         if self.state != "skewed":
             return False
         bucket = request.bucket.encode()[:BUCKET_BYTES_MAX]  # Admission refuses a longer name afterwards.
-        return not placement.readers_up[partition_of(bucket, request.key, placement.partitions)]
+        return not placement.readers_up[partition_of(bucket, request.key, placement.partitions, placement.grouped)]
 
     def on_ping(self, peer: NodeId, ping: Ping, placement: Placement, now: Now) -> list[Effect]:
         """Respond to a ping, with a reading of the system clock if the sender measures clocks."""

@@ -259,7 +259,7 @@ def _with_digest(layout: Layout) -> Layout:
     """Compute the digest. It omits the placement and the unused fields of later levels, as earlier releases do."""
     members = [each if each.priority else (each.id, each.zone, each.weight) for each in layout.members]
     fields = layout.number, layout.step, members, layout.places, layout.others
-    added = layout.buckets, layout.voter_ids, layout.amendments, *layout.drops
+    added = [each.digested for each in layout.buckets], layout.voter_ids, layout.amendments, *layout.drops
     return replace(layout, digest=xxhash.xxh3_64_intdigest(_encode((*fields, *added) if any(added) else fields)))
 
 

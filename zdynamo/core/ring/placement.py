@@ -4,11 +4,12 @@ from collections.abc import Iterable
 from typing import Any
 
 from zdynamo.core.ring.ring import ring_of
-from zdynamo.keyspace import partition_of_storage_key
+from zdynamo.keyspace import partition_of, partition_of_storage_key, split_storage_key
 from zdynamo.protocol.client import OTHER_CLUSTER
 from zdynamo.protocol.cluster import FIRST, MemberView, NodeId, Owners
 from zdynamo.protocol.internal import View
 
+REGROUPED = "the bucket was created or dropped during the request: retry"
 UNAVAILABLE = ("down", "unreachable")  # States in which this node cannot reach a member, even if others can.
 
 
@@ -33,6 +34,7 @@ class Placement:
         self.layout = layout.number
         self.owners_since = layout.number - layout.amendments  # The first layout with these owners and this step.
         self.step = layout.step
+        self.grouped = layout.grouped
         self.layout_members = tuple(member.id for member in layout.members)
         self.zones = {member.id: member.zone for member in layout.members}
         self.zones |= {member.record.id: member.record.zone for member in view.members}
@@ -70,6 +72,11 @@ class Placement:
     def predecessor(self, partition: int) -> NodeId | None:
         """Return the owner that this node replaces in a moving partition, or None."""
         return next((old for old, new in self._pairs(partition) if new == self.me), None)
+
+    def is_misplaced(self, key: bytes) -> bool:
+        """Return True if a storage key was derived under a layout in which its bucket was grouped differently."""
+        partition, bucket, name = split_storage_key(key)
+        return partition != partition_of(bucket, name, self.partitions, self.grouped)
 
     def readers_of(self, key: bytes) -> tuple[NodeId, ...]:
         """Return the owners that serve reads of a storage key: N nodes, or fewer in a smaller cluster."""
@@ -119,8 +126,11 @@ class Placement:
         """Return the oldest acceptable layout number for each partition.
 
         A fence advances only when its partition moves. A node that skipped a layout cannot know which partitions moved,
-        so it advances all fences. An amendment moves no partition.
+        so it advances all fences. An amendment moves no partition, but a node that has missed the creation or drop of
+        a grouped bucket would look for that bucket's keys in the wrong partitions.
         """
+        if before is not None and before.grouped != self.grouped:
+            return (self.layout,) * self.partitions
         if before is not None and before.layout >= self.owners_since:
             return before.fences
         if before is None or before.layout + 1 != self.layout:

@@ -21,7 +21,7 @@ from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.values import parse_choice, parse_conflict, parse_duration_ms
 from zdynamo.protocol.client import TTL_MS_MAX
-from zdynamo.protocol.cluster import Consistency
+from zdynamo.protocol.cluster import SETTINGS, Consistency
 
 PATH = "/v1/buckets/{bucket}"
 SETTINGS_BYTES_MAX = 64 * 2**10
@@ -36,6 +36,7 @@ FORCE = Query("force", "If 1, drop the bucket even if it has keys.", most=1)
 T = TypeVar("T")
 Quorum = Annotated[int, Meta(ge=0, le=COPIES_MAX)]
 Duration = Annotated[str, Meta(description="A duration, such as `30m`.")]
+Grouped = Annotated[bool, Meta(description="Keys that are equal up to their first slash are stored together.")]
 
 
 class BucketSettings(Struct, forbid_unknown_fields=True):
@@ -50,9 +51,10 @@ class BucketSettings(Struct, forbid_unknown_fields=True):
 
 
 class NewBucket(BucketSettings):
-    """A bucket to create. Its consistency cannot be changed later. A linearizable bucket accepts only `expiry_ms`."""
+    """A bucket to create. `consistency` and `grouped` are permanent. A linearizable one has no quorums or conflicts."""
 
     consistency: Annotated[str, Meta(extra_json_schema={"enum": list(get_args(Consistency))})] = "eventual"
+    grouped: Grouped = False
 
 
 class BucketDescription(BucketSettings, kw_only=True):
@@ -61,6 +63,7 @@ class BucketDescription(BucketSettings, kw_only=True):
     name: str
     expiry_ms: int = 0
     consistency: Consistency
+    grouped: Grouped
     state: Literal["creating", "active", "dropping"]
     source: Literal["cluster", "file", "defaults"]
     obstacle: Annotated[str, Meta(description="Why a bucket in state `creating` is not active yet, or empty.")]
@@ -109,10 +112,15 @@ async def create_bucket(request: Request) -> Response:
     settings, exist_ok = _specified(given), bool(request.query.get("exist_ok"))
     try:
         info = await request.client.create_bucket(
-            name, consistency=consistency, exist_ok=exist_ok, deadline_ms=request.deadline_ms, **settings
+            name,
+            consistency=consistency,
+            grouped=given.grouped,
+            exist_ok=exist_ok,
+            deadline_ms=request.deadline_ms,
+            **settings,
         )
     except Refused as error:
-        raise await _classify(request, error, consistency, settings) from None
+        raise await _classify(request, error, consistency, settings, grouped=given.grouped) from None
     warning = {"warning": text} if (text := name_warning(name)) else {}
     return JsonResponse(bucket_document(info) | warning, 201 if info.created else 200)
 
@@ -176,7 +184,7 @@ async def drop_bucket(request: Request) -> Response:
 
 def _specified(given: BucketSettings) -> dict[str, Any]:
     """Return the settings in the body, reading text as the configuration file does. Raises: Problem."""
-    settings = {name: value for name, value in asdict(given).items() if value is not UNSET and name != "consistency"}
+    settings = {name: value for name in SETTINGS if (value := getattr(given, name)) is not UNSET}
     if isinstance(given.conflict, str):
         settings["conflict"] = parse_conflict(given.conflict)
     if isinstance(given.expiry_ms, str):
@@ -203,14 +211,19 @@ async def _find(request: Request) -> BucketInfo:
 
 
 async def _classify(
-    request: Request, error: Refused, consistency: Consistency | None, settings: dict[str, Any]
+    request: Request,
+    error: Refused,
+    consistency: Consistency | None,
+    settings: dict[str, Any],
+    *,
+    grouped: bool = False,
 ) -> Exception:
     """Return a 409 if valid settings were refused, else the error. If `consistency` is None, the bucket must exist."""
     if error.retry or isinstance(error, NotAllowed):
         return error
     consistency = consistency or (await _find(request)).consistency
     topology = request.client.topology_known or await request.client.topology()
-    if are_valid_settings(request.bucket, consistency, settings, topology.constants.n):
+    if are_valid_settings(request.bucket, consistency, settings, topology.constants.n, grouped=grouped):
         return Problem(409, "bucket_conflict", str(error))
     return error
 

@@ -40,7 +40,7 @@ class CommitLog:
     def durable_at_reply(self, history: History, *, w: int, partitions: int) -> Iterator[Violation]:
         """Check that W disks had committed each put, or a version that supersedes it, when its reply left a node."""
         for (bucket, key), operations in history.by_key().items():
-            stored_key = storage_key(bucket.encode(), key, partitions)
+            stored_key = storage_key(bucket.encode(), key, partitions, grouped=())
             versions = self._replaced[stored_key].union(stored for _, _, stored in self._commits[stored_key])
             requests = {each.dot: each.request for stored in versions for each in self._decode(stored).siblings}
             for put in operations:

@@ -294,7 +294,7 @@ def final_values(simulation: Simulation, places: Iterable[Key]) -> dict[Key, dic
     found: dict[Key, dict[str, tuple[bytes, ...]]] = {}
     for place in places:
         bucket, key = place
-        stored = storage_key(bucket.encode(), key, simulation.partitions)
+        stored = storage_key(bucket.encode(), key, simulation.partitions, grouped=())
         found[place] = {
             name: _values(held[name].get(stored, b""), wall_ms)
             for name in owning[partition_of_storage_key(stored)]

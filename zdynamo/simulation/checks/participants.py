@@ -165,4 +165,4 @@ class Participants:
             yield "legacy"
 
     def _storage_key(self, bucket: str, key: bytes) -> bytes:
-        return storage_key(bucket.encode(), key, self._simulation.partitions)
+        return storage_key(bucket.encode(), key, self._simulation.partitions, grouped=())

@@ -21,7 +21,7 @@ class Versions:
     def __init__(self, place: Key, partitions: int) -> None:
         bucket, key = place
         self.lines: list[Line] = []
-        self._key = storage_key(bucket.encode(), key, partitions)
+        self._key = storage_key(bucket.encode(), key, partitions, grouped=())
 
     def stored(self, name: str, time_ms: int, staged: dict[bytes, bytes | None]) -> None:
         """Record the changes of a commit that affect this key."""

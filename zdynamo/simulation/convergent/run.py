@@ -355,7 +355,7 @@ class ConvergentRun(Run):
 
     def _durable_at_reply(self, history: TypedHistory) -> Iterator[Violation]:
         (bucket, key), w = history.place, self.simulation.limits.w
-        stored_key = storage_key(bucket.encode(), key, self.simulation.partitions)
+        stored_key = storage_key(bucket.encode(), key, self.simulation.partitions, grouped=())
         for update in history.updates:
             dots = [attempt.dot for attempt in update.attempts]
             if update.outcome != "ok" or update.found_nothing:

@@ -82,7 +82,7 @@ class Recorder:
         if self._traced is None:
             return
         bucket, key = self._traced
-        stored_key = storage_key(bucket.encode(), key, self._simulation.partitions)
+        stored_key = storage_key(bucket.encode(), key, self._simulation.partitions, grouped=())
         if stored := staged.get(stored_key):
             record = decode_record(stored[BIRTH_BYTES:])
             self._trace(f"  {name} stores {format_record(record)}; from {', '.join(map(_origin, record.siblings))}")

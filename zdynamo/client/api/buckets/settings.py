@@ -43,6 +43,7 @@ class BucketInfo(Struct, frozen=True):
     obstacle: str = ""  # In a listing, why a bucket in state "creating" is not active yet, if known.
     keys: int | None = None  # From `all_buckets`, the approximate number of keys that have a value.
     size_bytes: int | None = None  # From `all_buckets`, the approximate size of one uncompressed replica of those keys.
+    grouped: bool = False  # The keys that are equal up to their first slash are stored together.
 
 
 def create_bucket(
@@ -56,6 +57,7 @@ def create_bucket(
     pw: int | None = None,
     expiry_ms: Duration | None = None,
     conflict: str | None = None,
+    grouped: bool = False,
     exist_ok: bool = False,
     deadline_ms: Duration | None = None,
 ) -> StepsTo[BucketInfo]:
@@ -72,8 +74,11 @@ def create_bucket(
         expiry_ms: The default TTL. If zero, values never expire.
         conflict: "siblings", "lww", "merge:MODULE:FUNCTION", or a data type: "counter", "set" or "map". A data type
             cannot be changed later, and its bucket must have no keys yet.
-        exist_ok: If True, accept an existing bucket that has this consistency and data type, and leave its other
-            settings unchanged. That needs no write access, so use it when an application starts.
+        grouped: If True, the keys that are equal up to their first slash are stored together, so that `range` can read
+            them in order. This cannot be changed later, and the bucket must have no keys yet.
+        exist_ok: If True, accept an existing bucket that has this consistency and data type, and is grouped if
+            `grouped` is True. Its other settings stay unchanged. That needs no write access, so use it when an
+            application starts.
         deadline_ms: The time limit for the change, which may have to wait for a rebalance. Defaults to the client's.
 
     Returns:
@@ -88,8 +93,10 @@ def create_bucket(
     """
     if consistency not in get_args(Consistency):
         raise errors.Refused(f'consistency is {consistency!r}: use "eventual" or "linearizable"')
+    if not isinstance(grouped, bool):
+        raise TypeError(f"grouped must be True or False, not {type(grouped).__name__}")
     settings = _check_settings(r, w, pr, pw, expiry_ms, conflict)
-    request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "create", consistency, *settings)
+    request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "create", consistency, *settings, grouped=grouped)
     if exist_ok:
         return _create_unless_exists(self, request, self._within_ms(deadline_ms))
     return _change(request, self._within_ms(deadline_ms))
@@ -181,7 +188,7 @@ def _create_unless_exists(client: BaseClient, request: ChangeBucket, deadline_ms
     if existing and existing.state == "active":
         return existing
     if existing and existing.state == "creating":  # A request with the same settings waits for that creation.
-        request = replace(request, **{name: getattr(existing, name) for name in SETTINGS})
+        request = replace(request, **{name: getattr(existing, name) for name in (*SETTINGS, "grouped")})
     try:
         return (yield from _change(request, deadline_ms))
     except errors.Refused:  # Another client may have created the bucket with other settings.
@@ -192,11 +199,11 @@ def _create_unless_exists(client: BaseClient, request: ChangeBucket, deadline_ms
 
 
 def _matching(request: ChangeBucket, listed: list[BucketInfo]) -> BucketInfo | None:
-    """Return the listed bucket that has the request's name, consistency and data type."""
+    """Return the listed bucket that has the request's name, consistency and data type, and any groups it needs."""
     for each in listed:
         is_same_type = each.conflict == request.conflict or {each.conflict, request.conflict}.isdisjoint(DATA_TYPES)
         if (each.name, each.consistency) == (request.bucket, request.consistency) and is_same_type:
-            return each
+            return each if each.grouped or not request.grouped else None
     return None
 
 
@@ -235,7 +242,8 @@ def _refuse_if_only_tombstones(bucket: str, deadline_ms: int) -> Steps:
 
 
 def _describe(bucket: ClusterBucket, *, created: bool = False) -> BucketInfo:
-    return BucketInfo(consistency=bucket.consistency, state=bucket.state, created=created, **asdict(bucket.settings))
+    info = BucketInfo(created=created, **asdict(bucket.settings))
+    return replace(info, consistency=bucket.consistency, state=bucket.state, grouped=bucket.grouped)
 
 
 def _check_settings(
