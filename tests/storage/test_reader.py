@@ -7,7 +7,7 @@ from itertools import chain, count
 import pytest
 
 from zdynamo.errors import StoreDamaged
-from zdynamo.storage.reader import FETCHED_BYTES_MAX, LARGE_BYTES, THREADS, UNTIMED_READS, Reader
+from zdynamo.storage.reads.reader import FETCHED_BYTES_MAX, LARGE_BYTES, THREADS, UNTIMED_READS, Reader
 from zdynamo.storage.rocksdb import RocksStore
 
 KEYS = [b"key-%d" % number for number in range(200)]

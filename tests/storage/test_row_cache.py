@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zdynamo.storage.reads.row_cache import ENTRY_BYTES, VALUE_BYTES_MAX, RowCache
 from zdynamo.storage.rocksdb import RocksStore
-from zdynamo.storage.row_cache import ENTRY_BYTES, VALUE_BYTES_MAX, RowCache
 
 KEYS = [b"a", b"b", b"c", b"d"]
 LARGE = bytes(VALUE_BYTES_MAX + 1)

@@ -114,6 +114,14 @@ class Store(Protocol):
         """Iterate in order over a snapshot of the pairs with start <= key < end. Valid until the next commit."""
         ...
 
+    def scan_page(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
+        """Like `scan` within one partition, but in either direction, and for at most a few milliseconds.
+
+        A scan that pauses ends with `(position, None)`. It has read up to and including that position, which is in the
+        range but need not be a stored key.
+        """
+        ...
+
     def scrub(self, start: bytes, *, is_replicated: bool) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the committed pairs from `start`. `is_replicated` means that other nodes own the same keys.
 

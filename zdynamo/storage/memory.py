@@ -72,6 +72,9 @@ class MemoryStore(StagingStore):
         return self._committed.get(key)  # type: ignore[no-any-return]
 
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate lazily, so that the cost depends only on the pairs consumed."""
+        return self._scan_page(start, end, reverse=False)
+
+    def _scan_page(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate lazily, so that the cost depends only on the pairs consumed and no pause is needed."""
         committed = self._committed
-        return ((key, committed[key]) for key in committed.irange(start, end, inclusive=(True, False)))
+        return ((key, committed[key]) for key in committed.irange(start, end, inclusive=(True, False), reverse=reverse))

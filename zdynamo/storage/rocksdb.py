@@ -23,9 +23,10 @@ from zdynamo.errors import CheckpointFailed, StoreError, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
 from zdynamo.storage.damage import DamagedDirectories, mark_damaged
-from zdynamo.storage.reader import Reader
+from zdynamo.storage.reads.paging import PageScan
+from zdynamo.storage.reads.reader import Reader
+from zdynamo.storage.reads.row_cache import row_cache_bytes
 from zdynamo.storage.rocksdb_directory import is_environment_error, open_database
-from zdynamo.storage.row_cache import row_cache_bytes
 from zdynamo.storage.salvage import find_obstacle
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
@@ -225,6 +226,12 @@ class RocksStore(StagingStore):
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the committed pairs in [start, end). Raises StoreDamaged."""
         return self._read_range(start, end, self._damaged)
+
+    def _scan_page(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
+        try:
+            yield from PageScan(self._database, start, end, reverse=reverse).pairs(self._clock)
+        except Exception as error:
+            raise self._damaged(error) from None
 
     def _read_range(
         self, start: bytes, end: bytes, damaged: Callable[[Exception], Exception]

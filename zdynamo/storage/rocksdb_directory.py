@@ -10,7 +10,7 @@ from rocksdict import AccessType, BlockBasedIndexType, BlockBasedOptions, Cache,
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.errors import ConfigError
 from zdynamo.storage.damage import has_damaged_length, mark_damaged
-from zdynamo.storage.row_cache import CAPACITY_BYTES, row_cache_bytes
+from zdynamo.storage.reads.row_cache import CAPACITY_BYTES, row_cache_bytes
 from zdynamo.system.machine import machine_boot
 from zdynamo.system.processes import store_files_max
 

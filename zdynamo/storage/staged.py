@@ -5,9 +5,12 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from operator import itemgetter
+from typing import TypeVar
 
 from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.core.store import KEYS_END, OWN_KEYS, CompactionStatus, DamagedStores, DiskSpace
+
+Stored = TypeVar("Stored", bytes, bytes | None)
 
 
 class StagingStore(ABC):
@@ -32,6 +35,10 @@ class StagingStore(ABC):
     @abstractmethod
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the committed pairs in [start, end), in key order."""
+
+    @abstractmethod
+    def _scan_page(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
+        """Like `Store.scan_page`, for the committed pairs."""
 
     def get(self, key: bytes) -> bytes | None:
         return self._staged[key] if key in self._staged else self._get(key)
@@ -69,16 +76,29 @@ class StagingStore(ABC):
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs in [start, end) in key order, including the changes staged so far."""
-        committed = self._scan(start, end)
-        changed = {key: self._staged[key] for key in sorted(key for key in self._staged if start <= key < end)}
-        if not changed:
-            return committed
-        kept = (pair for pair in committed if pair[0] not in changed)
-        added = ((key, value) for key, value in changed.items() if value is not None)
-        return merge(kept, added, key=itemgetter(0))
+        return self._with_staged(self._scan(start, end), start, end, reverse=False)
+
+    def scan_page(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
+        committed = self._scan_page(start, end, reverse=reverse)
+        for key, value in self._with_staged(committed, start, end, reverse=reverse):
+            yield key, value
+            if value is None:
+                return
 
     def scrub(self, start: bytes, *, is_replicated: bool) -> Iterator[tuple[bytes, bytes]]:
         return self._scan(start, KEYS_END)
 
     def has_records(self) -> bool:
         return next(self.scan(b"", OWN_KEYS), None) is not None
+
+    def _with_staged(
+        self, committed: Iterator[tuple[bytes, Stored]], start: bytes, end: bytes, *, reverse: bool
+    ) -> Iterator[tuple[bytes, Stored]]:
+        """Apply the staged changes to a scan. The merge is stable, so a pause follows a staged pair with its key."""
+        keys = sorted((key for key in self._staged if start <= key < end), reverse=reverse)
+        if not keys:
+            return committed
+        changed = {key: self._staged[key] for key in keys}
+        added = ((key, value) for key, value in changed.items() if value is not None)
+        kept = ((key, value) for key, value in committed if key not in changed or value is None)
+        return merge(added, kept, key=itemgetter(0), reverse=reverse)

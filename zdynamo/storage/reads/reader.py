@@ -14,7 +14,7 @@ from typing import cast
 from rocksdict import Rdict
 
 from zdynamo.errors import StoreError
-from zdynamo.storage.row_cache import CAPACITY_BYTES, RowCache
+from zdynamo.storage.reads.row_cache import CAPACITY_BYTES, RowCache
 
 THREADS = 16  # Concurrent disk reads. The threads start when they are first needed.
 HANDOVER_S = 0.000_03  # The cost of reading one key on another thread.

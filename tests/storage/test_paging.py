@@ -1,0 +1,84 @@
+"""Scans in both directions that pause, compared with a sorted dictionary."""
+
+from contextlib import closing
+from itertools import count
+from random import Random
+
+import pytest
+
+from zdynamo.storage.reads.paging import PAGE_S, SKIPS_MAX
+from zdynamo.storage.rocksdb import RocksStore
+
+START = b"\x00\x01\x01bg/"
+END = b"\x00\x01\x01bg0"
+NAMINGS = {
+    "decimal": lambda number: b"2026-%06d" % number,
+    "binary": lambda number: number.to_bytes(8),
+    "inverted": lambda number: b"\xff" * 20 + number.to_bytes(2),
+    "padded": lambda number: bytes(20) + number.to_bytes(2),
+}
+
+
+@pytest.fixture
+def store(tmp_path):
+    """Yield a store whose scans pause after about four steps."""
+    clock = count(step=PAGE_S / 4).__next__
+    with closing(RocksStore(tmp_path / "store", durability="never", disk_free_min=0, clock=clock)) as opened:
+        yield opened
+
+
+def fill(store, keys, *, kept):
+    for key in keys:
+        store.put(key, b"v")
+    store.commit()
+    for key in set(keys) - set(kept):
+        store.delete(key)
+    store.commit()
+
+
+def read_pages(store, start, end, *, reverse):
+    """Return all pairs of a range, and the positions at which its scans paused."""
+    pairs = []
+    pauses = []
+    while start < end:
+        pairs += store.scan_page(start, end, reverse=reverse)
+        if not pairs or pairs[-1][1] is not None:
+            break
+        pauses.append(pairs.pop()[0])
+        assert start <= pauses[-1] < end
+        start, end = (start, pauses[-1]) if reverse else (pauses[-1] + b"\0", end)
+    return pairs, pauses
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_pages_equal_a_sorted_dictionary_with_deleted_runs_and_staged_changes(store, seed):
+    random = Random(seed)
+    naming = [*NAMINGS.values()][seed % len(NAMINGS)]
+    keys = [START + naming(number) for number in range(3 * SKIPS_MAX)]
+    dense = random.randrange(len(keys))
+    model = dict.fromkeys([*random.sample(keys, 3), *keys[dense : dense + 40], START[:-1], END], b"v")
+    fill(store, [*keys, *model], kept=model)
+    for key in random.sample(sorted(model), 10):
+        store.delete(key)
+        del model[key]
+    for key in random.sample(sorted(model), 10) + random.sample(keys, 30):
+        store.put(key, b"staged")
+        model[key] = b"staged"
+
+    for start, end in [(START, END), sorted(random.sample(keys, 2)), sorted(random.sample(sorted(model), 2))]:
+        for reverse in (False, True):
+            pairs, pauses = read_pages(store, start, end, reverse=reverse)
+
+            assert pairs == sorted([pair for pair in model.items() if start <= pair[0] < end], reverse=reverse)
+            assert all(len(position) <= len(keys[0]) for position in pauses)
+
+
+def test_a_scan_pauses_within_a_run_of_deleted_keys_in_both_directions(store):
+    keys = [START + b"%05d" % number for number in range(3 * SKIPS_MAX)]
+    fill(store, keys, kept=())
+
+    for reverse in (False, True):
+        pairs, pauses = read_pages(store, START, END, reverse=reverse)
+
+        assert pairs == []
+        assert any(keys[0] < position < keys[-1] for position in pauses)

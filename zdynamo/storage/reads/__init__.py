@@ -1,0 +1,1 @@
+"""Point reads and paged scans of RocksDB."""
