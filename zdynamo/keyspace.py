@@ -28,6 +28,11 @@ def partition_of(bucket: bytes, key: bytes, partitions: int, grouped: Container[
     return xxhash.xxh3_64_intdigest(_LENGTH_BYTE[len(bucket)] + bucket + hashed) * partitions >> 64
 
 
+def group_partition(bucket: bytes, prefix: bytes, partitions: int, grouped: Container[bytes]) -> int | None:
+    """Return the partition of all keys with a prefix, or None unless the prefix lies within one group."""
+    return partition_of(bucket, prefix, partitions, grouped) if bucket in grouped and GROUP_END in prefix else None
+
+
 def hash_of(bucket: bytes, key: bytes) -> int:
     """Return the 64-bit XXH3 hash of the length-prefixed bucket and the key."""
     return xxhash.xxh3_64_intdigest(bytes((len(bucket),)) + bucket + key)

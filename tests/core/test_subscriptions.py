@@ -1,6 +1,7 @@
 """A node's watch subscriptions: notifications, gaps, limits and lapses."""
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, layout_changing, put, request_id, responses, view
 from support.owners import BUCKET, KEY, Owners
 
@@ -9,6 +10,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.subscriptions import DIRTY_BYTES_MAX, DIRTY_KEYS_MAX, LAPSE_MS, RESPONSE_INTERVAL_MS, WAIT_MS_MAX
 from zdynamo.core.turn import Incoming, Turn
 from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
 
 POLL = request_id(10**6)
 
@@ -162,6 +164,17 @@ def test_a_layout_change_causes_a_gap():
     node.step(ViewChanged(view(others="bcd", number=2, layout=layout_changing("abc", "abcd"))))
 
     assert [(each.gap, each.layout) for each in changes_after(node, RESPONSE_INTERVAL_MS)] == [(True, 2)]
+
+
+@pytest.mark.parametrize(("bucket", "expected"), [("orders", [((), True)]), ("default", [])])
+def test_a_new_bucket_causes_a_gap_only_in_its_own_watches(bucket, expected):
+    node = LoneNode()
+    subscribe(node, bucket=bucket)
+    layout = replace(node.view.layout, number=2, amendments=1, buckets=(ClusterBucket(Bucket("orders"), grouped=True),))
+
+    node.step(ViewChanged(view(number=2, layout=layout)))
+
+    assert notifications(node) == expected
 
 
 @pytest.mark.parametrize(("step_ms", "has_gap"), [(-3_600_000, True), (-100, False), (3_600_000, False)])

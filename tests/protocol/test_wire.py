@@ -227,9 +227,10 @@ REQUESTS: dict[ClientRequest, str] = {
     SurveyKeys(REQUEST, "cl", 5000, "default", 7, b"pre", 2): (
         "991ac410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c7407c40370726502c400"
     ),
-    ListKeys(
-        REQUEST, "cl", 5000, "default", 7, b"pre", b"after", 100, 2
-    ): "9c05c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c7407c403707265c40561667465726402c400c2",
+    ListKeys(REQUEST, "cl", 5000, "default", 7, b"pre", b"after", 100, 2): (
+        "dc001005c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c7407c403707265c40561667465726402c400c2"
+        "c400c400c2c2"
+    ),
     PollChanges(REQUEST, "cl", "b", b"pre", True, REQUEST, 7, 5000): (
         "9a12c410000102030405060708090a0b0c0d0e0fa2636ca162c403707265c3c410000102030405060708090a0b0c0d0e0f07cd1388c400"
     ),
@@ -301,7 +302,7 @@ ANSWERS: dict[ClientAnswer, str] = {
         "9320c410000102030405060708090a0b0c0d0e0f91920791c4036b6579"
     ),
     KeysListed(REQUEST, (b"key", b"other"), b"other", True, (7, 0)): (
-        "9709c410000102030405060708090a0b0c0d0e0f92c4036b6579c4056f74686572c4056f74686572c392070090"
+        "9809c410000102030405060708090a0b0c0d0e0f92c4036b6579c4056f74686572c4056f74686572c39207009090"
     ),
     Changes(REQUEST, 8, (b"key",), False, 2, 9): "9718c410000102030405060708090a0b0c0d0e0f0891c4036b6579c20209",
     Explained(
@@ -419,7 +420,7 @@ PEER: dict[PeerMessage, str] = {
     ReplicaSurveyed(82, ((7, ReplicaListed(82, True, 3, (), b"", True)),)): ("934152919207981652c30390c400c3c2"),
     ListReplica(
         82, 4000, b"\x00\x01\x07defaultkey", b"\x00\x02", 1000, 300
-    ): "971552cd0fa0c40d00010764656661756c746b6579c4020002cd03e8cd012c",
+    ): "981552cd0fa0c40d00010764656661756c746b6579c4020002cd03e8cd012cc2",
     ReplicaListed(
         82, True, 3, ((b"\x00\x01\x07defaultkey", 2**64 - 1),), b"\x00\x01\x07defaultkey", False
     ): "981652c3039192c40d00010764656661756c746b6579cfffffffffffffffffc40d00010764656661756c746b6579c2c2",

@@ -13,40 +13,18 @@ from random import Random
 import pytest
 from harness.disks import invert_byte
 from msgspec.structs import replace
+from support.real_stores import RealStore, copy_to_disk
 from support.scenarios import request_id, send_request
 
-from zdynamo.config.options import MEMORY_BYTES_MIN
-from zdynamo.core.replica.startup_check import trust
-from zdynamo.core.store import KEYS_END
 from zdynamo.errors import StoreDamaged
 from zdynamo.protocol.client import DescribeNode
-from zdynamo.simulation.disk import SimulatedStore
-from zdynamo.storage.rocksdb import RocksStore
-from zdynamo.storage.salvage import Salvage
 from zdynamo.storage.space import FreeSpace
-from zdynamo.system.machine import directory_id
 from zdynamo.testkit import Shape, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
 FILES = ("*.sst", "*.log", "MANIFEST-*", "*.sst", "[BCIOWr]*")
 KEYS = [f"k{number}" for number in range(60)]
-
-
-class RealStore(RocksStore):
-    """A RocksDB store with the additional attributes that a simulated node uses."""
-
-    has_staged = SimulatedStore.has_staged
-    staged_changes = SimulatedStore.staged_changes
-    discard_staged = SimulatedStore.discard_staged
-
-    def __init__(self, folder, space=None):
-        list(Salvage(folder, MEMORY_BYTES_MIN, is_replicated=True).steps())
-        super().__init__(folder, durability="never", disk_free_min=0, space=space)
-        self.place = directory_id(folder)
-
-    def reopen(self, now_ms, *, sync_ms):
-        self.syncs.now_ms = now_ms
 
 
 class Supervised:
@@ -66,11 +44,7 @@ class Supervised:
         self.sim.simulation.limits = replace(self.sim.simulation.limits, scrub_interval_ms=2_000)
         for name, folder in self.folders.items():
             self.sim.stop(name)
-            with closing(RealStore(folder)) as store:
-                for key, value in self.disks[name].store.scan(b"", KEYS_END):
-                    store.put(key, value)
-                trust(store)
-                store.commit()
+            copy_to_disk(self.disks[name].store, folder)
         self.settle()
 
     def write(self, keys):

@@ -150,6 +150,7 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("request the topology", DescribeCluster(ID, "")),
     ("request a node's status", DescribeNode(ID, "")),
     ("list keys", ListKeys(ID, "", 5000, "default", 17, b"cart:", b"cart:7", 1000, 0)),
+    ("read a range", ListKeys(ID, "", 5000, "orders", -1, b"user:7/", limit=20, reverse=True, with_values=True)),
     ("survey keys", SurveyKeys(ID, "", 5000, "default", 0, b"cart:")),
     ("explain a key", Explain(ID, "", 5000, "default", b"key")),
     ("start a repair", Repair(ID, "", -1, 0)),

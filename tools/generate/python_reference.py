@@ -47,7 +47,7 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
         "Import these from `zdynamo`. `AsyncClient` has all methods of `Client`, and lists only those that differ.",
         [zdynamo.Client, zdynamo.AsyncClient],
     ),
-    "Results": (RESULTS, [zdynamo.Value, Keys, AsyncKeys, zdynamo.BucketInfo, zdynamo.DropStatus]),
+    "Results": (RESULTS, [zdynamo.Value, zdynamo.Range, Keys, AsyncKeys, zdynamo.BucketInfo, zdynamo.DropStatus]),
     "Locks": (
         "`AsyncLock` has the attributes of `Lock`. The [guide](../guide/linearizable.md#locks) has examples.",
         [zdynamo.Lock, zdynamo.AsyncLock, zdynamo.LockHolder],

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from zdynamo.client.api.buckets.drop import DropStatus
 from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.lock_holders import LockHolder
+from zdynamo.client.api.ranges import Range
 from zdynamo.client.api.update import DELETE
 from zdynamo.client.api.watching import KeyEvent, StatusEvent, WatchEvent
 from zdynamo.client.blocking import Client
@@ -26,6 +27,7 @@ __all__ = [
     "KeyEvent",
     "Lock",
     "LockHolder",
+    "Range",
     "StatusEvent",
     "Value",
     "Watch",

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, Self, cast, overloa
 
 from msgspec import UNSET, UnsetType
 
-from zdynamo.client.api import convergent, linearizable, operations
+from zdynamo.client.api import convergent, linearizable, operations, ranges
 from zdynamo.client.api.buckets import drop, settings, usage
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
@@ -85,6 +85,7 @@ class AsyncClient(BaseClient[V, N]):
     expire = stepping(operations.expire)
     delete_prefix = stepping(operations.delete_prefix)
     clear = stepping(operations.clear)
+    range = stepping(ranges.range)
     get_many = awaited(operations.get_many)
     put_many = awaited(operations.put_many)
     delete_many = awaited(operations.delete_many)

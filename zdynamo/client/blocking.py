@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Self, cast, overload
 
 from msgspec import UNSET, UnsetType
 
-from zdynamo.client.api import convergent, linearizable, operations
+from zdynamo.client.api import convergent, linearizable, operations, ranges
 from zdynamo.client.api.buckets import drop, settings, usage
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
@@ -132,6 +132,7 @@ class Client(BaseClient[V, N]):
     expire = stepping(operations.expire)
     delete_prefix = stepping(operations.delete_prefix)
     clear = stepping(operations.clear)
+    range = stepping(ranges.range)
 
     if TYPE_CHECKING:
 

@@ -113,6 +113,7 @@ class Pending:
         self.get = self._operations.get
         self._scanned_ms = 0
         self.unanswered = 0
+        self.listing_reads = 0  # The unanswered gets that listings have made, which have a separate limit.
         self.bytes_in_flight = 0
         self.bytes_to: defaultdict[NodeId, int] = defaultdict(int)
 
@@ -162,7 +163,8 @@ class Pending:
 
     def is_full(self, limits: NodeLimits) -> bool:
         """Return True if the node has reached its limit on requests or bytes in flight."""
-        return self.unanswered >= limits.requests_max or self.bytes_in_flight >= limits.in_flight_bytes_max
+        requests = self.unanswered - self.listing_reads
+        return requests >= limits.requests_max or self.bytes_in_flight >= limits.in_flight_bytes_max
 
     def wait_until(self, operation: Operation, until_ms: int) -> bool:
         """Reschedule an operation, and return True if `until_ms` is in the future.
@@ -254,7 +256,8 @@ class Pending:
     def in_progress(self) -> dict[str, int]:
         """Return the current usage of each bounded resource."""
         return {
-            "requests without an answer": self.unanswered,
+            "requests without an answer": self.unanswered - self.listing_reads,
+            "reads of listings": self.listing_reads,
             "operations": len(self._operations),
             "bytes in flight": self.bytes_in_flight,
             "bytes sent to one peer": max(self.bytes_to.values(), default=0),

@@ -6,6 +6,7 @@ subscription reports a *gap* instead, and the client compares all of its keys wi
 Subscriptions live in memory. Only a layout change or a recovered partition visits all of them.
 """
 
+from functools import cache, partial
 from heapq import heappop, heappush
 
 from zdynamo.core.component import Handlers
@@ -16,7 +17,7 @@ from zdynamo.core.records.register import register_in, stamp_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
-from zdynamo.keyspace import BUCKET_BYTES_MAX, PREFIX_BYTES, partition_of
+from zdynamo.keyspace import BUCKET_BYTES_MAX, PREFIX_BYTES, group_partition, partition_of
 from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused
 
 DIRTY_KEYS_MAX = 1_000  # Per subscription. A subscription that exceeds a limit drops its keys and reports a gap.
@@ -35,11 +36,10 @@ SubscriptionId = tuple[bytes, bytes, bytes, bool]  # Watch ID, bucket, key or pr
 class Subscription:
     """The changes that one watch has yet to fetch from this node. Invariant: `dirty` is empty during a gap."""
 
-    __slots__ = ("answered_at_ms", "dirty", "due_ms", "has_gap", "id", "partition", "poll", "sequence", "steps_back")
+    __slots__ = ("answered_at_ms", "dirty", "due_ms", "has_gap", "id", "poll", "sequence", "steps_back")
 
-    def __init__(self, id: SubscriptionId, partition: int | None) -> None:
+    def __init__(self, id: SubscriptionId) -> None:
         self.id = id
-        self.partition = partition  # None for a prefix, which spans all partitions.
         self.dirty: dict[bytes, None] = {}  # An ordered set.
         self.has_gap = True
         self.sequence = 0  # Of the last response.
@@ -47,6 +47,12 @@ class Subscription:
         self.steps_back = 0  # Of the node's clock, as of the last response.
         self.poll: tuple[bytes, bytes] | None = None  # The connection and request ID of the waiting poll.
         self.due_ms = NEVER  # When to answer the waiting poll, or else to end the subscription.
+
+    def partition(self, placement: Placement) -> int | None:
+        """Return the partition of all watched keys, or None if they may be in any."""
+        _, bucket, key, is_prefix = self.id
+        locate = group_partition if is_prefix else partition_of
+        return locate(bucket, key, placement.partitions, placement.grouped)
 
 
 class SubscriptionIndex:
@@ -101,9 +107,12 @@ class Subscriptions(Service):
         return {"watch.subscriptions": len(self._by_id), "watch.dirty_bytes": self._dirty_bytes}
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
-        """Report a gap after a layout change, which may change a key's owners or the way that its bucket is read."""
-        if before is not None and before.layout != placement.layout:
-            for subscription in self._by_id.values():
+        """Report a gap if a new layout may have changed a key's owners or the way that its bucket is read."""
+        if before is None or before.layout == placement.layout:
+            return
+        is_unchanged = cache(partial(before.view.layout.serves_like, placement.view.layout))
+        for (_, bucket, _, _), subscription in self._by_id.items():
+            if not is_unchanged(bucket.decode()):
                 self._mark_gap(subscription)
 
     def on_poll(self, client: bytes, poll: PollChanges, placement: Placement, now: Now) -> list[Effect]:
@@ -117,11 +126,13 @@ class Subscriptions(Service):
             if subscription:
                 self._end(subscription)
             return [Reply(client, Changes(poll.request, 0, (), True, placement.layout, self._clock.wall_ms))]
+        if _is_misdirected(poll, placement):
+            return [Reply(client, Refused(poll.request, "this node does not own the key's group: poll its owners"))]
         if subscription is None:
             if len(self._by_id) >= self._limits.watches_max:
                 self._counters["watch.refused"] += 1
                 return [Reply(client, Overloaded(poll.request, RETRY_AFTER_MS))]
-            subscription = self._begin(id, placement)
+            subscription = self._begin(id)
             subscription.answered_at_ms = now_ms - RESPONSE_INTERVAL_MS
         elif poll.sequence != subscription.sequence:  # The client has missed a response.
             self._mark_gap(subscription)
@@ -158,7 +169,8 @@ class Subscriptions(Service):
     def _report_recovered(self, placement: Placement, now: Now) -> list[Effect]:
         recovered, self._recovered = self._recovered, set()
         for subscription in self._by_id.values():
-            if subscription.partition is None or subscription.partition in recovered:
+            partition = subscription.partition(placement)
+            if partition is None or partition in recovered:
                 self._mark_gap(subscription)
         return []
 
@@ -193,9 +205,8 @@ class Subscriptions(Service):
         changes = Changes(request, subscription.sequence, keys, has_gap, placement.layout, self._clock.wall_ms)
         return Reply(client, changes)
 
-    def _begin(self, id: SubscriptionId, placement: Placement) -> Subscription:
-        _, bucket, key, is_prefix = id
-        subscription = Subscription(id, None if is_prefix else partition_of(bucket, key, placement.partitions))
+    def _begin(self, id: SubscriptionId) -> Subscription:
+        subscription = Subscription(id)
         self._by_id[id] = subscription
         self._index.add(subscription)
         self._replica.observer = self
@@ -249,6 +260,15 @@ def _is_rewrite(before: Record, after: Record) -> bool:
     except Malformed:
         return False
     return (old.version, old.expires_ms) == (new.version, new.expires_ms)
+
+
+def _is_misdirected(poll: PollChanges, placement: Placement) -> bool:
+    """Return True if a client that is unaware of groups polls the wrong node. A refusal makes it read periodically."""
+    bucket = poll.bucket.encode()
+    if poll.is_prefix or bucket not in placement.grouped:
+        return False
+    partition = partition_of(bucket, poll.key, placement.partitions, placement.grouped)
+    return placement.me not in placement.writers[partition]
 
 
 def _poll_error(poll: PollChanges, key_bytes_max: int) -> str:

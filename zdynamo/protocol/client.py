@@ -22,6 +22,9 @@ RETRY_MS_MIN = 25  # The earliest that a client sends an unanswered write to a s
 WRITE_WAIT_MS_MAX = 1_000  # A client may have completed or abandoned a write that has waited this long for a node.
 ANY_VERSION = -1
 KEEP_TTL = -2  # As the `ttl_ms` of a put. Earlier releases refuse it, whereas they would ignore a new field.
+GROUP = -1  # As the `partition` of a listing, that of the prefix's group. Earlier releases refuse it.
+NO_GROUP = "the prefix names no group: include the slash that ends the group, as in user:7/"
+NOT_GROUPED = "is not grouped: use a bucket created with zdynamo bucket create NAME --grouped"  # Follows its name.
 UNSUBSCRIBE = -1  # As the `wait_ms` of a poll.
 NAME_BYTES_MAX = 1024  # Of a set's member, a map's field name, or an increment's ID.
 COLLECTION_BYTES_MAX = 2**20  # Of a counter, set or map, and of one update. Every update rewrites the whole record.
@@ -217,13 +220,17 @@ class ListKeys(Struct, array_like=True, tag=5, frozen=True):
     cluster: str
     deadline_ms: int
     bucket: str
-    partition: int
+    partition: int  # in a grouped bucket, -1 selects the partition of the prefix's group
     prefix: bytes = b""
     after: bytes = b""  # list only keys that sort after this key
     limit: int = 1000  # the maximum number of keys
     r: int = 0
     token: bytes = b""
     with_digests: bool = False
+    start: bytes = b""  # the lowest key to list; this and the following fields require partition -1
+    end: bytes = b""  # if not empty, list only lower keys
+    reverse: bool = False  # list in descending order, so that `after` selects lower keys
+    with_values: bool = False
 
 
 class SurveyKeys(Struct, array_like=True, tag=26, frozen=True):
@@ -464,10 +471,15 @@ class KeysListed(Struct, array_like=True, tag=9, frozen=True):
 
     request: RequestId
     keys: tuple[bytes, ...]
-    last: bytes  # the last key scanned
+    last: bytes  # the position that the scan has reached, which need not be a stored key
     more: bool
     digests: tuple[int, ...] = ()  # if requested, a hash of each key's `Found`, or 0 if unknown
     absent: tuple[bytes, ...] = ()  # in a linearizable bucket, the keys that the node read and found without a value
+    values: tuple[Found, ...] = ()  # if requested, the result of a get of each key
+
+    @property
+    def value_bytes(self) -> int:
+        return sum([len(sibling.value) for found in self.values for sibling in found.siblings])
 
 
 class KeysSurveyed(Struct, array_like=True, tag=32, frozen=True):

@@ -191,6 +191,15 @@ class Layout(Struct, array_like=True, frozen=True):
         """Return the `ClusterBucket.revision` of the named bucket, or 0 if the layout does not include it."""
         return next((each.revision for each in self.buckets if each.name == bucket), 0)
 
+    def serves_like(self, other: "Layout", bucket: str) -> bool:
+        """Return True if two layouts have the same owners, and the same settings and state for a bucket."""
+        return self._view_of(bucket) == other._view_of(bucket)
+
+    def _view_of(self, bucket: str) -> tuple[object, ...]:
+        entries = [each for each in self.buckets if each.name == bucket]
+        drops = [each for each in self.drops if each.name == bucket]
+        return self.number - self.amendments, entries, drops
+
     def has_linearizable(self, *states: str) -> bool:
         """Return True if a linearizable bucket is in one of these states.
 

@@ -238,6 +238,7 @@ class ListReplica(Struct, array_like=True, tag=21, frozen=True):
     end: bytes  # exclusive
     limit: int
     layout: int
+    reverse: bool = False  # Only in a grouped bucket, and therefore never below feature level 4.
 
 
 class ReplicaListed(Struct, array_like=True, tag=22, frozen=True):

@@ -11,9 +11,12 @@ from zdynamo.core.admin.request_metrics import WAITING_MAX, RequestStatistics
 from zdynamo.core.durations import BOUNDS_US, DurationRecorder
 from zdynamo.core.events import Effect
 from zdynamo.protocol.client import (
+    GROUP,
     DescribeNode,
     Done,
     Found,
+    KeysListed,
+    ListKeys,
     NodeDescription,
     Overloaded,
     QuorumNotMet,
@@ -126,3 +129,12 @@ def description(effects: list[Effect]) -> NodeDescription:
     (answer,) = responses(effects)
     assert isinstance(answer, NodeDescription)
     return answer
+
+
+def test_ranges_are_counted_separately_from_listings():
+    served = RequestStatistics()
+
+    served.on_requests([ListKeys(request_id(1), "", 1, "orders", GROUP, b"u/", with_values=True)], 0)
+    served.on_responses([KeysListed(request_id(1), (), b"", False)], 1)
+
+    assert [request_counts(served, kind).outcomes for kind in ("range", "list")] == [{"listed": 1}, {}]

@@ -7,6 +7,7 @@ from support.nodes import LoneNode, request_id, responses, view
 from zdynamo.core.admin.traffic import ROWS_MAX, SAMPLES_MAX, HeavyHitters
 from zdynamo.core.events import Tick
 from zdynamo.protocol.client import (
+    GROUP,
     Found,
     Get,
     GetDigest,
@@ -42,6 +43,15 @@ def test_rejected_requests_and_listings_count_for_their_bucket_and_client():
     assert sample.keys == (TrafficCount((b"carts", b"k"), 0, 1, 5, 250),)
     assert sample.buckets == (TrafficCount((b"carts",), 1, 1, 7, 250),)
     assert sample.clients == (TrafficCount((b"10.0.0.7", put.request[:8].hex().encode(), b"shop"), 1, 1, 7, 250),)
+
+
+def test_a_range_counts_for_its_group_with_its_values():
+    request = ListKeys(request_id(1), "", 1, "orders", GROUP, b"u/2026", with_values=True)
+    found = Found(request.request, b"", (SiblingValue("", b"123", 0),))
+
+    sample = sample_of([request], [KeysListed(request.request, (b"u/2026",), b"", False, values=(found,))])
+
+    assert sample.keys == (TrafficCount((b"orders", b"u/"), 1, 0, 9, 250),)
 
 
 def test_a_direct_read_counts_once():

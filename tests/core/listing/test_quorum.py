@@ -12,7 +12,8 @@ from support.records import record
 from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
 from zdynamo.core.listing.base import LISTINGS_MAX, READS_MAX
-from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, range_of
+from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, range_of, requested_range
+from zdynamo.core.records.record import digest_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, storage_key
 from zdynamo.protocol.client import ClientAnswer, KeysListed, ListKeys, Overloaded, QuorumNotMet, Refused
@@ -124,7 +125,7 @@ def test_a_differing_key_is_read_and_listed_if_live() -> None:
     ((_, fetch), _) = sent(asked, FetchReplica)
     done = node.receive("b", ReplicaFetched(fetch.request, True, 0, b""))  # type: ignore[attr-defined]
 
-    wanted = FetchReplica(fetch.request, 1000, 1, key_of(key))  # type: ignore[attr-defined]
+    wanted = FetchReplica(fetch.request, 1000, 1, key_of(key), digest_of(record()))  # type: ignore[attr-defined]
     assert asked == [Send("c", wanted), Send("b", wanted)]
     assert responses(done) == page(key)
 
@@ -292,7 +293,7 @@ def test_a_read_of_a_differing_key_leaves_out_an_owner_that_is_rounds_behind() -
     behind = node.receive("b", ReplicaFetched(fetch.request, True, 2, b""))  # type: ignore[attr-defined]
     done = node.receive("c", ReplicaFetched(fetch.request, True, 2, b""))  # type: ignore[attr-defined]
 
-    assert behind == []
+    assert responses(behind) == []
     assert responses(done) == page(last=removed)
 
 
@@ -438,7 +439,7 @@ keys_of_few_bytes = st.binary(max_size=4).map(lambda key: bytes(b"\x00\x01a\xfe\
 def test_a_range_contains_exactly_the_prefixed_keys_after_the_start_key(
     key: bytes, prefix: bytes, after: bytes
 ) -> None:
-    start, end = range_of(b"b", PARTITION, prefix=prefix, after=after)
+    start, end, _ = requested_range(replace(list_keys(prefix=prefix, after=after), bucket="b"))
     place = PARTITION.to_bytes(2, "big") + b"\x01b" + key
 
     assert (start <= place < end) == (key.startswith(prefix) and key > after)
@@ -446,7 +447,7 @@ def test_a_range_contains_exactly_the_prefixed_keys_after_the_start_key(
 
 @given(bucket=st.text(min_size=1, max_size=3), key=st.binary(min_size=1, max_size=4))
 def test_a_range_holds_no_other_bucket(bucket: str, key: bytes) -> None:
-    start, end = range_of(b"b", PARTITION)
+    start, end, _ = range_of(b"b", PARTITION)
     name = bucket.encode()
     place = PARTITION.to_bytes(2, "big") + bytes((len(name),)) + name + key
 
@@ -601,7 +602,9 @@ def test_a_request_queued_past_its_deadline_is_rejected_as_retryable() -> None:
 
 REFUSALS = [
     ({"partition": 16}, "partition is 16: use 0 to 15"),
-    ({"partition": -1}, "partition is -1: use 0 to 15"),
+    ({"partition": -2}, "partition is -2: use 0 to 15"),
+    ({"partition": -1}, "the prefix names no group: include the slash that ends the group, as in user:7/"),
+    ({"reverse": True}, "start, end, reverse and with_values apply only to a group: use partition -1"),
     ({"limit": 0}, "limit is 0: use 1 to 1000"),
     ({"limit": 1001}, "limit is 1001: use 1 to 1000"),
     ({"prefix": b"k" * 11}, "prefix has 11 bytes: use at most 10"),
@@ -656,7 +659,7 @@ def test_an_owner_returns_its_live_keys_to_a_peer() -> None:
     deleted, one, other, behind = names(4)
     replicate(node, one, other, behind)
     replicate(node, deleted, encoded=record(tombstone=True))
-    start, end = range_of(b"default", PARTITION)
+    start, end, _ = range_of(b"default", PARTITION)
 
     effects = node.receive("b", ListReplica(7, 1000, start, end, 2, 1))
 
@@ -688,7 +691,7 @@ def test_a_recovering_owner_lists_its_keys_and_reports_its_state() -> None:
     replicate(node, *names(2))
 
     ((_, response),) = sent(
-        node.receive("b", ListReplica(7, 1000, *range_of(b"default", PARTITION), 2, 1)), ReplicaListed
+        node.receive("b", ListReplica(7, 1000, *range_of(b"default", PARTITION)[:2], 2, 1)), ReplicaListed
     )
 
     assert (response.settled, response.comparing, len(response.entries)) == (False, True, 2)
@@ -697,7 +700,7 @@ def test_a_recovering_owner_lists_its_keys_and_reports_its_state() -> None:
 def test_a_non_owner_lists_nothing() -> None:
     node = LoneNode(view(others="bcd", layout="bcd"))
     replicate(node, *names(2))
-    start, end = range_of(b"default", PARTITION)
+    start, end, _ = range_of(b"default", PARTITION)
 
     effects = node.receive("b", ListReplica(7, 1000, start, end, 2, 1))
 
@@ -707,7 +710,7 @@ def test_a_non_owner_lists_nothing() -> None:
 def test_a_requested_range_never_extends_past_its_bucket() -> None:
     node = LoneNode()
     replicate(node, *names(1))
-    start, end = range_of(b"default", PARTITION)
+    start, end, _ = range_of(b"default", PARTITION)
 
     within = node.receive("b", ListReplica(7, 1000, start, end, 10, 1))
     beyond = node.receive("b", ListReplica(7, 1000, start, b"\xff" * 20, 10, 1))

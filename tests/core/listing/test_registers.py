@@ -1,9 +1,10 @@
 """Listing the keys of a linearizable bucket."""
 
 import pytest
+from msgspec.structs import replace
 from support.owners import BUCKET, VOTING, Owners
 
-from zdynamo.protocol.client import KeysListed, ListKeys, QuorumNotMet, Refused
+from zdynamo.protocol.client import GROUP, KeysListed, ListKeys, QuorumNotMet, Refused
 from zdynamo.protocol.linearizable import Accept
 from zdynamo.protocol.peer import ListReplica, Ping, Pong, ReplicaListed, ReplicaRefused
 
@@ -144,3 +145,18 @@ def test_pages_continue_after_deleted_keys():
 
 def test_a_read_quorum_is_refused():
     assert type(listed(Owners(), "ab", r=1)) is Refused
+
+
+def test_a_range_reads_even_the_registers_on_which_a_majority_agrees():
+    owners = Owners()
+    owners.layout = replace(owners.layout, buckets=(replace(owners.layout.buckets[0], grouped=True),))
+    owners.adopt("abc")
+    owners.run(owners.put("a", b"v", b"u/1"), "abc")
+
+    request = owners.send("a", ListKeys(owners.next_id(), "", 5_000, BUCKET, GROUP, b"u/", with_values=True))
+    owners.flow("abc", (ListReplica, ReplicaListed))
+    after_the_lists = owners.response(request)
+    owners.flow("abc", LISTING)
+
+    assert after_the_lists is None
+    assert [found.siblings[0].value for found in owners.response(request).values] == [b"v"]

@@ -11,7 +11,9 @@ from zdynamo.client.api.validation import DEFAULT, UNSENT, check_bucket, check_c
 from zdynamo.client.engine.calls import Batch, Call, Submission
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.errors import Malformed, Refused
+from zdynamo.keyspace import group_partition
 from zdynamo.protocol.client import (
+    GROUP,
     SURVEY_PARTITIONS,
     ClientRequest,
     DescribeCluster,
@@ -28,6 +30,7 @@ PAGE_KEYS = 1_000
 PREFETCH_PARTITIONS = 128
 PREFETCH_KEYS = 250  # Keys in each first page.
 VERSION = b"\x01"
+STUCK = "a node returned a page of keys without advancing the cursor"
 
 
 class Listing:
@@ -44,6 +47,7 @@ class Listing:
             _decode_cursor(self._initial_cursor) if self._initial_cursor else (b"", 0, b"")
         )
         self._partitions = 0  # Zero until the topology is known.
+        self._is_group = False  # The prefix lies within a group, so only one partition is listed.
         self._unsurveyed = 0  # The first partition that needs a survey.
         self._pages: dict[int, KeysListed] = {}  # Fetched but unread pages, by partition.
         self._keys: deque[bytes] = deque()
@@ -77,7 +81,7 @@ class Listing:
 
     def _next_pages(self) -> Batch[None]:
         """Request the next page of a partly read partition, or else the first pages of several partitions."""
-        if self._after:
+        if self._after or self._is_group:
             partitions, limit = [self._partition], PAGE_KEYS
         else:
             end = min(self._partition + PREFETCH_PARTITIONS, self._partitions)
@@ -85,7 +89,7 @@ class Listing:
             limit = PREFETCH_KEYS
         pages: list[ClientRequest] = [
             ListKeys(UNSENT, "", 0, self._bucket, partition, self._prefix, self._after, limit=limit, r=self._r)
-            for partition in partitions
+            for partition in ([GROUP] if self._is_group else partitions)
         ]
         return Batch(requests=pages, read=partial(self._on_pages, partitions), deadline_ms=self._deadline_ms)
 
@@ -99,7 +103,7 @@ class Listing:
                 self._pages[partition] = outcome
         if self._partition not in self._pages:
             answer_of(outcomes[0], KeysListed)
-            raise Malformed("a node returned a page of keys without advancing the cursor")
+            raise Malformed(STUCK)
 
     def next_key(self) -> bytes | None:
         """Return the next key, or None at the end. Call only after `fetch` has returned None."""
@@ -128,6 +132,16 @@ class Listing:
         self._scope = scope
         self._partitions = topology.constants.partitions
         self._unsurveyed = 0 if topology.level.active >= SURVEY_LEVEL else self._partitions
+        only = group_partition(self._bucket.encode(), self._prefix, self._partitions, topology.layout.grouped)
+        if only is not None:
+            self._is_group = True
+            self._restrict_to(only)
+
+    def _restrict_to(self, partition: int) -> None:
+        if self._partition < partition:
+            self._partition = self._first_partition = partition
+            self._after = b""
+        self._partitions = self._unsurveyed = partition + 1
 
     def _advance(self, page: KeysListed) -> None:
         """Advance to the next page or partition."""
@@ -146,7 +160,7 @@ def surveyed_pages(outcome: object) -> dict[int, KeysListed]:
 
 
 class PartitionListing(Listing):
-    """Lists only the partition to which a key's hash belongs."""
+    """Lists only the partition to which a key's hash belongs, or all partitions of a grouped bucket."""
 
     def __init__(self, bucket: str, key_hash: int, r: int | None, deadline_ms: int) -> None:
         super().__init__(bucket, prefix=b"", after=None, r=r, deadline_ms=deadline_ms)
@@ -154,8 +168,8 @@ class PartitionListing(Listing):
 
     def _begin(self, outcome: Outcome) -> None:
         super()._begin(outcome)
-        self._partition = self._first_partition = self._key_hash * self._partitions >> 64  # As in `partition_of`.
-        self._partitions = self._unsurveyed = self._partition + 1
+        if self._bucket.encode() not in answer_of(outcome, Topology).layout.grouped:
+            self._restrict_to(self._key_hash * self._partitions >> 64)  # As in `partition_of`.
 
 
 def _decode_cursor(cursor: str) -> tuple[bytes, int, bytes]:

@@ -157,7 +157,7 @@ class Attempts:
 
     def _on_success(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
         sent_at_ms, request_type = link.outstanding.get(call.id), type(call.request)
-        if sent_at_ms is not None and request_type in DATA_REQUESTS:
+        if sent_at_ms is not None and (request_type in DATA_REQUESTS or call.is_comparable):
             self._health.on_success(link, request_type, now_ms - sent_at_ms, is_comparable=call.is_comparable)
         if call.stalled_at:
             self._failover.on_overtaking(call, link, now_ms)

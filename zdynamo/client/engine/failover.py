@@ -21,7 +21,7 @@ from zdynamo.client.engine.budget import Budget
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
 from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, QUEUED_PER_MS, SILENCE_MS_MIN, HealthMonitor
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
-from zdynamo.protocol.client import Get, Modify, Put
+from zdynamo.protocol.client import Get, ListKeys, Modify, Put
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.protocol.request_types import DATA_REQUESTS
 
@@ -63,7 +63,7 @@ class Failover:
         self.calls += 1
         request = call.request
         call.timeout_ms = _timeout_ms(call.deadline_ms, self._health.silence_ms)
-        if type(request) in DATA_REQUESTS:
+        if type(request) in DATA_REQUESTS or (type(request) is ListKeys and request.with_values):
             is_exclusive = type(request) is Put and request.condition and not self._routes.is_linearizable(request)
             call.is_comparable = not (is_exclusive or call.bound_to) and call.value_bytes <= SMALL_BYTES_MAX
             call.may_hedge = call.is_comparable

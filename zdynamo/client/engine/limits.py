@@ -49,6 +49,8 @@ class Limits:
             return level_required("a sorted set", SORTED_SETS_LEVEL)
         if self.level < GROUPS_LEVEL and type(request) is ChangeBucket and request.grouped:
             return level_required("a grouped bucket", GROUPS_LEVEL)  # An older node would ignore the setting.
+        if self.level < GROUPS_LEVEL and type(request) is ListKeys and request.with_values:
+            return level_required("a range of a grouped bucket", GROUPS_LEVEL)
         return ""
 
     def violation(self, request: ClientRequest, value_bytes: int) -> str:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from zdynamo.client.engine.health import NEAR_MS, NEVER_MS, NodeHealth, Rank, nearest, recovered
 from zdynamo.client.engine.outcomes import NoNodeReached
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import ClientRequest, DataRequest, Get, ListKeys, Modify, Mutate, Put, Topology
+from zdynamo.protocol.client import GROUP, ClientRequest, DataRequest, Get, ListKeys, Modify, Mutate, Put, Topology
 from zdynamo.protocol.levels import RECEIPTS_LEVEL
 from zdynamo.system.addresses import endpoint
 
@@ -72,6 +72,8 @@ class Routes:
 
     def is_linearizable(self, request: ClientRequest) -> bool:
         """Return True if the request is known to read or write a key of a linearizable bucket."""
+        if type(request) is ListKeys:
+            return request.with_values and request.bucket in self.linearizable
         return type(request) is Mutate or (isinstance(request, DataRequest) and request.bucket in self.linearizable)
 
     def keeps_receipt(self, request: ClientRequest) -> bool:
@@ -160,7 +162,7 @@ class Routes:
     def quorum_probe(self, request: ClientRequest) -> ListKeys | None:
         """Return a read that needs the same replicas as the request, and transfers no value."""
         if isinstance(request, ListKeys):
-            return replace(request, limit=1)
+            return replace(request, limit=1, with_values=False)
         if not (self.partitions and isinstance(request, DataRequest)):
             return None
         partition = partition_of(request.bucket.encode(), request.key, len(self.partitions), self.grouped)
@@ -171,7 +173,10 @@ class Routes:
         partitions = self.partitions
         if partitions and (type(request) is Mutate or isinstance(request, DataRequest)):  # The first test is faster.
             return partitions[partition_of(request.bucket.encode(), request.key, len(partitions), self.grouped)]
-        if isinstance(request, ListKeys) and request.partition < len(partitions):
+        if partitions and isinstance(request, ListKeys) and request.partition == GROUP:
+            bucket = request.bucket.encode()
+            return partitions[partition_of(bucket, request.prefix, len(partitions), grouped=(bucket,))]
+        if isinstance(request, ListKeys) and 0 <= request.partition < len(partitions):
             return partitions[request.partition]
         return ()
 
@@ -241,7 +246,7 @@ class Routes:
                 self.linearizable.add(bucket.settings.name)
 
     def _needs_first_owner(self, request: ClientRequest) -> bool:
-        if type(request) is Get:
+        if type(request) is Get or (type(request) is ListKeys and request.with_values):
             return request.bucket in self.linearizable
         if type(request) is Put:
             return request.condition != "" or request.bucket in self.linearizable

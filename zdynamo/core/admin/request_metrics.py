@@ -34,13 +34,15 @@ class RequestStatistics:
         self._kinds = {
             kind: Tally(defaultdict(int), DurationRecorder()) for kind, row in REQUEST_TYPES.items() if row.serves_data
         }
+        self._ranges = Tally(defaultdict(int), DurationRecorder())  # The listings with values.
         self._waiting: dict[bytes, tuple[Tally, int, bool]] = {}  # By request ID, oldest first.
 
     def on_requests(self, requests: Iterable[client.ClientRequest], began_us: int) -> None:
         """Start timing requests that arrived no earlier than `began_us`."""
         kinds, waiting = self._kinds, self._waiting
         for request in requests:
-            kind = kinds.get(type(request))
+            is_range = type(request) is client.ListKeys and request.with_values
+            kind = self._ranges if is_range else kinds.get(type(request))
             if kind is not None:
                 waiting[request.request] = kind, began_us, type(request) is client.Get and request.follows_vote
         while len(waiting) > WAITING_MAX:
@@ -65,7 +67,7 @@ class RequestStatistics:
 
     def requests(self) -> tuple[RequestCounts, ...]:
         """Return the statistics of every request type, including types with no requests."""
+        tallies = {REQUEST_TYPES[kind].name: tally for kind, tally in self._kinds.items()} | {"range": self._ranges}
         return tuple(
-            RequestCounts(REQUEST_TYPES[kind].name, dict(tally.outcomes), tally.durations.histogram())
-            for kind, tally in self._kinds.items()
+            RequestCounts(name, dict(tally.outcomes), tally.durations.histogram()) for name, tally in tallies.items()
         )

@@ -16,8 +16,9 @@ from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.records.record import CLIENT_BYTES
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.keyspace import BUCKET_BYTES_MAX
+from zdynamo.keyspace import BUCKET_BYTES_MAX, group_of
 from zdynamo.protocol.client import (
+    GROUP,
     ClientAnswer,
     ClientRequest,
     DataRequest,
@@ -119,6 +120,8 @@ class Sample:
         rows = [(self._buckets, (bucket,)), (self._clients, client)]
         if isinstance(request, DataRequest):
             rows.append((self._keys, (bucket, request.key[: self._key_bytes_max])))
+        elif type(request) is ListKeys and request.partition == GROUP:
+            rows.append((self._keys, (bucket, group_of(request.prefix[: self._key_bytes_max]))))
         is_put = type(request) in WRITE_REQUESTS
         is_get = not is_put and not (type(request) is Get and request.follows_vote)  # A direct read counts once.
         for table, name in rows:
@@ -185,10 +188,10 @@ class Traffic(Service):
 
 
 def _size_of(response: ClientAnswer) -> int:
-    """Return the bytes of the values or listed keys in a response."""
+    """Return the bytes of the values and listed keys in a response."""
     result = response.result if type(response) is Vote else response
     if type(result) is Found:
         return sum([len(sibling.value) for sibling in result.siblings])
     if type(result) is KeysSurveyed:
         return sum([len(key) for _, keys in result.partitions for key in keys])
-    return sum(map(len, result.keys)) if type(result) is KeysListed else 0
+    return sum(map(len, result.keys)) + result.value_bytes if type(result) is KeysListed else 0

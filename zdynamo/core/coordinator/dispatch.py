@@ -15,7 +15,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.convergent import ConvergentWrites
 from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
-from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
+from zdynamo.core.coordinator.get import ReadEntry, Reads
 from zdynamo.core.coordinator.plain_lane import PlainLane
 from zdynamo.core.coordinator.plain_writes import PlainWrites
 from zdynamo.core.coordinator.preference_list import PreferenceList
@@ -138,7 +138,7 @@ class Dispatcher(Service):
             return []
         partition = self._partitions.of(operation.key)
         effects: list[Effect] = []
-        if message.round > partition.round + 1 and isinstance(operation, Read):  # Listings just skip stale copies.
+        if message.round > partition.round + 1:
             effects = self._on_peer_round(replica, partition.number, message.round, placement)
         return effects + operation.handler.on_response(replica, message, operation, placement, now)
 

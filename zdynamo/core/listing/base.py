@@ -1,30 +1,38 @@
-"""The steps that all listings share: start, comparison of the owners' lists, and response."""
+"""The steps that all listings share: start, comparison of the owners' lists, reads of doubtful keys, and response."""
 
 from abc import abstractmethod
-from typing import Any
+from collections.abc import Container
+from functools import partial
 
+from msgspec.structs import replace
+
+from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import PAGE_KEYS_MAX, Admission
+from zdynamo.core.coordinator.dispatch import Route
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.listing.pages import KeyRange, range_of
+from zdynamo.core.listing.pages import KeyRange, is_valid_page, range_of, requested_range
 from zdynamo.core.pending import Handler, Operation, answer
 from zdynamo.core.records.record import digest_of
-from zdynamo.core.ring.placement import Placement
+from zdynamo.core.ring.placement import REGROUPED, Placement
 from zdynamo.keyspace import PREFIX_BYTES, split_storage_key
 from zdynamo.protocol.client import (
     Absent,
     Found,
+    Get,
     KeysListed,
     ListKeys,
+    Overloaded,
     QuorumNotMet,
     Refused,
     SurveyKeys,
     digest_of_result,
 )
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused
+from zdynamo.protocol.peer import DataAnswer, ListReplica, ReplicaListed, ReplicaRefused
 
-READS_MAX = 100  # Maximum number of differing keys per page. The page ends before the next one.
+READS_MAX = 100  # Maximum number of keys that a page reads individually. The page ends before the next one.
+ALL_READS_MAX = 5_000  # While this many such reads are in progress on a node, further listings are shed.
 LISTINGS_MAX = 256  # Concurrent listings per node, each of which buffers R pages. Further ones are shed.
 
 
@@ -45,53 +53,63 @@ class Listing(Operation):
         self.responses: dict[NodeId, ReplicaListed] = {}  # The lists that may count towards the quorum.
         self.responded = 0  # The number of owners that have responded, including recovering and stale ones.
         self.keys: list[bytes] = []  # The page's storage keys, unsorted.
-        self.absent: list[bytes] = []  # The storage keys of the registers that were read and have no value.
-        self.reads: list[Any] = []  # Reads in progress.
+        self.absent: list[bytes] = []  # The storage keys that were read and have no value.
+        self.unread: set[bytes] = set()  # The storage keys whose reads are in progress.
+        self.values: dict[bytes, Found] = {}  # By storage key, if the request is for values.
         self.last = b""  # The last storage key that the page spans, or b"" if there is none.
         self.more = False
 
+    def message(self, placement: Placement, now: Now) -> ListReplica:
+        """Return the request for an owner's list."""
+        start, end, reverse = self.range
+        remaining_ms = self.due_ms - now.monotonic_ms
+        return ListReplica(self.number, remaining_ms, start, end, self.request.limit, placement.layout, reverse)
 
-def compare(listing: Listing) -> list[bytes]:
-    """Set the page's end and add the keys on which all lists agree. Return the keys on which they differ."""
-    lists = listing.responses.values()
-    differing: list[bytes] = []
-    digests: dict[bytes, list[int]] = {}
-    for listed in lists:
-        for key, digest in listed.entries:
-            digests.setdefault(key, []).append(digest)
-    end = min((listed.reached for listed in lists if not listed.last), default=None)
-    for key in sorted(digests):
-        if end is not None and key > end:
-            break
-        found = digests[key]
-        agreed = len(found) == len(lists) and len(set(found)) == 1
-        if len(listing.keys) + len(differing) == listing.request.limit or (not agreed and len(differing) == READS_MAX):
-            listing.more = True  # The page ends at the previous key.
-            return differing
-        (listing.keys if agreed else differing).append(key)
-        listing.last = key
-    if end is not None:
-        listing.last, listing.more = end, True
-    return differing
+    def agreed(self) -> dict[bytes, int]:
+        """Return the keys that have the same digest in all lists, with that digest."""
+        return dict(set.intersection(*[set(listed.entries) for listed in self.responses.values()]))
+
+    def divide(self, certain: Container[bytes]) -> list[bytes]:
+        """Set the page's end and add its `certain` keys. Return its other keys, which must be read.
+
+        The page ends where the nearest incomplete list ends, because that owner may have further keys.
+        """
+        lists = self.responses.values()
+        nearest = max if self.range.reverse else min
+        end = nearest((listed.reached for listed in lists if not listed.last), default=None)
+        doubtful: list[bytes] = []
+        for key in sorted({key for listed in lists for key, _ in listed.entries}, reverse=self.range.reverse):
+            if end is not None and self.range.precedes(end, key):
+                break
+            is_full = len(self.keys) + len(doubtful) == self.request.limit
+            if is_full or (key not in certain and len(doubtful) == READS_MAX):
+                self.more = True  # The page ends at the previous key.
+                return doubtful
+            (self.keys if key in certain else doubtful).append(key)
+            self.last = key
+        if end is not None:
+            self.last = end
+            self.more = True
+        return doubtful
 
 
 class Listings(Service, Handler):
     """Coordinates the listings of one kind of bucket, and serves its peers. A subclass defines the quorum."""
 
-    def __init__(self, context: NodeContext, admission: Admission) -> None:
+    def __init__(self, context: NodeContext, admission: Admission, route: Route) -> None:
         super().__init__(context)
+        self._route = route
         self._admission = admission
         self._in_progress = 0
 
     def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Start a listing for an admitted request."""
-        bucket = request.bucket.encode()
-        key_range = range_of(bucket, request.partition, prefix=request.prefix, after=request.after)
+        key_range = requested_range(request)
         if placement.forming:
             return answer(client, Refused(request.request, placement.forming, retry=True))
         if key_range.start >= key_range.end:
             return answer(client, KeysListed(request.request, (), request.after, more=False))
-        if self._in_progress >= LISTINGS_MAX:
+        if self._in_progress >= LISTINGS_MAX or self._pending.listing_reads >= ALL_READS_MAX:
             return answer(client, self._admission.overloaded(request.request))
         self._counters["listings"] += 1
         operation = Listing(client, request, key_range, due_ms)
@@ -103,7 +121,11 @@ class Listings(Service, Handler):
             return []
         effects: list[Effect] = []
         for listing in self._pending.unanswered_of(Listing):
-            if listing.handler is self and self._needs_restart(listing, placement):
+            if listing.handler is not self:
+                continue
+            if listing.range.is_grouped(before) != listing.range.is_grouped(placement):
+                effects += self._finish(listing, Refused(listing.request.request, REGROUPED, retry=True))
+            elif self._needs_restart(listing, placement):
                 self._drop(listing)
                 restarted = Listing(listing.client, listing.request, listing.range, listing.due_ms)
                 effects += self._query(restarted, placement, now)
@@ -117,13 +139,38 @@ class Listings(Service, Handler):
             partition, bucket = -1, b""
         if not bucket or not 0 <= partition < len(placement.readers) or not 1 <= message.limit <= PAGE_KEYS_MAX:
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
-        key_range = KeyRange(message.start, min(message.end, range_of(bucket, partition).end))
+        key_range = KeyRange(message.start, min(message.end, range_of(bucket, partition).end), message.reverse)
         listed = self.list_locally(message.request, key_range, message.limit, placement)
         return [Send(sender, listed)]
+
+    def on_response(
+        self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
+    ) -> list[Effect]:
+        if replica in listing.waiting and is_valid_page(message, listing.range, listing.request.limit):
+            return self._on_listed(replica, message, listing, placement, now)
+        return self.on_failure(replica, listing, placement, now)
+
+    def on_failure(
+        self, replica: NodeId, listing: Listing, placement: Placement, now: Now, *, unavailable: bool = False
+    ) -> list[Effect]:
+        if replica not in listing.waiting:
+            return []
+        listing.waiting.remove(replica)
+        return self._fail_if_impossible(listing, placement)
 
     @abstractmethod
     def _query(self, listing: Listing, placement: Placement, now: Now) -> list[Effect]:
         """Request the page from the owners."""
+
+    @abstractmethod
+    def _on_listed(
+        self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
+    ) -> list[Effect]:
+        """Record an owner's list, and compare the lists once the quorum is reached."""
+
+    @abstractmethod
+    def _fail_if_impossible(self, listing: Listing, placement: Placement) -> list[Effect]:
+        """Fail a listing that cannot reach its quorum with the owners that have yet to respond."""
 
     @abstractmethod
     def list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
@@ -134,6 +181,10 @@ class Listings(Service, Handler):
         """Return True if settled lists from these nodes suffice for a partition of a survey."""
 
     @abstractmethod
+    def _votes(self, listing: Listing) -> int:
+        """Return the number of lists that count towards the quorum."""
+
+    @abstractmethod
     def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
         """Return True if the responses so far do not count under a new layout."""
 
@@ -141,31 +192,77 @@ class Listings(Service, Handler):
     def _result_of(self, request: bytes, key: bytes, encoded: bytes) -> Found | Absent:
         """Return the response to a get of a key whose replicas have this record."""
 
-    def _respond(self, listing: Listing) -> list[Effect]:
-        prefix_bytes = PREFIX_BYTES + 1 + len(listing.request.bucket.encode())
-        keys = tuple(key[prefix_bytes:] for key in sorted(listing.keys))
-        last = listing.last[prefix_bytes:] if listing.last else listing.request.after
-        digests = self._digests(listing) if listing.request.with_digests and keys else ()
-        absent = tuple(key[prefix_bytes:] for key in sorted(listing.absent))
-        return self._finish(listing, KeysListed(listing.request.request, keys, last, listing.more, digests, absent))
-
-    def _digests(self, listing: Listing) -> tuple[int, ...]:
-        """Return the digest of each key's get result, or 0 unless all lists agree with the local record."""
-        agreed = set.intersection(*[set(listed.entries) for listed in listing.responses.values()])
-        digests = []
-        for key in sorted(listing.keys):
+    def _agreed_results(self, listing: Listing) -> dict[bytes, Found]:
+        """Return the result of a get for each key on which all lists agree with the local record."""
+        results = {}
+        for key, digest in listing.agreed().items():
             encoded = self._replica.fetch(key)
-            is_agreed = encoded and (key, digest_of(encoded)) in agreed
-            result = self._result_of(listing.request.request, key, encoded) if is_agreed else None
-            digests.append(digest_of_result(result) if isinstance(result, Found) else 0)
-        return tuple(digests)
+            is_same = encoded and digest_of(encoded) == digest
+            if is_same and type(result := self._result_of(listing.request.request, key, encoded)) is Found:
+                results[key] = result
+        return results
 
-    def _finish(self, listing: Listing, response: KeysListed | QuorumNotMet | Refused) -> list[Effect]:
+    def _read(self, listing: Listing, keys: list[bytes], placement: Placement, now: Now, *, pr: int) -> list[Effect]:
+        """Get the keys as a client would, and then respond."""
+        if not keys:
+            return self._respond(listing)
+        request = listing.request
+        header = request.request, request.cluster, request.deadline_ms, request.bucket
+        listing.unread = set(keys)
+        effects: list[Effect] = []
+        for key in keys:
+            if not listing.answered:
+                self._pending.listing_reads += 1
+                get = Get(*header, split_storage_key(key)[2], r=pr, pr=pr)
+                effects += self._route(partial(self._on_read, listing, key), get, listing.due_ms, placement, now)
+        return effects
+
+    def _on_read(self, listing: Listing, key: bytes, response: DataAnswer) -> list[Effect]:
+        self._pending.listing_reads -= 1
+        if listing.answered:
+            return []
+        if isinstance(response, QuorumNotMet | Overloaded | Refused):
+            return self._finish(listing, response)
+        if not isinstance(response, Found | Absent):
+            return self._fail(listing, "no owner could confirm a key")
+        listing.unread.remove(key)
+        (listing.keys if isinstance(response, Found) else listing.absent).append(key)
+        if isinstance(response, Found) and listing.request.with_values:
+            listing.values[key] = response
+        return [] if listing.unread else self._respond(listing)
+
+    def _respond(self, listing: Listing) -> list[Effect]:
+        """Send the page, unless its values exceed the budget for responses."""
+        page = self._page_of(listing)
+        size = page.value_bytes
+        budget = self._pending.congestion.clients
+        if size > SMALL_BYTES and not budget.reserve(listing.client, size, self._limits.in_flight_bytes_max):
+            return self._finish(listing, self._admission.overloaded(page.request))
+        return self._finish(listing, page)
+
+    def _page_of(self, listing: Listing) -> KeysListed:
+        request = listing.request
+        name_at = PREFIX_BYTES + 1 + len(request.bucket.encode())
+        keys = sorted(listing.keys, reverse=request.reverse)
+        last = listing.last[name_at:] if listing.last else request.after
+        page = KeysListed(request.request, tuple(key[name_at:] for key in keys), last, listing.more)
+        if request.with_digests and keys:
+            results = self._agreed_results(listing)
+            page = replace(page, digests=tuple(digest_of_result(results[key]) if key in results else 0 for key in keys))
+        if request.with_values:
+            page = replace(page, values=tuple(listing.values[key] for key in keys))
+        if listing.absent and self._buckets.is_linearizable_key(listing.key):
+            page = replace(page, absent=tuple(key[name_at:] for key in sorted(listing.absent)))
+        return page
+
+    def _fail(self, listing: Listing, reason: str) -> list[Effect]:
+        got = min(listing.needed - 1, self._votes(listing))
+        return self._finish(listing, QuorumNotMet(listing.request.request, listing.needed, got, reason))
+
+    def _finish(self, listing: Listing, response: KeysListed | QuorumNotMet | Overloaded | Refused) -> list[Effect]:
         self._drop(listing)
         return answer(listing.client, response)
 
     def _drop(self, listing: Listing) -> None:
         self._in_progress -= 1
         self._pending.drop(listing)
-        for read in listing.reads:
-            self._pending.drop(read)

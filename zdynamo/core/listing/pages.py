@@ -1,69 +1,99 @@
 """Key ranges, and the page of keys that one replica lists from its store."""
 
-from functools import cache
-from itertools import pairwise
+from collections.abc import Callable
+from itertools import pairwise, starmap
 from typing import NamedTuple
 
-from zdynamo.core.buckets.types import BucketType
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.record import decode_stored, digest_of
-from zdynamo.core.replica.replica import Replica
-from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.store import Store
+from zdynamo.keyspace import GROUP_END, PREFIX_BYTES, split_storage_key
+from zdynamo.protocol.client import ListKeys
 from zdynamo.protocol.peer import ReplicaListed
 
 SCAN_RECORDS = 500  # Records scanned per response, including dead ones. This takes about 2 ms.
 SCAN_BYTES = 2 * 2**20  # Bytes scanned per response. The last record may exceed the limit.
-LARGE_BYTES = 2**10  # A larger record may have many siblings, which take long to decode.
+
+Digester = Callable[[bytes, bytes], int | None]  # Returns the digest to list for a key and record, or None to omit it.
 
 
 class KeyRange(NamedTuple):
-    """The storage keys with start <= key < end."""
+    """The storage keys with start <= key < end, and the direction in which they are listed."""
 
     start: bytes
     end: bytes
+    reverse: bool = False
+
+    def precedes(self, one: bytes, other: bytes) -> bool:
+        return one > other if self.reverse else one < other
+
+    def is_grouped(self, placement: Placement) -> bool:
+        return split_storage_key(self.start)[1] in placement.grouped
 
 
-def range_of(bucket: bytes, partition: int, *, prefix: bytes = b"", after: bytes = b"") -> KeyRange:
-    """Return the range of a bucket's keys in a partition that start with `prefix` and are greater than `after`."""
-    first = partition.to_bytes(PREFIX_BYTES, "big") + bytes((len(bucket),)) + bucket
-    start = first + prefix
-    return KeyRange(max(start, first + after + b"\x00") if after else start, _prefix_end(start))
+class Page(NamedTuple):
+    """The fields of a `ReplicaListed` that result from a scan."""
+
+    entries: tuple[tuple[bytes, int], ...]
+    reached: bytes
+    last: bool
 
 
-def visible_keys(
-    replica: Replica, range: KeyRange, limit: int, bucket_type: BucketType
-) -> tuple[tuple[tuple[bytes, int], ...], bytes, bool]:
-    """Return the visible keys with their digests, the last key scanned, and whether the scan completed the range.
+def range_of(bucket: bytes, partition: int, *, prefix: bytes = b"") -> KeyRange:
+    """Return the range of a bucket's keys in a partition that start with `prefix`."""
+    start = partition.to_bytes(PREFIX_BYTES, "big") + bytes((len(bucket),)) + bucket + prefix
+    return KeyRange(start, _prefix_end(start))
 
-    Deleted and expired keys are omitted. If another replica lists such a key, the lists differ and the key is read.
-    A large record is decoded only if the tombstone index may have it as due, or under last-write-wins, because the
-    bucket may have had another type when the record was stored.
+
+def requested_range(request: ListKeys) -> KeyRange:
+    """Return the range that satisfies a request's prefix, bounds and cursor. Its start may exceed its end."""
+    base = range_of(request.bucket.encode(), request.partition).start
+    start = base + max(request.prefix, request.start)
+    end = _prefix_end(base + request.prefix)
+    if request.end:
+        end = min(end, base + request.end)
+    if request.after and request.reverse:
+        end = min(end, base + request.after)
+    elif request.after:
+        start = max(start, base + request.after + b"\0")
+    return KeyRange(start, end, request.reverse)
+
+
+def read_page(
+    store: Store, range: KeyRange, limit: int, digester: Digester, placement: Placement, *, bytes_max: int = SCAN_BYTES
+) -> Page:
+    """List up to `limit` local keys of a range.
+
+    Only a group concentrates many deleted keys in one place, so only the scan of a grouped bucket may pause. Records in
+    the wrong partition are skipped. They stem from failed writes of a node whose bucket settings were outdated.
     """
-    wall_ms = replica.clock.wall_ms
-    due_keys = cache(lambda: replica.tombstones.due_keys(partition_of_storage_key(range.start), wall_ms))
+    start, end, reverse = range
+    pairs = store.scan_page(start, end, reverse=reverse) if range.is_grouped(placement) else store.scan(start, end)
     entries: list[tuple[bytes, int]] = []
     reached = b""
     size = 0
-    for scanned, (key, stored) in enumerate(replica.store.scan(*range)):
-        if len(entries) == limit or scanned == SCAN_RECORDS or size >= SCAN_BYTES:
-            return tuple(entries), reached, False
-        encoded = stored[BIRTH_BYTES:]
-        due = due_keys() if len(encoded) > LARGE_BYTES and not bucket_type.discards_conflicts else None
-        if (due is not None and key not in due) or not bucket_type.is_dead(decode_stored(encoded), wall_ms):
-            entries.append((key, digest_of(encoded)))
+    for scanned, (key, stored) in enumerate(pairs):
+        if stored is None:
+            return Page(tuple(entries), key, last=False)
+        if len(entries) == limit or scanned == SCAN_RECORDS or size >= bytes_max:
+            return Page(tuple(entries), reached, last=False)
+        digest = digester(key, stored[BIRTH_BYTES:])
+        if digest is not None and not (GROUP_END in key and placement.is_misplaced(key)):
+            entries.append((key, digest))
         reached = key
         size += len(key) + len(stored)
-    return tuple(entries), reached, True
+    return Page(tuple(entries), reached, last=True)
 
 
 def is_valid_page(message: ReplicaListed, range: KeyRange, limit: int) -> bool:
-    """Return True if a peer's response is sorted and consistent with the requested range and limit."""
+    """Return True if a peer's response is ordered and consistent with the requested range and limit."""
     keys = [key for key, _ in message.entries]
+    if not message.last and keys[-1:] != [message.reached]:
+        keys.append(message.reached)
     return (
-        len(keys) <= limit
-        and all(one < other for one, other in pairwise(keys))
-        and (not keys or (range.start <= keys[0] and keys[-1] < range.end))
-        and (message.last or (range.start <= message.reached < range.end and keys[-1:] <= [message.reached]))
+        len(message.entries) <= limit
+        and all(starmap(range.precedes, pairwise(keys)))
+        and all(range.start <= key < range.end for key in keys[:1] + keys[-1:])
     )
 
 

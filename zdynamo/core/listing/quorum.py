@@ -1,84 +1,46 @@
 """Quorum listing of a bucket's keys, one page of one partition at a time.
 
 Every live owner returns the visible keys in a range, with digests, and the lists are compared once there are R
-`owner_votes`. The page ends where the shortest incomplete list ends. A key with the same digest in all lists is
-included. Any other key is read from R owners and included if the merged record has a visible value.
+`owner_votes`. A key with the same digest in all lists is included, and its value comes from the coordinator's own
+record. Any other key is read with a get that needs R owners.
 """
 
-from collections.abc import Collection, Iterable
-from typing import Any
+from collections.abc import Collection
+from functools import cache
 
 from zdynamo.core.coordinator.get import response_for
 from zdynamo.core.coordinator.quorum import owner_votes
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.listing.base import Listing, Listings, compare
-from zdynamo.core.listing.pages import KeyRange, is_valid_page, visible_keys
-from zdynamo.core.pending import Operation, answer, drop_stale_replicas
-from zdynamo.core.records.record import EMPTY, Record, decode_record, decode_stored, merge
+from zdynamo.core.listing.base import Listing, Listings
+from zdynamo.core.listing.pages import SCAN_BYTES, KeyRange, Page, read_page
+from zdynamo.core.pending import answer, drop_stale_replicas
+from zdynamo.core.records.record import decode_stored, digest_of
 from zdynamo.core.ring.placement import Placement
-from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Absent, Found, ListKeys, QuorumNotMet, SurveyKeys
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed
+from zdynamo.protocol.peer import ReplicaListed
+
+LARGE_BYTES = 2**10  # A larger record may have many siblings, which take long to decode.
+COLLECTION_SCAN_BYTES = 64 * 2**10  # Replaces `SCAN_BYTES` for groups of counters, sets and maps, for the same reason.
 
 
-class KeyRead(Operation):
-    """An internal read of a key on which the owners' lists differ."""
-
-    answer_type = ReplicaFetched
-
-    def __init__(self, listing: Listing, key: bytes, owners: Iterable[NodeId]) -> None:
-        super().__init__(owners)
-        self.listing = listing
-        self.key = key
-        self.due_ms = listing.due_ms
-        self.needed, self.owners = listing.needed, listing.owners
-        self.responses: dict[NodeId, ReplicaFetched] = {}
-        self.records: dict[NodeId, Record] = {}  # The decoded records of the responses.
-
-
-def _is_reached(operation: Listing | KeyRead, assuming: Collection[NodeId] = ()) -> bool:
+def _is_reached(listing: Listing, assuming: Collection[NodeId] = ()) -> bool:
     """Return True if enough owners have responded, or would have if those in `assuming` did."""
-    return owner_votes(operation.responses, operation.owners, assuming) >= operation.needed
+    return owner_votes(listing.responses, listing.owners, assuming) >= listing.needed
 
 
-def _has_failed(operation: Listing | KeyRead) -> bool:
-    return not _is_reached(operation, assuming=operation.waiting)
+def _recovery_note(listing: Listing) -> str:
+    unsettled = listing.responded - sum(listed.settled for listed in listing.responses.values())
+    return f"{unsettled} replicas are recovering or stale" if unsettled else ""
 
 
 class QuorumListings(Listings):
     """The listings of buckets that are not linearizable."""
 
-    def on_response(
-        self, replica: NodeId, message: Any, operation: Listing | KeyRead, placement: Placement, now: Now
-    ) -> list[Effect]:
-        if replica not in operation.waiting:
-            return []
-        if isinstance(operation, KeyRead):
-            return self._on_fetched(replica, message, operation, placement, now)
-        if not is_valid_page(message, operation.range, operation.request.limit):
-            return self.on_failure(replica, operation, placement, now)
-        return self._on_listed(replica, message, operation, placement, now)
-
-    def on_failure(
-        self,
-        replica: NodeId,
-        operation: Listing | KeyRead,
-        placement: Placement,
-        now: Now,
-        *,
-        unavailable: bool = False,
-    ) -> list[Effect]:
-        """Stop waiting for a replica, and fail the listing if its quorum is no longer reachable."""
-        listing = operation if isinstance(operation, Listing) else operation.listing
-        operation.waiting.discard(replica)
-        return self._fail(listing) if _has_failed(operation) and not listing.answered else []
-
-    def on_timeout(self, operation: Listing | KeyRead, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, listing: Listing, placement: Placement, now: Now) -> list[Effect]:
         """Fail the listing at its deadline."""
-        listing = operation if isinstance(operation, Listing) else operation.listing
-        return [] if listing.answered else self._fail(listing)
+        return [] if listing.answered else self._fail(listing, _recovery_note(listing))
 
     def is_quorum(self, nodes: set[NodeId], request: SurveyKeys, partition: int, placement: Placement) -> bool:
         owners = placement.readers[partition]
@@ -106,12 +68,9 @@ class QuorumListings(Listings):
         if me in owners:
             local = self.list_locally(listing.number, key_range, request.limit, placement)
             effects = self._on_listed(me, local, listing, placement, now)
-            if listing.answered:
+            if listing.answered or listing.unread:
                 return effects
-        remaining_ms = listing.due_ms - now.monotonic_ms
-        message = ListReplica(
-            listing.number, remaining_ms, key_range.start, key_range.end, request.limit, placement.layout
-        )
+        message = listing.message(placement, now)
         return [*effects, *(Send(owner, message) for owner in others)]
 
     def list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
@@ -119,73 +78,56 @@ class QuorumListings(Listings):
         partition = self._replica.partitions.of(key_range.start)
         if partition.number not in placement.read_here or partition.state not in ("settled", "comparing"):
             return ReplicaListed(number, False, partition.round, (), b"", last=True)
-        found = visible_keys(self._replica, key_range, limit, self._buckets.type_of_key(key_range.start))
-        return ReplicaListed(number, partition.is_settled, partition.round, *found, not partition.is_settled)
+        page = self._visible_keys(key_range, limit, placement)
+        return ReplicaListed(number, partition.is_settled, partition.round, *page, not partition.is_settled)
+
+    def _visible_keys(self, key_range: KeyRange, limit: int, placement: Placement) -> Page:
+        """Omit deleted and expired keys. If another replica lists such a key, the lists differ and the key is read.
+
+        A large record is decoded only if the tombstone index may have it as due. The index is not used under
+        last-write-wins, because the bucket may have had another type when the record was stored. Nor is it used in a
+        grouped bucket, because a scan of the index cannot pause.
+        """
+        wall_ms = self._clock.wall_ms
+        bucket_type = self._buckets.type_of_key(key_range.start)
+        is_grouped = key_range.is_grouped(placement)
+        uses_index = not (is_grouped or bucket_type.discards_conflicts)
+        due_keys = cache(lambda: self._replica.tombstones.due_keys(partition_of_storage_key(key_range.start), wall_ms))
+
+        def digest_if_visible(key: bytes, encoded: bytes) -> int | None:
+            due = due_keys() if uses_index and len(encoded) > LARGE_BYTES else None
+            is_dead = (due is None or key in due) and bucket_type.is_dead(decode_stored(encoded), wall_ms)
+            return None if is_dead else digest_of(encoded)
+
+        bytes_max = COLLECTION_SCAN_BYTES if is_grouped and bucket_type.data_type else SCAN_BYTES
+        return read_page(self._store, key_range, limit, digest_if_visible, placement, bytes_max=bytes_max)
 
     def _on_listed(
         self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Record an owner's list, and compare the lists once the quorum is reached."""
         listing.waiting.discard(replica)
         listing.responded += 1
         if message.settled or message.comparing:
             listing.responses[replica] = message
             drop_stale_replicas(listing.responses)
         if not _is_reached(listing):
-            return self._fail(listing) if _has_failed(listing) else []
+            return self._fail_if_impossible(listing, placement)
         listing.waiting.clear()
         settled = {owner: listed for owner, listed in listing.responses.items() if listed.settled}
         if len(settled) >= listing.needed:  # The list of an owner that lost its disk would differ in every key.
             listing.responses = settled
-        differing = compare(listing)
-        return self._read(listing, differing, placement, now) if differing else self._respond(listing)
+        if listing.request.with_values:
+            listing.values = self._agreed_results(listing)
+        doubtful = listing.divide(certain=listing.values if listing.request.with_values else listing.agreed())
+        return self._read(listing, doubtful, placement, now, pr=listing.needed)
 
-    def _read(self, listing: Listing, keys: list[bytes], placement: Placement, now: Now) -> list[Effect]:
-        """Read the keys on which the lists differ from all live owners."""
-        me, remaining_ms = placement.me, listing.due_ms - now.monotonic_ms
-        effects: list[Effect] = []
-        for key in keys:
-            number = partition_of_storage_key(key)
-            others = placement.readers_up[number]
-            read = KeyRead(listing, key, (me, *others) if number in placement.read_here else others)
-            listing.reads.append(read)
-            self._pending.add(read, self)
-            self._pending.mark_answered(read)  # Only the listing counts as a client request.
-            message = FetchReplica(read.number, remaining_ms, placement.layout, key)
-            effects += [Send(owner, message) for owner in others]
-        for read in listing.reads[:]:
-            if me in read.waiting:
-                local = self._replica.read_for_peer(read.number, read.key)
-                effects += self._on_fetched(me, local, read, placement, now)
-            elif _has_failed(read) and not listing.answered:
-                effects += self._fail(listing)
-        return effects
-
-    def _on_fetched(
-        self, replica: NodeId, message: ReplicaFetched, read: KeyRead, placement: Placement, now: Now
-    ) -> list[Effect]:
-        """Record an owner's copy of a differing key, and resolve the key once the quorum is reached."""
-        listing = read.listing
-        if listing.answered:
+    def _fail_if_impossible(self, listing: Listing, placement: Placement) -> list[Effect]:
+        if listing.answered or _is_reached(listing, assuming=listing.waiting):
             return []
-        read.waiting.discard(replica)
-        if message.settled or message.comparing:
-            try:
-                read.records[replica] = decode_record(message.record) if message.record else EMPTY
-            except Malformed:
-                return self.on_failure(replica, read, placement, now)
-            read.responses[replica] = message
-            drop_stale_replicas(read.responses)
-        if not _is_reached(read):
-            return self._fail(listing) if _has_failed(read) else []
-        self._pending.drop(read)
-        listing.reads.remove(read)
-        merged = EMPTY
-        for owner in read.responses:
-            merged = merge(merged, read.records[owner])
-        if not self._replica.is_dead(read.key, merged):
-            listing.keys.append(read.key)
-        return [] if listing.reads else self._respond(listing)
+        return self._fail(listing, _recovery_note(listing))
+
+    def _votes(self, listing: Listing) -> int:
+        return owner_votes(listing.responses, listing.owners)
 
     def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
         return listing.needs_restart(placement)
@@ -195,9 +137,3 @@ class QuorumListings(Listings):
         return response_for(
             request, key, decode_stored(encoded), self._buckets.type_of_key(key), self._clock.wall_ms, whole_bytes
         )
-
-    def _fail(self, listing: Listing) -> list[Effect]:
-        got = min(owner_votes(each.responses, each.owners) for each in listing.reads or [listing])
-        unsettled = listing.responded - sum(listed.settled for listed in listing.responses.values())
-        reason = f"{unsettled} replicas are recovering or stale" if unsettled else ""
-        return self._finish(listing, QuorumNotMet(listing.request.request, listing.needed, got, reason))

@@ -1,5 +1,7 @@
 """Passes each listing request to the implementation for its kind of bucket."""
 
+from msgspec.structs import replace
+
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
@@ -10,8 +12,8 @@ from zdynamo.core.listing.quorum import QuorumListings
 from zdynamo.core.listing.registers import RegisterListings
 from zdynamo.core.listing.survey import Surveys
 from zdynamo.core.ring.placement import Placement
-from zdynamo.keyspace import PREFIX_BYTES
-from zdynamo.protocol.client import ListKeys, Refused, SurveyKeys
+from zdynamo.keyspace import PREFIX_BYTES, partition_of
+from zdynamo.protocol.client import GROUP, NOT_GROUPED, ListKeys, Refused, SurveyKeys
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused, ReplicaSurveyed, SurveyReplica
 
@@ -21,7 +23,7 @@ class ListingRouter(Service):
 
     def __init__(self, context: NodeContext, admission: Admission, route: Route) -> None:
         super().__init__(context)
-        self._quorum = QuorumListings(context, admission)
+        self._quorum = QuorumListings(context, admission, route)
         self._registers = RegisterListings(context, admission, route)
         self._surveys = Surveys(context, self._listings_of)
 
@@ -38,8 +40,16 @@ class ListingRouter(Service):
     def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
         listings = self._listings_of(request.bucket)
         reason = self._buckets.unavailable(request.bucket)
-        if reason and (listings is self._registers or request.bucket in self._buckets.dropping):
+        is_group = request.partition == GROUP
+        if reason and (is_group or listings is self._registers or request.bucket in self._buckets.dropping):
             return [Reply(client, Refused(request.request, reason, retry=True))]
+        if is_group:
+            bucket = request.bucket.encode()
+            if bucket not in placement.grouped:
+                self._counters["requests.refused"] += 1
+                return [Reply(client, Refused(request.request, f"bucket {request.bucket!r} {NOT_GROUPED}"))]
+            partition = partition_of(bucket, request.prefix, placement.partitions, placement.grouped)
+            request = replace(request, partition=partition)
         return listings.begin(client, request, due_ms, placement, now)
 
     def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:

@@ -99,7 +99,7 @@ class Surveys(Service, Handler):
         records = size = 0
         for partition in filter(placement.read_here.__contains__, _partitions_from(message.partition, placement)):
             key_range = range_of(bucket, partition, prefix=message.prefix)
-            for key, stored in self._store.scan(*key_range):
+            for key, stored in self._store.scan(key_range.start, key_range.end):
                 records += 1
                 size += len(key) + len(stored)
                 if records > SCAN_RECORDS or size > SCAN_BYTES:

@@ -16,7 +16,6 @@ from zdynamo.client.api.watching.scope import Scope
 from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.engine.outcomes import Outcome, raw_outcome
 from zdynamo.client.engine.polls import Poll
-from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused, Topology
 from zdynamo.protocol.levels import WATCH_LEVEL
 from zdynamo.system.addresses import endpoint
@@ -54,10 +53,9 @@ class Feeds:
 
     def follow(self, topology: Topology, now_ms: int) -> None:
         """Adopt the owners of a topology. Owners that are down are polled too, because views of liveness differ."""
-        scope, layout = self._scope, topology.layout
-        places = layout.places
-        if not scope.is_prefix:
-            places = places[partition_of(scope.bucket.encode(), scope.key, len(places)) :][:1]
+        layout = topology.layout
+        partition = self._scope.partition(layout)
+        places = layout.places if partition is None else (layout.places[partition],)
         replica_sets = [{layout.members[place].id for place in owners} for owners in set(places)]
         owners = set[str]().union(*replica_sets)
         live = {member.record.id for member in topology.members if member.state != "down"}

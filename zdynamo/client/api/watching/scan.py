@@ -11,6 +11,7 @@ from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.api.watching.scope import Scope
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import (
+    GROUP,
     SURVEY_PARTITIONS,
     ClientRequest,
     KeysListed,
@@ -26,14 +27,21 @@ PAGES_MAX = 32  # Pages requested concurrently.
 
 
 class Scan:
-    """One pass over all partitions. A failed page can be retried without delaying the others."""
+    """One pass over all partitions, or over one group. A failed page can be retried without delaying the others.
+
+    The node locates a group, and refuses if the bucket is no longer grouped. An outdated topology therefore fails the
+    scan, instead of hiding the keys in other partitions.
+    """
 
     def __init__(self, scope: Scope, topology: Topology, known: Iterable[bytes]) -> None:
         self._partitions = partitions = topology.constants.partitions
         r = scope.r and max(scope.r, scope.pr)
         self._first_page = ListKeys(UNSENT, "", 0, scope.bucket, 0, scope.key, r=r, with_digests=True)
         self.queue: deque[ListKeys | SurveyKeys] = deque()
-        if topology.level.active >= SURVEY_LEVEL:
+        is_group = scope.partition(topology.layout) is not None
+        if is_group:
+            self.queue.append(replace(self._first_page, partition=GROUP))
+        elif topology.level.active >= SURVEY_LEVEL:
             firsts = range(0, partitions, SURVEY_PARTITIONS)
             self.queue += [SurveyKeys(UNSENT, "", 0, scope.bucket, first, scope.key, r) for first in firsts]
         else:
@@ -41,8 +49,10 @@ class Scan:
         self.failed: list[ListKeys | SurveyKeys] = []
         self._unlisted: dict[int, dict[bytes, None]] = {}  # The known keys that no page has listed yet, by partition.
         bucket = scope.bucket.encode()
+        grouped = topology.layout.grouped
         for key in known:
-            self._unlisted.setdefault(partition_of(bucket, key, partitions), {})[key] = None
+            partition = GROUP if is_group else partition_of(bucket, key, partitions, grouped)
+            self._unlisted.setdefault(partition, {})[key] = None
 
     def next_requests(self) -> list[ClientRequest]:
         """Return the next pages to fetch. Failed pages are retried after all others."""

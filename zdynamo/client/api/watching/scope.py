@@ -6,8 +6,9 @@ from msgspec import Struct
 
 from zdynamo.client.api.validation import DEFAULT, check_bucket, check_copies, check_int, check_key
 from zdynamo.errors import Refused
-from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.keyspace import DEFAULT_BUCKET, group_partition, partition_of
 from zdynamo.protocol.client import Topology
+from zdynamo.protocol.cluster import Layout
 
 KEYS_MAX = 100_000  # The default limit on keys with a value. A watch that exceeds its limit fails.
 
@@ -24,6 +25,11 @@ class Scope(Struct, frozen=True):
 
     def includes(self, key: bytes) -> bool:
         return key.startswith(self.key) if self.is_prefix else key == self.key
+
+    def partition(self, layout: Layout) -> int | None:
+        """Return the partition of all watched keys, or None if they may be in any."""
+        locate = group_partition if self.is_prefix else partition_of
+        return locate(self.bucket.encode(), self.key, len(layout.places), layout.grouped)
 
     def refusal(self, topology: Topology) -> str:
         """Return why the cluster would refuse the reads, or an empty string.

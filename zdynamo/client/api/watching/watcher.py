@@ -26,6 +26,7 @@ from zdynamo.client.engine.outcomes import DriverEnded, NoNodeReached, Outcome, 
 from zdynamo.client.engine.polls import Poll
 from zdynamo.client.values import Resolver
 from zdynamo.protocol.client import (
+    NOT_GROUPED,
     Absent,
     Changes,
     DescribeCluster,
@@ -158,7 +159,7 @@ class Watcher:
             self._error = errors.Refused(reason)
         if self._topology is None:
             self._failing_since_ms = NEVER
-        elif self._topology.layout.number != topology.layout.number:
+        elif not self._topology.layout.serves_like(topology.layout, self._scope.bucket):
             self._request_resync(now_ms)
         if self._topology and self._topology.cluster != topology.cluster:
             self._layout = 0
@@ -396,7 +397,11 @@ class Expiries:
 
 
 def _is_final_refusal(outcome: Outcome) -> bool:
-    """Return True if a refusal ends the watch. While an upgrade is being finalized, a node may still refuse surveys."""
-    if not isinstance(outcome, Refused) or outcome.retry:
+    """Return True if a refusal ends the watch.
+
+    While an upgrade is being finalized, a node may still refuse surveys. After a grouped bucket is dropped, nodes
+    refuse to list its groups, and the next topology starts another scan.
+    """
+    if not isinstance(outcome, Refused) or outcome.retry or outcome.reason.endswith(NOT_GROUPED):
         return False
     return outcome.reason != REQUEST_TYPES[SurveyKeys].level_error(OLDEST_LEVEL)

@@ -1,0 +1,36 @@
+"""RocksDB stores for simulated nodes."""
+
+from contextlib import closing
+
+from zdynamo.config.options import MEMORY_BYTES_MIN
+from zdynamo.core.replica.startup_check import trust
+from zdynamo.core.store import KEYS_END
+from zdynamo.simulation.disk import SimulatedStore
+from zdynamo.storage.rocksdb import RocksStore
+from zdynamo.storage.salvage import Salvage
+from zdynamo.system.machine import directory_id
+
+
+class RealStore(RocksStore):
+    """A RocksDB store with the additional attributes that a simulated node uses."""
+
+    has_staged = SimulatedStore.has_staged
+    staged_changes = SimulatedStore.staged_changes
+    discard_staged = SimulatedStore.discard_staged
+
+    def __init__(self, folder, space=None):
+        list(Salvage(folder, MEMORY_BYTES_MIN, is_replicated=True).steps())
+        super().__init__(folder, durability="never", disk_free_min=0, space=space)
+        self.place = directory_id(folder)
+
+    def reopen(self, now_ms, *, sync_ms):
+        self.syncs.now_ms = now_ms
+
+
+def copy_to_disk(simulated, folder):
+    """Copy the store of a stopped node to a new directory, from which the node can start without a recovery."""
+    with closing(RealStore(folder)) as store:
+        for key, value in simulated.scan(b"", KEYS_END):
+            store.put(key, value)
+        trust(store)
+        store.commit()

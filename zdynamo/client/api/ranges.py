@@ -1,0 +1,147 @@
+"""Ordered reads of the keys and values of one group."""
+
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from zdynamo.client.api.listing import PAGE_KEYS, STUCK
+from zdynamo.client.api.update import BucketResolver, StepsTo
+from zdynamo.client.api.validation import DEFAULT, UNSENT, Duration, check_bucket, check_copies, check_int, check_key
+from zdynamo.client.base import BaseClient
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.values import Resolver, Value, value_of
+from zdynamo.errors import Malformed, Refused
+from zdynamo.keyspace import GROUP_END, group_of
+from zdynamo.protocol.client import GROUP, NO_GROUP, Found, KeysListed, ListKeys
+
+RANGE_BYTES = 16 * 2**20  # A range requests no further page once its values exceed this size.
+
+
+class Range(dict[bytes, Value]):
+    """The result of `range`: a dict of keys in the requested order, each with the `Value` that a get returns."""
+
+    cursor: bytes | None = None  # The last key, which `after` accepts. None at the end of the range.
+
+
+class EncodedRange(NamedTuple):
+    """A `Range` whose values have not been decoded."""
+
+    found: dict[bytes, Found]
+    cursor: bytes | None
+
+
+def range(
+    self: BaseClient,
+    prefix: str | bytes,
+    *,
+    limit: int,
+    start: str | bytes | None = None,
+    end: str | bytes | None = None,
+    after: str | bytes | None = None,
+    reverse: bool = False,
+    bucket: str | None = None,
+    r: int | None = None,
+    resolver: Resolver | None = None,
+    deadline_ms: Duration | None = None,
+) -> StepsTo[Range]:
+    """Read the keys of one group in byte order, with their values. The result is not a snapshot.
+
+    Args:
+        prefix: Read only keys that start with this prefix, which must include the slash that ends the group.
+        limit: The maximum number of keys, from 1 to 1,000.
+        start: The lowest key to include, in either direction.
+        end: Include only lower keys, in either direction.
+        after: Continue after this key in the direction of the range. Pass the `.cursor` of the previous result.
+        reverse: If True, begin with the highest key.
+        bucket: The name of a grouped bucket. Defaults to the client's.
+        r: The number of owners that must respond. Defaults to the bucket's setting.
+        resolver: A function that merges a list of siblings. Defaults to the bucket's merge function.
+        deadline_ms: The time limit for each request. Many keys, deleted keys and large values need several requests.
+
+    Returns:
+        A `Range`. It has fewer than `limit` keys only at the end, or if its values exceed 16 MiB.
+
+    Raises:
+        Refused: The bucket is not grouped, the prefix has no slash, or a bound is outside the group.
+        RequestError: A request failed. `Client` lists the subclasses.
+        Malformed: A stored value cannot be decoded. The message names its key.
+
+    Example:
+        latest = client.range("user:7/", bucket="orders", reverse=True, limit=20)
+    """
+    bucket = self._bucket_or_default(bucket)
+    request = make_range(prefix, bucket, limit=limit, start=start, end=end, after=after, reverse=reverse, r=r)
+    encoded = yield from fetch_range(request, self._within_ms(deadline_ms))
+    resolver = resolver or BucketResolver(self._driver(), bucket)
+    result = Range()
+    result.cursor = encoded.cursor
+    for key, found in encoded.found.items():
+        try:
+            result[key] = value_of(found, resolver)
+        except Malformed as error:
+            raise Malformed(f"key {key!r}: {error}") from None
+    return result
+
+
+def make_range(
+    prefix: str | bytes,
+    bucket: str,
+    *,
+    limit: int,
+    start: str | bytes | None = None,
+    end: str | bytes | None = None,
+    after: str | bytes | None = None,
+    reverse: bool = False,
+    r: int | None = None,
+) -> ListKeys:
+    """Return the request for the first page of a range. Raises: TypeError, Refused."""
+    prefix = check_key(prefix, name="prefix", bytes_min=0)
+    if GROUP_END not in prefix:
+        raise Refused(NO_GROUP)
+    check_int("limit", limit)
+    if not 1 <= limit <= PAGE_KEYS:
+        raise Refused(f"limit is {limit}: use 1 to {PAGE_KEYS}")
+    start = _check_bound("start", start, prefix)
+    end = _check_bound("end", end, prefix)
+    if end and start > end:
+        raise Refused("start is greater than end: swap them, because start is the lower bound even in reverse")
+    after = _check_bound("after", after, prefix)
+    copies = DEFAULT if r is None else check_copies("r", r)
+    listing = ListKeys(UNSENT, "", 0, check_bucket(bucket), GROUP, prefix, after, limit, copies)
+    return replace(listing, start=start, end=end, reverse=bool(reverse), with_values=True)
+
+
+def fetch_range(request: ListKeys, deadline_ms: int) -> StepsTo[EncodedRange]:
+    """Fetch pages until they contain `request.limit` keys. Raises: RequestError, Malformed.
+
+    An owner that has missed deletes fills its list with keys that the page then omits. Each further request therefore
+    doubles the limit, to cross many such keys in few requests.
+    """
+    limit = request.limit
+    found: dict[bytes, Found] = {}
+    size = 0
+    while True:
+        page: KeysListed = yield Call(request, read=partial(answer_of, expected=KeysListed), deadline_ms=deadline_ms)
+        missing = limit - len(found)
+        found.update(zip(page.keys[:missing], page.values[:missing], strict=True))
+        if not page.more and len(page.keys) <= missing:
+            return EncodedRange(found, cursor=None)
+        size += page.value_bytes
+        if len(found) == limit or size > RANGE_BYTES:
+            return EncodedRange(found, cursor=next(reversed(found)))
+        if page.last == request.after:
+            raise Malformed(STUCK)
+        request = replace(request, after=page.last, limit=min(PAGE_KEYS, 2 * request.limit))
+
+
+def _check_bound(name: str, bound: str | bytes | None, prefix: bytes) -> bytes:
+    """Return an encoded key of the prefix's group, or b"" for None."""
+    if bound is None:
+        return b""
+    key = check_key(bound, name=name, bytes_min=0)
+    if not key.startswith(group_of(prefix)):
+        group = group_of(prefix).decode(errors="backslashreplace")
+        raise Refused(f"{name} is outside the group: pass a whole key that starts with {group!r}")
+    return key
