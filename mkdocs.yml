@@ -82,6 +82,7 @@ nav:
       - guide/conflicts.md
       - guide/types.md
       - guide/linearizable.md
+      - guide/ranges.md
       - guide/watch.md
       - guide/testing.md
       - guide/shop.md

@@ -24,6 +24,7 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
         "docs/guide/buckets.md",
         "docs/guide/conflicts.md",
         "docs/guide/expiry.md",
+        "docs/guide/ranges.md",
         "docs/guide/watch.md",
         "docs/guide/types.md",
         "docs/guide/linearizable.md",

@@ -16,8 +16,8 @@ from zdynamo.system.processes import end_as_interrupted
 SECTIONS = {
     "Run nodes": {"start": "start", "local": "local", "gateway": "gateway"},
     "Read and write data": {
-        "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "expire": "kv", "keys": "keys", "watch": "watch",
-        "dump": "dump", "load": "load", "import": "redis_import",
+        "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "expire": "kv", "keys": "keys", "range": "range",
+        "watch": "watch", "dump": "dump", "load": "load", "import": "redis_import",
     },
     "Buckets, atomic writes and locks": {"bucket": "bucket", "increment": "atomic", "append": "atomic", "lock": "lock"},
     "Counters, sets and maps": {"counter": "convergent", "set": "convergent", "map": "convergent"},

@@ -21,7 +21,11 @@ from zdynamo.testkit.cluster import InProcessCluster
 
 OPEN = {"/ping", "/healthz", "/readyz"}
 ROUTES = sorted({(each.method, each.path) for each in OPERATIONS} | {("GET", "/"), ("GET", "/docs")})
-QUERIES = {"/v1/events": "?limit=1", "/v1/buckets/{bucket}/expire/{key}": "?ttl_ms=1"}
+QUERIES = {
+    "/v1/events": "?limit=1",
+    "/v1/buckets/{bucket}/expire/{key}": "?ttl_ms=1",
+    "/v1/buckets/{bucket}/range": "?prefix=a/",
+}
 BODIES = {
     "/kvstore": {"Key": "a", "Value": 1},
     "/v1/buckets/{bucket}/keys": {"operations": [{"op": "get", "key": "a"}]},
@@ -74,7 +78,7 @@ def test_no_route_returns_data_without_permission(http: Http, method: str, path:
     answer = http.ask(method, path_of(path) + query, body, bearer(token()))
 
     assert b"secret" not in answer.body
-    if "{key}" in path or path in BODIES or path.endswith("/keys"):
+    if "{key}" in path or path in BODIES or path.endswith(("/keys", "/range")):
         assert answer.status == 403 or [each["status"] for each in answer.json["answers"]] == [403]
 
 

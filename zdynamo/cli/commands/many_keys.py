@@ -42,16 +42,22 @@ def get_lines(client: "Client", *, exact: bool, **options: Any) -> None:
     absent = failed = 0
     for page in _pages(options["bucket"]):
         for key, found in client.get_many(page, **options).items():
-            line: dict[str, object] = {"key": json_value(key)}
-            try:
-                line |= result_document(found, exact=exact)
-            except ZdynamoError as error:
-                line |= {"error": str(error)}
+            line = print_result(key, found, exact=exact)
             failed += "error" in line
             absent += line.get("found") is False
-            print(json.dumps(line))
     if failed or absent:
         raise typer.Exit(FAILED if failed else NOT_FOUND)
+
+
+def print_result(key: bytes, found: Value | ZdynamoError, *, exact: bool) -> dict[str, object]:
+    """Print a key with the result or error of its get as one line of JSON, and return the line's fields."""
+    line: dict[str, object] = {"key": json_value(key)}
+    try:
+        line |= result_document(found, exact=exact)
+    except ZdynamoError as error:
+        line |= {"error": str(error)}
+    print(json.dumps(line))
+    return line
 
 
 def result_document(found: Value | ZdynamoError, *, exact: bool) -> dict[str, object]:

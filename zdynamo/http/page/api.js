@@ -8,8 +8,8 @@ export class RequestError extends Error {}
 /** Return a key's path. `resource` is "keys" or "explain". Throws RequestError. */
 export const pathOf = (resource, bucket, key) => `v1/buckets/${encodeSegment("bucket", bucket)}/${resource}/${encodeSegment("key", key)}`;
 
-/** Return the path that lists a bucket's keys. Throws RequestError. */
-export const listPath = bucket => `v1/buckets/${encodeSegment("bucket", bucket)}/keys`;
+/** Return the path that lists a bucket's keys. `resource` is "keys" or "range". Throws RequestError. */
+export const listPath = (resource, bucket) => `v1/buckets/${encodeSegment("bucket", bucket)}/${resource}`;
 
 function encodeSegment(name, part) {
   if (!part) throw new RequestError(`Enter a ${name}.`);

@@ -1,6 +1,6 @@
 // The key explorer: get, put, update, delete, list, explain and sibling resolution.
 
-import { byId, html, setText } from "./dom.js";
+import { byId, html, setText, table } from "./dom.js";
 import { renderExplanation } from "./explanation.js";
 import { RequestError, request, errorOf, jsonOf, listPath, partsOf, pathOf, textOf } from "./api.js";
 import { bytes as formatSize, timestamp, plural } from "./format.js";
@@ -18,6 +18,8 @@ const SHOWN_MAX = 20_000;  // Maximum characters shown of a value.
 const BYTES_MAX = 256;  // Maximum bytes shown of a binary value.
 const PAGE_KEYS = 50;  // Keys per page.
 const KEY_MAX = 40;  // Maximum characters of a key in a button or heading.
+const PREVIEW_MAX = 120;  // Maximum characters of a value in the table of a group.
+const GROUP_COLUMNS = [{ title: "Key" }, { title: "Value" }];
 const CONFIRM_MS = 5_000;  // Time allowed for the second click that confirms a delete.
 const BAD_REQUEST = 400, ABSENT = 404, WRONG_TYPE = 409, SIBLINGS = 300;
 const WRITES = ["PUT", "PATCH", "DELETE"];
@@ -170,10 +172,11 @@ export class Explorer {
   /** List one page of the keys that have the prefix `key`, as buttons. */
   async #list(request, { bucket, key }, after = "") {
     this.#clearOtherExplanation(null);
+    if (!after && key.includes("/") && await isGrouped(request, bucket)) return this.#listGroup(request, { bucket, key });
     const query = new URLSearchParams({ limit: PAGE_KEYS });
     if (key) query.set("prefix", key);
     if (after) query.set("after", after);
-    const response = await request("GET", `${listPath(bucket)}?${query}`);
+    const response = await request("GET", `${listPath("keys", bucket)}?${query}`);
     setText(byId("request"), response.line);
     if (!response.ok) return this.#fail(errorOf(response));
     const lines = textOf(response.bytes).trim().split("\n").map(line => JSON.parse(line)), last = lines.pop();
@@ -183,6 +186,25 @@ export class Explorer {
     this.#response.replaceChildren(keys.length || next
       ? html("div.keys", { role: "group", "aria-label": "Keys" }, ...keys, next) : html("p.empty", {}, "No keys match."));
     if (last.error) this.#fail(last.error.message);
+  }
+
+  /** Show one page of a group in order, with the start of each value. `after` is the cursor of the previous page. */
+  async #listGroup(request, target, reverse = false, after = null) {
+    const query = new URLSearchParams({ prefix: target.key, limit: PAGE_KEYS });
+    if (reverse) query.set("reverse", 1);
+    const response = await request("GET", `${listPath("range", target.bucket)}?${query}${after ? `&after=${encodeKey(after)}` : ""}`);
+    setText(byId("request"), response.line);
+    if (!response.ok) return this.#fail(errorOf(response));
+    const { items, cursor } = jsonOf(response), exact = parseExactly(response)['"items"'];
+    if (!items.length) return this.#response.replaceChildren(html("p.empty", {}, after ? "No further keys match." : "No keys match."));
+    const rows = items.map((item, index) => [this.#keyButton(target.bucket, item.key), preview(item, exact[index]['"value"'])]);
+    const button = (label, ...page) => html("button", {
+      type: "button", onclick: () => this.#try(request => this.#listGroup(request, target, ...page)),
+    }, label);
+    const about = html("span.soft", {}, `${plural(items.length, "key")} in ${reverse ? "descending" : "ascending"} order`);
+    this.#response.replaceChildren(
+      html("div.group-head", {}, about, button("Reverse", !reverse), cursor && button("Next page", reverse, cursor)),
+      html("div.group", {}, table("Keys of the group", GROUP_COLUMNS, rows)));
   }
 
   #keyButton(bucket, key) {
@@ -297,6 +319,24 @@ export class Explorer {
       this.#fail(error.message);
     }
   }
+}
+
+async function isGrouped(request, bucket) {
+  const response = await request("GET", "v1/buckets");
+  return response.ok && jsonOf(response).buckets.some(({ name, grouped }) => grouped && name === bucket);
+}
+
+/** Percent-encode a key from a JSON response, which is text or `{base64}`. */
+function encodeKey(key) {
+  if (typeof key === "string") return encodeURIComponent(key);
+  return [...atob(key.base64)].map(byte => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`).join("");
+}
+
+/** Summarize an item of a range in one line. `exact` is its value from `parseExactly`. */
+function preview({ error, siblings }, exact) {
+  if (error || siblings) return html("span.soft", {}, error?.message ?? plural(siblings.length, "sibling"));
+  const text = formatData(exact).text.replace(/\n */g, " ");
+  return html("code", {}, text.length > PREVIEW_MAX ? `${text.slice(0, PREVIEW_MAX)}…` : text);
 }
 
 /** Return the stored type that an edit should keep, or null if there is no value or the form cannot produce one. */

@@ -127,7 +127,7 @@ async def _encode_answers(
             outcome = written[key] if key in written else await anext(reads)
             if position:
                 yield b","
-            yield msgspec.json.encode(_answer(request, key, outcome, is_write=key in written))
+            yield msgspec.json.encode(key_answer(request, key, outcome, is_write=key in written))
         yield b"]}\n"
 
 
@@ -199,7 +199,8 @@ def _indefinite(noun: str) -> str:
     return f"an {noun}" if noun[0] in "iu" else f"a {noun}"
 
 
-def _answer(request: Request, key: str, outcome: Outcome | Problem | KeyAnswer, *, is_write: bool) -> KeyAnswer:
+def key_answer(request: Request, key: Any, outcome: Outcome | Problem | KeyAnswer, *, is_write: bool) -> KeyAnswer:
+    """Return the result of one operation. `key` is its JSON form."""
     if isinstance(outcome, KeyAnswer):
         return outcome
     if isinstance(outcome, Mutated):

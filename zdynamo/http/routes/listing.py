@@ -1,25 +1,32 @@
-"""Key listing, streamed as JSON Lines with a resumable cursor after each page."""
+"""Listings of keys, streamed as JSON Lines with a resumable cursor after each page, and ranges with their values."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any
 
 import msgspec
+from msgspec import Struct
 from starlette.responses import Response, StreamingResponse
 
 from zdynamo.admin.json_values import json_value
 from zdynamo.client.aio import AsyncKeys
 from zdynamo.client.api.listing import PAGE_KEYS
+from zdynamo.client.api.ranges import EncodedRange, fetch_range, make_range
+from zdynamo.client.base import DEADLINE_MS
 from zdynamo.errors import ZdynamoError
 from zdynamo.http.framework.operation import Answer, operation
-from zdynamo.http.framework.parameters import TIMEOUT, Query, R
+from zdynamo.http.framework.parameters import EXACT, TIMEOUT, Query, R
 from zdynamo.http.framework.problems import problem_of
 from zdynamo.http.framework.request import Request
+from zdynamo.http.framework.responses import JSON, stream_if_large
+from zdynamo.http.routes.bulk import KeyAnswer, key_answer
 
 NDJSON = "application/x-ndjson"
 LIMIT_MAX = 1_000_000_000
 PREFIX = Query("prefix", "Only keys that begin with these bytes.", "octets")
 AFTER = Query("after", "Resume after this cursor.", "text")
 LIMIT = Query("limit", "The maximum number of keys to return.", least=1, most=LIMIT_MAX)
+GROUP_PREFIX = Query("prefix", "A group with its slash, or a longer prefix.", "octets", is_required=True)
+RANGE_KEYS = 100
 
 
 @operation(
@@ -78,4 +85,65 @@ def _line(document: dict[str, Any]) -> bytes:
     return msgspec.json.encode(document) + b"\n"
 
 
-OPERATIONS = (list_keys,)
+class RangeItem(KeyAnswer):
+    """A key of a range, with the result of a bulk get. A key that is not UTF-8 is `{"base64": ...}`."""
+
+    key: Any
+
+
+class RangeAnswer(Struct):
+    """The keys in the requested order. Pass `cursor` as `after` to continue. It is null at the end of the range."""
+
+    items: list[RangeItem]
+    cursor: Any
+
+
+@operation(
+    "GET",
+    "/v1/buckets/{bucket}/range",
+    {200: Answer("The keys with their values.", {JSON: RangeAnswer})},
+    query=(
+        GROUP_PREFIX,
+        Query("limit", f"The maximum number of keys to return. Defaults to {RANGE_KEYS}.", least=1, most=PAGE_KEYS),
+        Query("start", "The lowest key to include, in either direction.", "octets"),
+        Query("end", "Include only lower keys, in either direction.", "octets"),
+        Query("after", "Continue after this key, such as the cursor of the previous response.", "octets"),
+        Query("reverse", "If 1, begin with the highest key.", most=1),
+        R,
+        TIMEOUT,
+        EXACT,
+    ),
+)
+async def read_range(request: Request) -> Response:
+    """Read the keys of one group of a grouped bucket in byte order, with their values."""
+    query = request.query
+    first = make_range(
+        request.required(GROUP_PREFIX),
+        request.bucket,
+        limit=query.get("limit", RANGE_KEYS),
+        start=query.get("start") or None,
+        end=query.get("end") or None,
+        after=query.get("after") or None,
+        reverse=bool(query.get("reverse")),
+        r=query.get("r"),
+    )
+    result = await request.client._run(fetch_range(first, request.deadline_ms or DEADLINE_MS))
+    return await stream_if_large(_encode_range(request, result), JSON)
+
+
+async def _encode_range(request: Request, result: EncodedRange) -> AsyncGenerator[bytes, None]:
+    """Yield a `RangeAnswer` as JSON, one key at a time. Raises: Problem if too many responses are unsent."""
+    size = sum(len(sibling.value) for found in result.found.values() for sibling in found.siblings)
+    reserved = request.state.reserve_response(size)
+    try:
+        yield b'{"items":['
+        for position, (key, found) in enumerate(result.found.items()):
+            if position:
+                yield b","
+            yield msgspec.json.encode(key_answer(request, json_value(key), found, is_write=False))
+        yield b'],"cursor":%b}\n' % msgspec.json.encode(json_value(result.cursor))
+    finally:
+        request.state.release_response(reserved)
+
+
+OPERATIONS = (list_keys, read_range)
