@@ -11,7 +11,7 @@ from support.records import record
 
 from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
-from zdynamo.core.listing.base import LISTINGS_MAX, READS_MAX
+from zdynamo.core.listing.base import ALL_READS_MAX, LISTINGS_MAX, READS_MAX
 from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, range_of, requested_range
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.settings import NodeLimits
@@ -197,6 +197,18 @@ def test_reads_of_differing_keys_do_not_count_toward_the_request_limit() -> None
     node.receive("b", listed(number_of(begun), *((key, 1) for key in names(9))))
 
     assert responses(node.submit(list_keys(2))) == []
+
+
+@pytest.mark.slow
+def test_the_reads_of_all_listings_are_bounded():
+    node = LoneNode()
+    entries = [(key, 1) for key in names(READS_MAX)]
+    begun = [node.submit(list_keys(number)) for number in range(ALL_READS_MAX // READS_MAX + 1)]
+
+    effects = node.receive("b", *[listed(number_of(each), *entries) for each in begun])
+
+    assert [type(each) for each in responses(effects)] == [Overloaded]
+    assert len(fetches_of_b(effects)) == ALL_READS_MAX
 
 
 def test_a_key_that_the_coordinator_lacks_is_listed() -> None:

@@ -32,7 +32,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, ListReplica, ReplicaListed, ReplicaRefused
 
 READS_MAX = 100  # Maximum number of keys that a page reads individually. The page ends before the next one.
-ALL_READS_MAX = 5_000  # While this many such reads are in progress on a node, further listings are shed.
+ALL_READS_MAX = 5_000  # Such reads in progress per node. A listing that would exceed the limit is shed.
 LISTINGS_MAX = 256  # Concurrent listings per node, each of which buffers R pages. Further ones are shed.
 
 
@@ -109,7 +109,7 @@ class Listings(Service, Handler):
             return answer(client, Refused(request.request, placement.forming, retry=True))
         if key_range.start >= key_range.end:
             return answer(client, KeysListed(request.request, (), request.after, more=False))
-        if self._in_progress >= LISTINGS_MAX or self._pending.listing_reads >= ALL_READS_MAX:
+        if self._in_progress >= LISTINGS_MAX:
             return answer(client, self._admission.overloaded(request.request))
         self._counters["listings"] += 1
         operation = Listing(client, request, key_range, due_ms)
@@ -207,6 +207,8 @@ class Listings(Service, Handler):
         if not keys:
             return self._respond(listing)
         request = listing.request
+        if self._pending.listing_reads + len(keys) > ALL_READS_MAX:
+            return self._finish(listing, self._admission.overloaded(request.request))
         header = request.request, request.cluster, request.deadline_ms, request.bucket
         listing.unread = set(keys)
         effects: list[Effect] = []

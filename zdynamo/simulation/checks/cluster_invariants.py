@@ -13,6 +13,7 @@ from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.get import HEALS_MAX, LINGERING_MAX
 from zdynamo.core.coordinator.read_repair import REPAIRS_MAX
+from zdynamo.core.listing.base import ALL_READS_MAX
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import EMPTY, Sibling, decode_record, strip
 from zdynamo.core.records.register import stamp_of
@@ -263,6 +264,7 @@ def _upper_bounds(limits: NodeLimits) -> dict[str, int]:
         "bytes sent to one peer": limits.peer_bytes_max + limits.in_flight_bytes_max,
         "bytes too few sent to one peer": 0,
         "reads that linger": LINGERING_MAX + BATCH_OVERSHOOT,
+        "reads of listings": ALL_READS_MAX,
         "reads to heal": HEALS_MAX,
         "passes": PASSES_MAX,
         "hints for one target": limits.hint_count_max,
