@@ -85,6 +85,7 @@ nav:
       - guide/ranges.md
       - guide/watch.md
       - guide/testing.md
+      - guide/platforms.md
       - guide/shop.md
   - Operations:
       - operations/deploy.md

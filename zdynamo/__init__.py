@@ -1,7 +1,8 @@
 """zdynamo: a leaderless, highly available key-value store over ZeroMQ."""
 
-from importlib import import_module
 from typing import TYPE_CHECKING
+
+from zdynamo.system.platforms import import_attribute
 
 __path__.append(f"{__path__[0]}/compat/released")  # Makes the module names of earlier releases importable.
 __version__ = "0.5.0"
@@ -67,5 +68,5 @@ _HOMES = {  # Imported on first use, because a node does not need the client.
 
 def __getattr__(name: str) -> object:
     if name in _HOMES:
-        return getattr(import_module(_HOMES[name]), name)
+        return import_attribute(_HOMES[name], name)
     raise AttributeError(f"module 'zdynamo' has no attribute {name!r}")

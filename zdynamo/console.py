@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from zdynamo.admin.json_values import json_text
 from zdynamo.errors import ZdynamoError
+from zdynamo.system.platforms import IS_WINDOWS
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -130,6 +131,12 @@ def as_usage(kind: type[ZdynamoError]) -> Iterator[None]:
         yield
     except kind as error:
         raise WrongUsage(str(error)) from None
+
+
+def refuse_on_windows(command: str) -> None:
+    """Raise WrongUsage on Windows, for a command that runs a node, opens its store or supervises processes."""
+    if IS_WINDOWS:
+        raise WrongUsage(f"{command} does not run on Windows: use WSL 2 or Docker")
 
 
 def one_line(text: object) -> str:

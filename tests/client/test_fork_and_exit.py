@@ -127,16 +127,15 @@ for address in sys.argv[1], "127.0.0.1:1":
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("library", ["gevent", "eventlet"])
-def test_monkey_patched_threads_are_reported_with_a_remedy(library):
+def test_threads_patched_by_eventlet_are_reported_with_a_remedy():
     program = """
-import _thread, asyncio, sys
+import _thread, asyncio
 from zdynamo import AsyncClient, Client
 
 def start_new_thread(*_):
     "Runs when the caller yields, which a client does not."
 
-start_new_thread.__module__ = sys.argv[1] + ".thread"
+start_new_thread.__module__ = "eventlet.green.thread"
 _thread.start_new_thread = start_new_thread
 for call in (
     lambda: Client("127.0.0.1:1").get("k"),
@@ -148,11 +147,11 @@ for call in (
     except RuntimeError as error:
         print(error)
 """
-    result = run_python(program, library)
+    result = run_python(program)
 
     lines = result.stdout.splitlines()
     assert (result.returncode, result.stderr, len(lines), len(set(lines))) == (0, "", 3, 1)
-    assert lines[0].startswith(f"{library} has monkey-patched threading, but the client needs native threads: call ")
+    assert lines[0].startswith("eventlet has monkey-patched threading, but the client needs native threads: call ")
 
 
 @pytest.mark.slow

@@ -53,13 +53,14 @@ from zdynamo.protocol.client import (
 from zdynamo.protocol.cluster import CheckpointFile, MemberRecord, NodeId
 from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.storage.verify import verify_checkpoint
-from zdynamo.system.durable import create_directory, rename_durably, sync_tree
+from zdynamo.system.durable import create_directory, rename, rename_durably, sync_tree
 
 UNSENT = bytes(16)
 FLUSH_SECONDS = 0.3  # Time for nodes to flush their memtables, so that creating the checkpoints is fast.
 CHECKPOINT_MS = 60_000  # Time for a node to create its checkpoint, which takes several fsyncs.
 PROGRESS = ".copied.json"  # Suffix of the per-node list of files copied so far.
 PAUSE_FACTOR = 10  # Pause after each chunk, as a multiple of its transfer time, to protect other clients.
+FILE_TIME_NS = 100  # The resolution at which NTFS stores a modification time.
 ATTEMPTS_MAX = 3  # An attempt fails if the layout changes or a node restarts.
 NO_VOTING_MAJORITY = (
     "the backup could miss writes to linearizable buckets, because some partitions have no voting majority: "
@@ -306,17 +307,17 @@ class _BackupWriter:
             opened.flush()
             await asyncio.to_thread(os.fsync, opened.fileno())
         os.utime(draft, ns=(file.modified_ns, file.modified_ns))
-        draft.rename(target)
+        rename(draft, target)
         return BackedUpFile(file.size, digest.hexdigest())
 
 
 def _identity(file: CheckpointFile) -> tuple[str, int, int]:
     """Return the attributes that identify a file across backups."""
-    return file.name, file.size, file.modified_ns
+    return file.name, file.size, file.modified_ns // FILE_TIME_NS
 
 
 def _identity_of(path: Path) -> tuple[str, int, int]:
-    return path.name, path.stat().st_size, path.stat().st_mtime_ns
+    return path.name, path.stat().st_size, path.stat().st_mtime_ns // FILE_TIME_NS
 
 
 def _delete_unusable(folder: Path, keep: Set[tuple[NodeId, str, int, int]]) -> None:

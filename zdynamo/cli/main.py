@@ -9,8 +9,9 @@ import typer
 from typer.core import TyperGroup
 
 from zdynamo.cli.error_lines import describe_error, without_secrets
-from zdynamo.console import DONE, FAILED, INTERRUPTED, USAGE, WrongUsage, discard_output, note
+from zdynamo.console import DONE, FAILED, INTERRUPTED, USAGE, WrongUsage, discard_output, note, refuse_on_windows
 from zdynamo.system.processes import end_as_interrupted
+from zdynamo.system.stdout import configure_output
 
 # The sections of the help text. Each maps a command to its module, which is imported when the command is used.
 SECTIONS = {
@@ -60,6 +61,7 @@ LONG_RUNNING = {
     "watch",
 }  # Commands for which Ctrl-C is a normal exit.
 
+HELP_OPTIONS = ["-h", "--help"]
 PLAIN: dict[str, Any] = {"rich_markup_mode": None, "pretty_exceptions_enable": False}
 
 
@@ -100,7 +102,7 @@ app = typer.Typer(
         "Exit codes: 0 success, 1 refused or failed, 2 invalid usage or settings, 3 not found, 4 quorum not met, "
         "5 outcome unknown (linearizable buckets, counter, set, map), 75 lock not acquired or lost."
     ),
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
+    context_settings={"help_option_names": HELP_OPTIONS, "max_content_width": 110},
     **PLAIN,
 )
 
@@ -129,6 +131,7 @@ def run() -> None:
     if not _has_output():
         print("zdynamo: standard output is closed: redirect it to a file or to /dev/null", file=sys.stderr)
         sys.exit(FAILED)
+    configure_output()
     end_as_interrupted()
     code = main(sys.argv[1:])
     try:
@@ -159,6 +162,8 @@ def _has_output() -> bool:
 def main(arguments: list[str]) -> int:
     """Run one command line and return the exit code."""
     try:
+        if arguments and arguments[0] in SECTIONS["Run nodes"] and set(arguments).isdisjoint(HELP_OPTIONS):
+            refuse_on_windows(arguments[0])
         code = int(app(arguments, prog_name="zdynamo", standalone_mode=False) or DONE)
     except BrokenPipeError:
         discard_output()

@@ -1,14 +1,10 @@
 """The consumers of `watch`: standard output or a command. Each decides when an event counts as delivered."""
 
-import array
-import fcntl
 import os
-import select
 import stat
 import subprocess
 import sys
 import tempfile
-import termios
 import time
 from collections import deque
 from contextlib import suppress
@@ -16,6 +12,8 @@ from itertools import islice
 
 from zdynamo.cli.watch_state import UNKNOWN, Revision, StateFile
 from zdynamo.errors import ZdynamoError
+from zdynamo.system.processes import wait_for_interrupted_child
+from zdynamo.system.stdout import count_unread, is_output_closed
 
 READER_WAIT_S = 5.0  # If a reader takes no event for this long, later events accumulate in the pipe.
 POLL_MIN_S, POLL_MAX_S = 0.0001, 0.02  # The interval between checks whether the reader has taken an event.
@@ -92,23 +90,12 @@ class Reader(Consumer):
             self._collect()
 
     def _collect(self) -> None:
-        delivered = self._written - self._count_unread()
+        delivered = self._written - count_unread(self._mode, self._written)
         while self._unread and self._unread[0][0] <= delivered:
             for key, revision in self._unread[0][1].items():
                 is_sent_again = not revision and any(key in later for _, later in islice(self._unread, 1, None))
                 self._state.record(key, UNKNOWN if is_sent_again else revision)
             self._unread.popleft()
-
-    def _count_unread(self) -> int:
-        """Return an upper bound on the bytes that the reader has yet to take."""
-        count = array.array("i", [0])
-        if stat.S_ISFIFO(self._mode):
-            fcntl.ioctl(sys.stdout, termios.FIONREAD, count)
-        elif stat.S_ISSOCK(self._mode) and sys.platform == "linux":
-            fcntl.ioctl(sys.stdout, termios.TIOCOUTQ, count)
-            if is_output_closed():  # Closing a socket discards its unread input.
-                return self._written
-        return count[0]
 
 
 class Command(Consumer):
@@ -127,8 +114,7 @@ class Command(Consumer):
             try:
                 code = subprocess.Popen(self._command, shell=True, stdin=file).wait()
             except KeyboardInterrupt:  # The next run must not overlap this command, which is the only child process.
-                with suppress(ChildProcessError):
-                    os.wait()
+                wait_for_interrupted_child()
                 raise
         if code:
             ending = f"exited with code {code}" if code > 0 else f"was ended by signal {-code}"
@@ -142,13 +128,3 @@ class Command(Consumer):
     def save(self) -> None:
         if self._state:
             self._state.save()
-
-
-def is_output_closed() -> bool:
-    """Return True if the reader of standard output has exited."""
-    poller = select.poll()
-    try:
-        poller.register(sys.stdout, select.POLLERR)
-    except OSError:  # The output has no file descriptor.
-        return False
-    return any(flags & (select.POLLERR | select.POLLHUP) for _, flags in poller.poll(0))

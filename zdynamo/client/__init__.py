@@ -12,6 +12,7 @@ from zdynamo.client.blocking import Client
 from zdynamo.client.locks import AsyncLock, Lock
 from zdynamo.client.values import Value
 from zdynamo.client.watch import Watch
+from zdynamo.system.platforms import import_attribute
 
 if TYPE_CHECKING:
     from zdynamo.client.aio import AsyncClient, AsyncWatch
@@ -37,7 +38,5 @@ __all__ = [
 
 def __getattr__(name: str) -> object:
     if name in ("AsyncClient", "AsyncWatch"):  # Imported lazily because asyncio is slow to import.
-        from zdynamo.client import aio
-
-        return getattr(aio, name)
+        return import_attribute("zdynamo.client.aio", name)
     raise AttributeError(f"module 'zdynamo.client' has no attribute {name!r}")

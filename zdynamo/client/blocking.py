@@ -5,7 +5,6 @@ from _queue import Empty, SimpleQueue  # not from `queue`, where gevent puts its
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Self, cast, overload
 
 from msgspec import UNSET, UnsetType
@@ -30,6 +29,8 @@ from zdynamo.compat import keys_argument
 from zdynamo.errors import DeadlineExceeded, RequestError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.system.daemons import start_daemon
+from zdynamo.system.greenlets import new_queue
+from zdynamo.system.platforms import LOCK_WAIT_MS_MAX
 
 
 def blocking(
@@ -274,7 +275,7 @@ class Client(BaseClient[V, N]):
 
     def _wait(self, submission: Submission[T]) -> T:
         driver = self._begin(submission)
-        outcomes: SimpleQueue[Any] = SimpleQueue()
+        outcomes: SimpleQueue[Any] = new_queue()
         submission.completion = outcomes.put
         driver.submit(submission)
         try:
@@ -287,7 +288,7 @@ class Client(BaseClient[V, N]):
     def _submit(self, submission: Submission[T]) -> Future[T]:
         driver, future = self._begin(submission), CallFuture(submission.deadline_ms)
         assert isinstance(driver, IoThread), "a blocking client always uses an IoThread"
-        submission.completion = partial(driver.futures.put, future, submission.read)
+        submission.completion = driver.futures.completion_of(future, submission.read)
         driver.submit(submission)
         return future
 
@@ -307,7 +308,7 @@ class Client(BaseClient[V, N]):
 
     def _run_in_background(self, steps: Steps) -> Callable[[], None]:
         """Run the steps on a new thread, and return a function that stops them at their next pause."""
-        wake_ups: SimpleQueue[None] = SimpleQueue()
+        wake_ups: SimpleQueue[None] = new_queue()
 
         def sleep(for_ms: float) -> None:
             with suppress(Empty):
@@ -333,7 +334,7 @@ class Client(BaseClient[V, N]):
 
     def _sleep_until_woken(self, wake_ups: "SimpleQueue[None]", for_ms: int) -> None:
         with suppress(Empty):
-            wake_ups.get(timeout=for_ms / 1000)
+            wake_ups.get(timeout=min(for_ms, LOCK_WAIT_MS_MAX) / 1000)
 
 
 class Keys(Iterator[bytes]):

@@ -22,6 +22,7 @@ from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.values import N, Resolver, V
 from zdynamo.errors import RequestError
+from zdynamo.system.greenlets import new_queue
 
 SLEEP_MS_MAX = 60_000  # Keeps the timeout within the range that every platform accepts.
 
@@ -215,7 +216,7 @@ class Watch(BaseWatch, Iterator[AnyEvent[V, N]], Generic[V, N]):
         self.close()
 
     def _begin(self, known: dict[bytes, str]) -> None:
-        self._wake_ups: SimpleQueue[None] = SimpleQueue()
+        self._wake_ups: SimpleQueue[None] = new_queue()
         super()._begin(known)
 
     def _wake(self) -> None:

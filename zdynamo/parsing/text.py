@@ -19,6 +19,7 @@ CHUNK_BYTES = 2**20
 SETTINGS_BYTES_MAX = 16 * 2**20
 WRITER_WAIT_S = 2  # For a process to open a named pipe.
 PIPE_WAIT_S = 30  # For that process to finish.
+NONBLOCKING = getattr(os, "O_NONBLOCK", 0)  # Windows has neither this flag nor FIFOs.
 BOM_BYTES_MAX = 4
 WIDE_ENCODINGS = {  # UTF-32 is first because its little-endian BOM starts with that of UTF-16.
     codecs.BOM_UTF32_LE: "UTF-32",
@@ -112,8 +113,9 @@ def read_settings_file(path: Path, writer_wait_s: float = WRITER_WAIT_S) -> str:
         ValueError: The file is unreadable, too large or not text, or no process writes to the pipe.
     """
     try:
-        with open(path, "rb", buffering=0, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
-            data = join_chunks(_read_with_timeout(file.fileno(), writer_wait_s), SETTINGS_BYTES_MAX)
+        with open(path, "rb", buffering=0, opener=lambda name, flags: os.open(name, flags | NONBLOCKING)) as file:
+            chunks = _read_with_timeout(file.fileno(), writer_wait_s) if NONBLOCKING else read_chunks(file)
+            data = join_chunks(chunks, SETTINGS_BYTES_MAX)
         text = to_utf8(data).decode()
     except OSError as error:
         raise ValueError(error.strerror) from None

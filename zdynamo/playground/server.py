@@ -19,6 +19,7 @@ from zdynamo.http.routes.assets import HEADERS, page_files
 from zdynamo.playground.presets import presets
 from zdynamo.playground.recorder import Recorders
 from zdynamo.playground.runs import RUN_BYTES_MAX, InvalidRun, decode_run
+from zdynamo.system.platforms import IS_WINDOWS
 
 HOST = "127.0.0.1"
 JSON = "application/json"
@@ -29,6 +30,7 @@ DRAW_S = 0.08  # The browser draws a recording within this time, unless the serv
 class PlaygroundServer(ThreadingHTTPServer):
     """Listens on loopback as soon as it is created. Port 0 selects a free port. Raises: OSError."""
 
+    allow_reuse_address = not IS_WINDOWS  # There, it would let a second server bind a port that is in use.
     request_queue_size = 64  # A browser requests all the page's files at once.
 
     def __init__(self, port: int) -> None:

@@ -64,7 +64,7 @@ def write_key(path: Path) -> None:
     """Durably write a new key to a file that only its owner can read. Raises OSError, also if the file exists."""
     import secrets
 
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", newline="\n") as file:
         file.write(f"{PREFIX}{secrets.token_hex(KEY_BYTES)}\n")
     sync_path(path)
     sync_path(path.parent)

@@ -11,6 +11,7 @@ from rocksdict import AccessType, Options, Rdict
 from zdynamo.errors import StoreDamaged
 from zdynamo.storage.damage import has_damaged_length
 from zdynamo.storage.rocksdb_directory import is_environment_error, table_options
+from zdynamo.system.platforms import IS_WINDOWS
 
 OPEN_FILES_MAX = 64
 REWRITTEN_FILE = "rocksdict-config.json"  # rocksdict rewrites this file even when it opens a store read-only.
@@ -20,7 +21,7 @@ def verify_checkpoint(checkpoint: Path, files: Collection[str], scratch: Path) -
     """Open these files of a checkpoint and read every record, so that RocksDB verifies its block checksums.
 
     The files may be hard-linked between backups or on read-only media, so they are opened through a temporary
-    directory of symbolic links. It is created in `scratch` if the system has no writable temporary directory.
+    directory of links. It is created in `scratch` if the system has no writable temporary directory.
 
     Raises:
         StoreDamaged: The checkpoint is damaged. The message contains only the cause.
@@ -29,12 +30,14 @@ def verify_checkpoint(checkpoint: Path, files: Collection[str], scratch: Path) -
     for name in files:
         if name.startswith("MANIFEST-") and has_damaged_length(checkpoint / name):
             raise StoreDamaged(f"a record in {name} has the wrong length")
-    with tempfile.TemporaryDirectory(prefix="zdynamo-verify-", dir=_temporary_directory(scratch)) as links:
+    parent = _temporary_directory(scratch)
+    # After a failed scan, files may still be open, and Windows cannot delete those.
+    with tempfile.TemporaryDirectory(prefix="zdynamo-verify-", dir=parent, ignore_cleanup_errors=True) as links:
         for name in files:
             if name == REWRITTEN_FILE:
                 shutil.copyfile(checkpoint / name, Path(links, name))
             else:
-                Path(links, name).symlink_to(checkpoint.absolute() / name)
+                _link(checkpoint.absolute() / name, Path(links, name))
         try:
             listed = _scan(links)
         except Exception as error:  # rocksdict raises nothing narrower.
@@ -43,6 +46,15 @@ def verify_checkpoint(checkpoint: Path, files: Collection[str], scratch: Path) -
     # A checkpoint contains only live tables. RocksDB accepts a truncated MANIFEST, and ignores the tables it lacks.
     if unlisted := {name for name in files if name.endswith(".sst")} - listed:
         raise StoreDamaged(f"its MANIFEST does not list {min(unlisted)}")
+
+
+def _link(source: Path, link: Path) -> None:
+    """Link to a file, or copy it if that fails. On Windows, a symbolic link would need a privilege."""
+    create_link = link.hardlink_to if IS_WINDOWS else link.symlink_to
+    try:
+        create_link(source)
+    except OSError:
+        shutil.copyfile(source, link)
 
 
 def _temporary_directory(fallback: Path) -> Path:

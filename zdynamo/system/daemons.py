@@ -5,26 +5,29 @@ import sys
 import threading
 from collections.abc import Callable
 
-GREEN_THREAD_REMEDIES = {
-    "gevent": "call gevent.monkey.patch_all(thread=False)",
-    "eventlet": "call eventlet.monkey_patch(thread=False, os=False)",
-}  # Libraries that replace native threads, and how to prevent that.
+from zdynamo.system.greenlets import NativeThread, is_gevent_active
+
+Daemon = threading.Thread | NativeThread
 
 
-def start_daemon(run: Callable[[], None], name: str) -> threading.Thread | None:
-    """Start and return a daemon thread, or return None if the interpreter is shutting down.
+def current_thread() -> Daemon:
+    """Return the calling thread, as `start_daemon` returned it."""
+    return NativeThread.running.get(threading.get_native_id()) or threading.current_thread()
 
-    Raises RuntimeError if threads are monkey-patched or the thread cannot start.
+
+def start_daemon(run: Callable[[], None], name: str) -> Daemon | None:
+    """Start and return a native daemon thread, or return None if the interpreter is shutting down.
+
+    Raises RuntimeError if eventlet has patched threads, or the thread cannot start.
     """
-    library = _thread.start_new_thread.__module__.partition(".")[0]
-    if library in GREEN_THREAD_REMEDIES:
+    if _thread.start_new_thread.__module__.startswith("eventlet."):
         raise RuntimeError(
-            f"{library} has monkey-patched threading, but the client needs native threads: "
-            f"{GREEN_THREAD_REMEDIES[library]}, or use the HTTP port of the nodes"
+            "eventlet has monkey-patched threading, but the client needs native threads: "
+            "call eventlet.monkey_patch(thread=False, os=False), use gevent, or use the HTTP port of the nodes"
         )
     if sys.is_finalizing():  # The thread would never run, and `start` would block.
         return None
-    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread = NativeThread(run) if is_gevent_active() else threading.Thread(target=run, name=name, daemon=True)
     try:
         thread.start()
     except RuntimeError:

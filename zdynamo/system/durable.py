@@ -2,12 +2,22 @@
 
 import errno
 import os
+import time
+from contextlib import suppress
 from pathlib import Path
+
+from zdynamo.system.platforms import IS_WINDOWS
+
+# Windows refuses a rename while another process, such as a virus scanner, has the source or the target open.
+RENAME_RETRIES = 100 if IS_WINDOWS else 0  # After these, the rename fails.
+RENAME_RETRY_S = 0.05
 
 
 def sync_path(path: Path) -> None:
     """Fsync a file's contents or a directory's entries. A new or renamed file needs both."""
-    descriptor = os.open(path, os.O_RDONLY)
+    if IS_WINDOWS and path.is_dir():  # Windows cannot open a directory, and syncs only files that are open for writing.
+        return
+    descriptor = os.open(path, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)
     try:
         os.fsync(descriptor)
     except OSError as error:
@@ -31,9 +41,19 @@ def create_directory(directory: Path) -> None:
         sync_path(path.parent)
 
 
+def rename(source: Path, target: Path) -> None:
+    """Rename a file or directory, replacing a file at `target`. The caller must sync the directories."""
+    for _ in range(RENAME_RETRIES):
+        with suppress(PermissionError):
+            source.replace(target)
+            return
+        time.sleep(RENAME_RETRY_S)
+    source.replace(target)
+
+
 def rename_durably(source: Path, target: Path) -> None:
     """Rename a file or directory whose contents are already synced."""
-    source.replace(target)
+    rename(source, target)
     for directory in {source.parent, target.parent}:
         sync_path(directory)
 

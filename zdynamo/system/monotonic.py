@@ -2,8 +2,15 @@
 
 import time
 
-CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # CLOCK_MONOTONIC counts suspension on macOS only.
+# CLOCK_MONOTONIC counts suspension on macOS only. Windows has neither clock, and before Python 3.13 its
+# `time.monotonic` advances in steps of 16 ms.
+CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+
+
+def now_ns() -> int:
+    return time.perf_counter_ns() if CLOCK is None else time.clock_gettime_ns(CLOCK)
 
 
 def now_ms() -> int:
-    return time.clock_gettime_ns(CLOCK) // 1_000_000
+    """Return `now_ns` in milliseconds. That function is inlined, because every request reads the clock repeatedly."""
+    return (time.perf_counter_ns() if CLOCK is None else time.clock_gettime_ns(CLOCK)) // 1_000_000

@@ -2,17 +2,22 @@
 
 import gc
 import os
-import resource
 import select
 import shlex
 import signal
 import socket
 import sys
 import time
+from contextlib import suppress
 from shutil import which
 from threading import Thread
 from types import FrameType
 from typing import NoReturn
+
+from zdynamo.system.platforms import IS_WINDOWS
+
+if not IS_WINDOWS:
+    import resource
 
 FILES = 65_536  # The descriptor limit to request. Each connection uses one descriptor.
 FILE_LIMIT_REMEDY = "raise the limit (ulimit -n, or LimitNOFILE= in systemd)"
@@ -36,6 +41,8 @@ def program() -> str:
 
 def ending_signals() -> set[signal.Signals]:
     """Return the signals that terminate this process. SIGHUP is included unless it is ignored, as under nohup."""
+    if IS_WINDOWS:
+        return {each for each in signal.Signals if each.name in ("SIGINT", "SIGTERM", "SIGBREAK")}
     outlives = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     return {signal.SIGINT, signal.SIGTERM} | (set() if outlives else {signal.SIGHUP})
 
@@ -47,7 +54,7 @@ def end_as_interrupted() -> None:
 
 
 def _interrupt(number: int, frame: FrameType | None) -> NoReturn:
-    if number == signal.SIGHUP:  # Both the kernel and the shell send SIGHUP when a terminal closes.
+    if signal_name(number) == "SIGHUP":  # Both the kernel and the shell send it when a terminal closes.
         signal.signal(number, signal.SIG_IGN)
     raise KeyboardInterrupt
 
@@ -82,6 +89,13 @@ def end_with_stdin(within_s: float) -> None:
     Thread(target=follow, name="stdin", daemon=True).start()
 
 
+def wait_for_interrupted_child() -> None:
+    """Wait for the only child process, after Ctrl-C has interrupted its start or a wait for it."""
+    if not IS_WINDOWS:  # There, KeyboardInterrupt is raised only after the wait.
+        with suppress(ChildProcessError):
+            os.wait()
+
+
 def wait_for_close(pipe: int, *, within_s: float) -> bool:
     """Return True if the other end of a pipe that carries no data is closed, or closes within the timeout."""
     poller = select.poll()
@@ -110,6 +124,8 @@ def received_termination(wake: socket.socket) -> bool:
 
 def files_max() -> int:
     """Return the process's file descriptor limit, which covers both files and connections."""
+    if IS_WINDOWS:
+        return FILES
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return FILES if soft == resource.RLIM_INFINITY else soft
 
@@ -120,10 +136,16 @@ def store_files_max() -> int:
 
 
 def raise_file_limit() -> None:
+    """Raise the descriptor limit towards `FILES`, as far as the system allows."""
+    if IS_WINDOWS:
+        return
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = FILES if hard == resource.RLIM_INFINITY else min(FILES, hard)
-    if soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    while soft < wanted:
+        with suppress(ValueError, OSError):  # macOS can refuse a value below the hard limit.
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return
+        wanted //= 2
 
 
 def reduce_gc_frequency() -> None:

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from zdynamo.system.addresses import endpoint, has_name, joined, split
 from zdynamo.system.daemons import start_daemon
-from zdynamo.system.waker import Waker
+from zdynamo.system.waker import new_waker
 
 RETRY_S = 1.0  # Interval between lookups of a name whose node is unreachable.
 FRESH_S = 60.0  # Interval between lookups of a name whose node is reachable.
@@ -63,7 +63,7 @@ class NameResolver:
         self._names: dict[str, Name] = {}  # By address, least recently used first.
         self._in_progress: set[str] = set()
         self._completed: deque[Resolution] = deque()  # Results appended by the lookup threads.
-        self._waker = Waker()
+        self._waker = new_waker()
         self.fd = self._waker.fd
 
     @property

@@ -15,6 +15,7 @@ from zdynamo.errors import ConfigError
 from zdynamo.server.log import LEVELS, Log
 from zdynamo.server.server import Server
 from zdynamo.server.threads.router import NodeFailed
+from zdynamo.system.processes import raise_file_limit
 from zdynamo.testkit.disk import MemoryDisk
 from zdynamo.testkit.probes import change_member, missing, states, topology_of
 from zdynamo.testkit.shape import NODES_MAX, Shape
@@ -58,6 +59,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self.shape = shape or Shape()
         if self.shape.round_trips_ms:
             raise ConfigError("round_trips_ms needs virtual time: use zdynamo_simulation or simulate()")
+        raise_file_limit()  # The default of macOS, 256, is too low for five nodes.
         self._spans = spans
         self.context: zmq.Context[Any] = zmq.Context()
         self._servers: dict[str, Server] = {}

@@ -14,6 +14,7 @@ from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.redis.database.buckets import create_buckets
 from zdynamo.redis.server import create_server
+from zdynamo.system.platforms import run_on_selector_loop
 
 HOST = "127.0.0.1"
 
@@ -34,7 +35,7 @@ def redis_gateway(open_client: Callable[[], LoopClient]) -> Iterator[str]:
 
     def run() -> None:
         try:
-            asyncio.run(serve())
+            run_on_selector_loop(serve())
         except Exception as error:
             if started.done():
                 raise

@@ -125,3 +125,18 @@ def test_a_callback_inherits_no_context_variable_from_a_caller(cluster: InProces
         return [await seen.get(), await seen.get()]
 
     assert with_client(cluster, body) == ["", ""]
+
+
+def test_a_deadline_passes_on_a_loop_whose_timers_fire_early() -> None:
+    class EarlyLoop(asyncio.SelectorEventLoop):
+        def call_later(self, delay, *arguments, **options):
+            return super().call_later(delay / 2, *arguments, **options)
+
+    async def run(address: str) -> None:
+        async with LoopClient(address) as client, asyncio.timeout(20):
+            ended = asyncio.Event()
+            client.send(make_get("k", "default"), 100, lambda _: ended.set())
+            await ended.wait()
+
+    with ScriptedNode(ScriptedCluster(), lambda _: None) as node, asyncio.Runner(loop_factory=EarlyLoop) as runner:
+        runner.run(run(node.address))

@@ -17,9 +17,19 @@ from zdynamo.cli.options import (
     check_addresses,
     path_parser,
 )
-from zdynamo.console import WrongUsage, counted, note, progress_bar, short_bytes, show_json, show_line
+from zdynamo.console import (
+    WrongUsage,
+    counted,
+    note,
+    progress_bar,
+    refuse_on_windows,
+    short_bytes,
+    show_json,
+    show_line,
+)
 from zdynamo.errors import BackupError
 from zdynamo.protocol.client import MIN_TOKEN_MAX
+from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:
     from zdynamo.backup.manifest import Manifest
@@ -94,7 +104,6 @@ def backup(
     Example: zdynamo backup /backups --keep 7
     """
     addresses = check_addresses(nodes, timeout_ms)
-    import asyncio
 
     from zdynamo.backup.create import BackupResult, create_backup
     from zdynamo.client.io.loop import LoopClient
@@ -106,7 +115,7 @@ def backup(
             )
 
     with progress_bar("backing up") as update:
-        result = asyncio.run(run())
+        result = run_on_selector_loop(run())
     manifest = result.manifest
     size = manifest.size_of(manifest.nodes)
     missing = [member.name for member in manifest.cluster.members if member not in manifest.nodes]
@@ -146,6 +155,8 @@ def restore(
     """
     from zdynamo.backup.manifest import backups_in, read_manifest
 
+    if not check_only:
+        refuse_on_windows("restore without --check")
     if rejoin and not name:
         raise WrongUsage("--rejoin restores a single node: pass NODE, or omit --rejoin to restore a new cluster")
     if rejoin and min_token:

@@ -14,7 +14,7 @@ from msgspec import to_builtins
 from typer import Option
 
 from zdynamo.cli.options import DEFAULT_TIMEOUT_MS, JsonOption, check_addresses, duration_parser, size_parser
-from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show_table
+from zdynamo.console import FAILED, counted, note, progress_bar, refuse_on_windows, show_json, show_table
 
 if TYPE_CHECKING:
     from zdynamo.devtools.load import Measurement
@@ -91,6 +91,7 @@ def bench(
 
 def _compare(levels: list[int], settings: dict[str, object], nodes: Sequence[str], *, as_json: bool) -> NoReturn:
     """Replace this process with the tool that compares a cluster with bare pyzmq."""
+    refuse_on_windows("bench --ceiling")
     tool = next(filter(Path.exists, (clone / BENCH_TOOL for clone in CLONES)), None)
     if tool is None:
         raise typer.BadParameter(f"needs {BENCH_TOOL.name}: run it from a source checkout", param_hint="--ceiling")
@@ -122,6 +123,7 @@ def _nodes(given: Sequence[str], storage: str) -> Iterator[Sequence[str]]:
     if given:
         yield given
         return
+    refuse_on_windows("bench without --node")
     from zdynamo.devtools.local_cluster import LocalCluster, free_ports
     from zdynamo.security.keys import PLAIN
     from zdynamo.security.tokens import VARIABLE

@@ -25,6 +25,7 @@ from zdynamo.cli.options import (
 from zdynamo.console import counted, note, progress_bar
 from zdynamo.errors import NotAllowed, RequestError, Unreachable
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:
     from zdynamo.client import BucketInfo
@@ -55,7 +56,6 @@ def dump(
     addresses = check_addresses(nodes, timeout_ms)
     if dumps_all and (after or bucket != default_bucket()):
         raise BadParameter("omit --bucket and --after, which apply to a single bucket", param_hint="--all")
-    import asyncio
 
     from zdynamo.client.io.loop import LoopClient
 
@@ -69,7 +69,7 @@ def dump(
             note(f"{counted(written, 'key')} dumped from bucket {bucket}{advice}")
             await _note_settings(client, bucket)
 
-    asyncio.run(write())
+    run_on_selector_loop(write())
 
 
 async def write_buckets(client: "LoopClient", prefix: bytes, *, throttle: bool, r: int = 0) -> None:

@@ -12,6 +12,7 @@ from zdynamo.cli.options import JsonOption, TimeoutOption, path_parser
 from zdynamo.console import as_usage, show_json
 from zdynamo.errors import ConfigError, RequestError, Unreachable
 from zdynamo.system.addresses import bare, joined
+from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:
     from zdynamo.config.options import Config
@@ -121,7 +122,6 @@ def _token_of(config: "Config") -> str | None:
 
 
 def _probe_client_port(address: str, token: str | None, timeout_ms: int, *, ready: bool) -> list[str]:
-    import asyncio
 
     from zdynamo.client.io.loop import LoopClient
     from zdynamo.gateway.health import failure_problem, is_responding, node_problems
@@ -136,4 +136,4 @@ def _probe_client_port(address: str, token: str | None, timeout_ms: int, *, read
             except RequestError as error:
                 return [failure_problem(error)]
 
-    return asyncio.run(check())
+    return run_on_selector_loop(check())

@@ -29,6 +29,7 @@ from zdynamo.cli.options import (
 )
 from zdynamo.console import FAILED, counted, note, progress_bar, show_json
 from zdynamo.parsing.text import read_lines
+from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:
     from zdynamo.backup.loader import Line
@@ -74,7 +75,6 @@ def load(
     Example: zdynamo load carts.json
     """
     addresses = check_addresses(nodes, timeout_ms)
-    import asyncio
 
     from zdynamo.backup.loader import load_lines
     from zdynamo.client.io.loop import LoopClient
@@ -102,7 +102,7 @@ def load(
 
     source = file.open("rb") if file and str(file) != "-" else nullcontext(standard_input("FILE"))
     with source as stream, _progress(stream, as_json=as_json) as advance:
-        asyncio.run(run())
+        run_on_selector_loop(run())
     if not as_json:
         others = [f"{outcomes[name]} {name}" for name in ("expired", "failed") if outcomes[name]]
         created = [f"{counted(outcomes['created'], 'bucket')} created"] * bool(outcomes["created"])

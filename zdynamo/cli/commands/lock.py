@@ -23,17 +23,17 @@ from zdynamo.cli.options import (
     parse_ttl_ms,
 )
 from zdynamo.cli.outcomes import exit_if_unknown
-from zdynamo.console import LOCK_NOT_HELD, NOT_FOUND, WrongUsage, note, show_json
-from zdynamo.errors import LockLost, LockTimeout, Refused, RequestError
+from zdynamo.console import LOCK_NOT_HELD, NOT_FOUND, WrongUsage, note, refuse_on_windows, show_json
+from zdynamo.errors import LockLost, LockTimeout, RequestError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.values import parse_duration_ms
 from zdynamo.system.supervisor.countdown import GRACE_MS, grace_ms_max
 from zdynamo.system.supervisor.process_tree import ProcessTree, can_list_processes
-from zdynamo.system.supervisor.signals import Signals
-from zdynamo.system.supervisor.supervisor import Outcome, Supervisor
 
 if TYPE_CHECKING:
     from zdynamo.client import Client, Lock, LockHolder
+    from zdynamo.system.supervisor.signals import Signals
+    from zdynamo.system.supervisor.supervisor import Outcome, Supervisor
 
 TOKEN_VARIABLE = "ZDYNAMO_FENCING_TOKEN"
 RENEWAL_POLL_MS = 10
@@ -121,6 +121,10 @@ def run_with_lock(
     wait_ms = None if wait is None else parse_option(parse_duration_ms, wait, "--wait")
     grace_ms = _parse_grace_ms(grace, ttl_ms)
     _check_runnable(context.args[0])
+    # These modules cannot be imported on Windows, where --help and --holder work.
+    from zdynamo.system.supervisor.signals import Signals
+    from zdynamo.system.supervisor.supervisor import Supervisor
+
     owner = f"{socket.gethostname()}:{os.getpid()}"
     with Signals() as signals, ProcessTree() as tree, connect(nodes, timeout_ms) as client:
         if not tree.adopts_orphans:
@@ -158,8 +162,9 @@ def _parse_grace_ms(text: str | None, ttl_ms: int) -> int:
 
 def _check_runnable(program: str) -> None:
     """Fail now if the command cannot run, rather than after waiting for the lock."""
+    refuse_on_windows("lock")
     if not can_list_processes():
-        raise Refused("zdynamo lock requires Linux with /proc mounted: on this system, use Client.lock in Python")
+        raise WrongUsage("zdynamo lock requires Linux with /proc mounted: on this system, use Client.lock in Python")
     if shutil.which(program):
         return
     if os.sep in program and os.path.exists(program):
@@ -170,7 +175,7 @@ def _check_runnable(program: str) -> None:
 
 
 def _run_locked(
-    supervisor: Supervisor, signals: Signals, client: "Client", held: "Lock", key: str, command: list[str]
+    supervisor: "Supervisor", signals: "Signals", client: "Client", held: "Lock", key: str, command: list[str]
 ) -> tuple[int | None, str]:
     """Acquire the lock, run the command and release the lock.
 
@@ -205,7 +210,7 @@ def _run_locked(
     return NOT_EXECUTABLE if outcome.exec_error else outcome.exit_code, problem and f"{problem}; {UNFINISHED}"
 
 
-def _pause(signals: Signals, for_ms: float) -> None:
+def _pause(signals: "Signals", for_ms: float) -> None:
     """Sleep before the command starts. Raise KeyboardInterrupt if a signal has asked for termination."""
     signals.wait(for_ms)
     signals.receive()
@@ -213,7 +218,7 @@ def _pause(signals: Signals, for_ms: float) -> None:
         raise KeyboardInterrupt
 
 
-def _stop_reason(outcome: Outcome, held: "Lock", key: str) -> str:
+def _stop_reason(outcome: "Outcome", held: "Lock", key: str) -> str:
     """Return why the command was stopped, or "" if it was not."""
     if outcome.stopped_by == "guardian":
         return "the guardian process died, so the command was stopped"

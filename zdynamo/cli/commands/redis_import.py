@@ -17,6 +17,7 @@ from zdynamo.cli.options import (
     path_parser,
 )
 from zdynamo.console import FAILED, WrongUsage
+from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -58,7 +59,6 @@ def redis_import(
 
     Example: zdynamo import redis://cache.example.com:6379/0 --follow
     """
-    import asyncio
 
     from zdynamo.cli.import_jobs import Job, check_source, import_database
     from zdynamo.redis.database.buckets import DATABASES, bucket_of
@@ -78,7 +78,7 @@ def redis_import(
         bucket = bucket_of(source.database)
     job = Job(source, _tls_context(source, cacert, cert, key), bucket, follow, replace, as_json)
     work = check_source(job) if check else import_database(job, check_addresses(nodes, timeout_ms), timeout_ms)
-    if not asyncio.run(work):
+    if not run_on_selector_loop(work):
         raise typer.Exit(FAILED)
 
 

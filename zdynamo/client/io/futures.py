@@ -1,7 +1,8 @@
 """The futures of `submit_*`, and the threads that complete them.
 
 Completing a future runs user callbacks and acquires a lock that an interrupted caller may never release. Worker threads
-therefore do this instead of the I/O thread, and a blocked worker is replaced.
+therefore do this instead of the I/O thread, and a blocked worker is replaced. Under gevent, each future has a greenlet
+instead, because a callback may use objects that belong to the caller's thread.
 """
 
 from _queue import SimpleQueue  # not from `queue`, where gevent puts its own
@@ -11,13 +12,13 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from sys import is_finalizing
-from threading import Thread, current_thread
 from time import monotonic
 from typing import Any, TypeVar
 
-from zdynamo.client.io.completions import GRACE_MS, complete, overdue
+from zdynamo.client.io.completions import GRACE_MS, complete, overdue, wait_for_outcome
 from zdynamo.errors import DeadlineExceeded
-from zdynamo.system.daemons import start_daemon
+from zdynamo.system.daemons import Daemon, current_thread, start_daemon
+from zdynamo.system.greenlets import is_gevent_active, new_queue, spawn_greenlet
 
 BLOCKED_AFTER_S = 0.02  # How long one future may delay others before a new worker starts.
 IDLE = float("inf")
@@ -35,7 +36,7 @@ class CallFuture(Future[Any]):
     def __init__(self, within_ms: int) -> None:
         super().__init__()
         self.set_running_or_notify_cancel()
-        self._within_ms = within_ms
+        self.within_ms = within_ms
         self._end_s = monotonic() + (within_ms + GRACE_MS) / 1000
 
     @property
@@ -68,7 +69,7 @@ class CallFuture(Future[Any]):
         try:
             return wait(left_s)
         except TimeoutError:
-            raise overdue(self._within_ms) from None
+            raise overdue(self.within_ms) from None
 
 
 Arrival = tuple[CallFuture, Callable[[Any], Any], Any]  # (future, read function, outcome)
@@ -82,7 +83,7 @@ class Worker:
     def __init__(self) -> None:
         self.busy_since_s = IDLE  # When work on the current future started.
         self.replaced = False
-        self.thread: Thread | None = None
+        self.thread: Daemon | None = None
 
 
 class FutureQueue:
@@ -95,6 +96,16 @@ class FutureQueue:
         self._waiting: set[CallFuture] = set()  # Futures in either queue, or moving between them.
         self._check_at_s = 0.0
         self._closed = False
+
+    def completion_of(self, future: CallFuture, read: Callable[[Any], Any]) -> Callable[[Any], None]:
+        """Return the function to which the I/O thread passes the future's outcome. Call this on the caller's thread."""
+        if not is_gevent_active():
+            return partial(self.put, future, read)
+        outcomes = new_queue()
+        spawn_greenlet(
+            partial(complete, future, lambda queue: read(wait_for_outcome(queue, future.within_ms)), outcomes)
+        )
+        return outcomes.put
 
     def put(self, future: CallFuture, read: Callable[[Any], Any], outcome: Any) -> None:
         if self._closed or is_finalizing() or not (self._workers or self._begin()):

@@ -1,7 +1,7 @@
 """A client that performs I/O on its event loop instead of a separate thread.
 
 This suits a process that mostly waits for the cluster, such as the HTTP server. Passing the GIL between two threads
-would cost more than handling the request.
+would cost more than handling the request. The loop must have `add_reader`: see `run_on_selector_loop`.
 """
 
 import asyncio
@@ -98,7 +98,11 @@ class IoLoop(Driver):
         if self._timer is not None:
             self._timer.cancel()
         self._timer_at_ms = due_ms
-        self._timer = self._loop.call_later(max(0, due_ms - now) / 1000, self._run_once)
+        self._timer = self._loop.call_later(max(0, due_ms - now) / 1000, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None  # A loop with a coarse clock, as on Windows, fires early. The timer must then be set again.
+        self._run_once()
 
     def _opened(self, descriptor: int) -> None:
         Context().run(self._loop.add_reader, descriptor, self._on_readable, descriptor)

@@ -25,9 +25,9 @@ from zdynamo.client.io.sockets import Sockets
 from zdynamo.errors import RequestError
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.system.connections import new_context
-from zdynamo.system.daemons import start_daemon
+from zdynamo.system.daemons import Daemon, current_thread, start_daemon
 from zdynamo.system.monotonic import now_ms
-from zdynamo.system.waker import Waker
+from zdynamo.system.waker import Waker, new_waker
 
 JOIN_S = 2.0  # The thread only has to close its sockets.
 ENDED = -1  # Replaces the ID of a finished thread, because thread IDs are reused.
@@ -48,10 +48,10 @@ class IoThread(Driver):
         self._new_core = new_core
         self._context = context
         self._credentials = credentials
-        self._waker = Waker()
+        self._waker = new_waker()
         self._is_waiting = False  # Set before the last inbox check that precedes a wait.
         self._owner = threading.Lock()  # The thread that acquires this lock owns the core and sockets.
-        self._thread: threading.Thread | None = None  # The owning thread, once it runs.
+        self._thread: Daemon | None = None  # The owning thread, once it runs.
         self._ident = 0  # The owning thread's ID.
         self._closing = False
         self._ended: DriverEnded | None = None  # Set before the final inbox check.
@@ -70,7 +70,7 @@ class IoThread(Driver):
         self._closing = True
         self._waker.wake()
         thread = self._thread
-        if waits and thread is not None and thread is not threading.current_thread():
+        if waits and thread is not None and thread is not current_thread():
             thread.join(JOIN_S)
             self.futures.join(JOIN_S)
 
@@ -81,7 +81,7 @@ class IoThread(Driver):
     def _run(self) -> None:
         if not self._owner.acquire(blocking=False):
             return
-        self._thread, self._ident = threading.current_thread(), threading.get_ident()
+        self._thread, self._ident = current_thread(), threading.get_ident()
         ended = DriverEnded(RequestError(CLOSED, may_be_applied=True))
         try:
             with self._connected(self._waker) as sockets:

@@ -26,7 +26,7 @@ class ClusterClock:
         """Create the clock for commands that have this timeout."""
         self._client = client
         self._deadline_ms = timeout_ms // 3  # Of a request to one node.
-        self._epoch_ns = time.time_ns() - time.clock_gettime_ns(monotonic.CLOCK)
+        self._epoch_ns = time.time_ns() - monotonic.now_ns()
         self._drawn_us = 0
         self._measure_at_ms = 0
         self._task: asyncio.Task[None] | None = None
@@ -35,11 +35,11 @@ class ClusterClock:
 
     def now_ms(self) -> int:
         """Return the Unix time."""
-        return (self._epoch_ns + time.clock_gettime_ns(monotonic.CLOCK)) // 1_000_000
+        return (self._epoch_ns + monotonic.now_ns()) // 1_000_000
 
     def draw_us(self, count: int = 1) -> range:
         """Return `count` Unix times for TIME, each later than all earlier ones. Programs use them as unique IDs."""
-        now_us = (self._epoch_ns + time.clock_gettime_ns(monotonic.CLOCK)) // 1_000
+        now_us = (self._epoch_ns + monotonic.now_ns()) // 1_000
         first_us = self._drawn_us + 1 if 0 <= self._drawn_us - now_us < STEP_US else now_us
         self._drawn_us = first_us + count - 1
         return range(first_us, first_us + count)

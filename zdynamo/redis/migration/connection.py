@@ -1,7 +1,6 @@
 """A pipelined RESP2 connection to the source. It never reconnects, because notifications would be lost meanwhile."""
 
 import asyncio
-import os
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -12,6 +11,7 @@ import hiredis
 from zdynamo.errors import ZdynamoError
 from zdynamo.redis.migration.url import SourceUrl
 from zdynamo.system import monotonic
+from zdynamo.system.platforms import describe_socket_error
 
 CONNECT_S = 5  # For the TCP and TLS handshakes and the first reply.
 SILENCE_S = 60  # The connection counts as lost if an expected reply makes no progress for this long.
@@ -186,5 +186,5 @@ def _reason_of(error: OSError) -> str:
     if isinstance(error, ssl.SSLError):
         return f"TLS failed ({getattr(error, 'verify_message', None) or error.reason})"
     if isinstance(error, ConnectionError) and error.errno:  # asyncio replaces the text with the address.
-        return os.strerror(error.errno)
+        return describe_socket_error(error.errno)
     return error.strerror or str(error) or "the server did not respond in time"

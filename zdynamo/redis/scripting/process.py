@@ -18,6 +18,7 @@ from zdynamo.redis.replies import CommandError, Error, Reply
 from zdynamo.redis.scripting import messages
 from zdynamo.redis.scripting.messages import HEADER, Call, Request, Response, Restriction
 from zdynamo.system import monotonic
+from zdynamo.system.platforms import IS_WINDOWS
 from zdynamo.system.processes import command, signal_name
 
 CPU_LIMIT_S = 1.0  # A script that needs more CPU time fails, and writes nothing.
@@ -62,6 +63,8 @@ class LuaProcess:
         Raises:
             CommandError: No process can be started.
         """
+        if IS_WINDOWS:  # Only the gateway of the test fixture runs there.
+            raise CommandError("ERR scripts do not run on Windows: use WSL 2 or Docker")
         due_ms = monotonic.now_ms() + self._timeout_ms
         initial = current = encode_state(state)
         replies: list[Reply] = []

@@ -7,14 +7,14 @@ message. A slot is a channel that keeps only the newest message.
 transferring the message.
 """
 
-import select
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import TypeVar
 
 import zmq
 
-from zdynamo.system.connections import is_readable
+from zdynamo.system.connections import POLLIN, is_readable
+from zdynamo.system.platforms import new_poller
 
 Part = TypeVar("Part", bytes, zmq.Frame)
 Socket = zmq.Socket[bytes]
@@ -121,7 +121,7 @@ class Readiness:
     """
 
     def __init__(self, *sockets: Socket) -> None:
-        self._poll = select.poll()
+        self._poll = new_poller()
         self._by_descriptor: dict[int, Socket | int] = {}
         self.unread: set[Socket | int] = set()
         for socket in sockets:
@@ -130,7 +130,7 @@ class Readiness:
     def watch(self, source: Socket | int) -> None:
         descriptor = source if isinstance(source, int) else int(source.getsockopt(zmq.FD))
         self._by_descriptor[descriptor] = source
-        self._poll.register(descriptor, select.POLLIN)
+        self._poll.register(descriptor, POLLIN)  # ZeroMQ and poll(2) use the same value.
         if not isinstance(source, int):
             self.unread.add(source)  # it may have been signalled before
 

@@ -1,6 +1,6 @@
 """When the processes of a command receive SIGTERM and SIGKILL. Times are arguments, on the clock of the lease."""
 
-from signal import NSIG, SIGKILL, SIGTERM
+import signal
 
 GRACE_MS = 2_000
 KILL_MARGIN_MS = 100  # SIGKILL precedes the end of the lease by this much, because finding the processes takes time.
@@ -21,7 +21,7 @@ def kill_time_ms(lease_end_ms: int, ttl_ms: int) -> int:
 
 def is_normal_exit(exit_code: int) -> bool:
     """Return False if a signal ended the command, or a program whose exit code the command passed on."""
-    return not SIGNALLED < exit_code < SIGNALLED + NSIG
+    return not SIGNALLED < exit_code < SIGNALLED + signal.NSIG
 
 
 class Countdown:
@@ -54,9 +54,9 @@ class Countdown:
         self.is_stopping = True
         if now_ms >= self.kill_at_ms:
             self._first_kill_at_ms = self._first_kill_at_ms or now_ms
-            return SIGKILL
+            return signal.SIGKILL
         is_first, self._has_terminated = not self._has_terminated, True
-        return SIGTERM if is_first else None
+        return signal.SIGTERM if is_first else None
 
     def sleep_ms(self, now_ms: int) -> int:
         """Return how long the caller may sleep before it calls `advance` again."""
