@@ -243,6 +243,16 @@ def test_the_cluster_stays_in_view_during_a_put_a_split_and_its_healing(browser,
         assert opened.problems == []
 
 
+def test_the_click_that_dismisses_a_menu_cuts_no_link(page):
+    click(page, "Node d, running")
+
+    page.get_by_role("button", name="Cut the link between a and b").click(force=True)
+    page.wait_for_selector(IDLE)
+
+    expect(page.get_by_role("menu")).to_be_hidden()
+    assert faulty_links(page) == ""
+
+
 def test_a_chosen_split_replays_from_its_link(page):
     page.select_option("#sides", "b d | a c e")
     press(page, "Split", "Repair the link between a and b")
@@ -275,6 +285,16 @@ def test_a_changed_setting_replays_the_same_actions(page):
 
     expect(page.locator("#error")).to_contain_text("start with 1 node")
     expect(page.locator("input[value=gossip]")).to_be_checked()
+
+
+def test_the_table_shows_receipts_once_the_client_fails_over(page):
+    choose(page, "retries")
+    page.check("[name=failover]")
+    page.wait_for_selector(IDLE)
+    page.keyboard.press("End")
+
+    assert page.locator("#copies tr", has_text="receipt").count() == 3
+    assert page.locator("#stage .client").count() == 1
 
 
 def test_markup_stays_text_in_the_page_the_link_and_the_exported_test(page, tmp_path):

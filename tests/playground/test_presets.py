@@ -64,6 +64,13 @@ ENDINGS = {
         (["Rebalancing begins", "d is paused", "returns 'v2'", "returns 'v2'"], {name: ["'v2'"] for name in "abc"}),
         (["d stores 'v1'", "b, c and d store 'v2'", "12 of the 48", "b drops"], {name: ["'v2'"] for name in "acd"}),
     ],
+    "retries": [
+        (["puts 'shipped'", "succeeds", "a resumes", "returns 'paid'"], {name: ["'paid'"] for name in "abc"}),
+        (
+            ["client retries", "'shipped' under 'order', with the receipt", "a resumes", "returns 'shipped'"],
+            {name: ["'shipped'"] for name in "abc"},
+        ),
+    ],
 }
 
 

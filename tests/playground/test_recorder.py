@@ -90,6 +90,29 @@ def test_a_put_is_described_and_its_messages_are_recorded():
     ]  # fmt: skip
 
 
+@pytest.mark.slow
+def test_a_late_attempt_that_missed_its_receipt_is_shown_as_hidden():
+    recording = replay(
+        action(0, "put", "a", "order", "open"),
+        action(50, "isolate", "a"),
+        action(50, "pause", "a"),
+        action(50, "put", "a", "order", "paid"),
+        action(200, "put", "a", "order", "shipped"),
+        action(250, "heal"),
+        action(250, "resume", "a"),
+        end_ms=400,
+        nodes=3,
+        n=3,
+        failover=True,
+    )
+
+    copy = recording.frames[-1].copies["order"]["b"]
+    assert (copy.values, copy.hidden, copy.receipts) == (["'shipped'"], ["'paid'"], 1)
+    assert any("hide the late attempt 'paid'" in step.parts[-1] for step in recording.steps)
+    writes = [flight.label for flight in recording.flights if flight.kind == "Put"]
+    assert writes == ["put", "put", "retry", "put"]
+
+
 def test_continuing_a_run_equals_replaying_it():
     actions = [action(0, "put", "a", "x", "1"), action(100, "get", "b", "y")]
     first, whole = (run_of(*actions[:n], end_ms=100) for n in (1, 2))
@@ -126,8 +149,10 @@ def test_an_exported_test_keeps_keys_and_values_as_text_and_checks_the_result():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bucket", get_args(BucketKind))
-def test_random_actions_are_refused_or_replayed_and_exported(bucket):
+@pytest.mark.parametrize(
+    ("bucket", "failover"), [*((kind, False) for kind in get_args(BucketKind)), ("siblings", True)]
+)
+def test_random_actions_are_refused_or_replayed_and_exported(bucket, failover):
     random, actions, recording = Random(bucket), [], None
 
     for at_ms in range(0, 1_000, 50):
@@ -136,7 +161,7 @@ def test_random_actions_are_refused_or_replayed_and_exported(bucket):
             at_ms, random.choice(get_args(ActionKind)), node, random.choice("xy"), "1", other, node + other
         )
         try:
-            recording = replay(*actions, attempt, nodes=4, n=3, bucket=bucket)
+            recording = replay(*actions, attempt, nodes=4, n=3, bucket=bucket, failover=failover)
         except InvalidRun:
             continue
         actions.append(attempt)

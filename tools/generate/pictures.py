@@ -25,6 +25,7 @@ def draw_playground(page: Page) -> None:
         page.goto(f"{url}#preset=sloppy-quorums&variant=2")
         page.wait_for_selector(IDLE)
         page.locator("#steps li", has_text="with a hint for d").dispatch_event("click")
+        page.get_by_role("button", name="Node c,").click()
         bottom = page.locator("#player").evaluate("card => card.getBoundingClientRect().bottom")
         page.screenshot(path=IMAGES / "playground.png", clip={"x": 0, "y": 0, "width": WIDTH, "height": bottom + 10})
 

@@ -6,11 +6,11 @@ from msgspec import Struct
 
 from zdynamo.playground.player import BUCKET
 from zdynamo.playground.runs import HOP_MS
-from zdynamo.testkit import Message, Ring, SimulatedCluster
+from zdynamo.testkit import Message, Ring, SimulatedCluster, StoredCopy
 
 # The messages that the page draws, with their labels. Heartbeats and other periodic messages would hide them.
 LABELS = {
-    "Put": "put", "Get": "get", "Delete": "delete", "Modify": "update",
+    "Put": "put", "Get": "get", "Delete": "delete", "Modify": "update", "GetDigest": "get", "Vote": "copy",
     "Done": "ok", "Modified": "ok", "Mutated": "ok", "Found": "value", "Absent": "no value",
     "QuorumNotMet": "error", "OutcomeUnknown": "error", "Refused": "error", "Overloaded": "error",
     "Forward": "forward", "Forwarded": "result",
@@ -37,11 +37,13 @@ class Flight(Struct):
 
 
 class Copy(Struct, frozen=True):
-    """A `StoredCopy` whose values are formatted for display."""
+    """A `StoredCopy` whose values are formatted for display. `values` excludes the hidden ones."""
 
     values: list[str]
     vector: dict[str, int]
     hints: list[str]
+    receipts: int
+    hidden: list[str]
 
 
 class Frame(Struct, frozen=True):
@@ -55,10 +57,15 @@ class Frame(Struct, frozen=True):
 
 
 def copies_of(sim: SimulatedCluster, key: str) -> dict[str, Copy]:
-    return {
-        name: Copy([format_value(value) for value in copy.values], copy.vector, copy.hints)
-        for name, copy in sim.replicas(key, bucket=BUCKET).items()
-    }
+    return {name: _format_copy(copy) for name, copy in sim.replicas(key, bucket=BUCKET).items()}
+
+
+def _format_copy(copy: StoredCopy) -> Copy:
+    values = [format_value(value) for value in copy.values]
+    hidden = [format_value(value) for value in copy.hidden]
+    for value in hidden:
+        values.remove(value)
+    return Copy(values, copy.vector, copy.hints, copy.receipts, hidden)
 
 
 def frame_of(sim: SimulatedCluster, copies: dict[str, dict[str, Copy]]) -> Frame:

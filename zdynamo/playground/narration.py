@@ -27,6 +27,7 @@ FAULTS = {
     "purge": "The running nodes erase their tombstones, and so forget that the keys were deleted.",
 }
 SENDS = {  # By the label of the message.
+    "retry": "The client retries: it sends the write to {targets}, with the same request ID",
     "forward": "{sender} forwards the request to {targets}, which can coordinate this key",
     "write": "{sender} sends the write to {targets}",
     "write + hint": "{sender} cannot reach every owner, so it sends the write to {targets} instead",
@@ -110,19 +111,20 @@ def describe_request(request: Request) -> Sentence:
         "add": f"adds {value} to {key}",
         "remove": f"removes {value} from {key}",
     }[action.kind]
-    return Sentence(f"The client beside {marked(action.node)} {what}.", "action", action.key)
+    client = f"The client beside {marked(request.via)}" if request.via else "The client"
+    return Sentence(f"{client} {what}.", "action", action.key)
 
 
 def describe_outcome(request: Request, now_ms: int, setup: Setup) -> Sentence:
     action, error = request.action, request.future.exception()
-    subject, after = f"The {action.kind} through {marked(action.node)}", f"after {now_ms - action.at_ms:,} ms"
+    node = marked(request.via) if request.via else "the cluster"
+    subject = f"The {action.kind} through {node}" if request.via else f"The {action.kind}"
+    after = f"after {now_ms - action.at_ms:,} ms"
     if isinstance(error, errors.QuorumNotMet):
         reason = f"it needs {error.needed} of the key's replicas, and reaches {error.got}"
         return Sentence(f"{subject} fails {after}: {reason}.", "failure", action.key)
     if error:
-        reason = next(
-            (text.format(node=marked(action.node)) for kind, text in FAILURES.items() if isinstance(error, kind)), ""
-        )
+        reason = next((text.format(node=node) for kind, text in FAILURES.items() if isinstance(error, kind)), "")
         return Sentence(f"{subject} fails {after}: {reason or error}.", "failure", action.key)
     quorum = f"R={setup.r}" if action.kind == "get" else f"W={setup.w}"
     quorum = "a majority of the owners" if setup.bucket == "linearizable" else f"{quorum} of the replicas"
@@ -198,7 +200,10 @@ def _change(key: str, old: Copy | None, new: Copy | None, source: str, setup: Se
     """Return the verb and the rest of a sentence about one copy."""
     if new is None:
         return "drop", f"the {'copy' if old and old.values else 'tombstone'} of {key}"
-    if old and (old.values, old.vector) == (new.values, new.vector):
+    if new.hidden and not (old and old.hidden == new.hidden):
+        kept = joined(new.values or ["the tombstone"])
+        return "hide", f"the late attempt {joined(new.hidden)}, because {kept} carries its receipt"
+    if old and (old.values, old.vector) == (new.values, new.vector) and old.hints != new.hints:
         if added := sorted({*new.hints} - {*old.hints}):
             return "keep", f"a hint that {listed(added)} missed the write of {key}"
         return "discard", f"the hint for {listed(sorted({*old.hints} - {*new.hints}))}, which has caught up on {key}"
@@ -211,7 +216,8 @@ def _change(key: str, old: Copy | None, new: Copy | None, source: str, setup: Se
     if len(new.values) > 1:
         rule = f"gets return only the latest, {new.values[-1]}" if setup.bucket == "lww" else "they are siblings"
         return "store", f"{joined(new.values)}{hint}{source}: no writer saw the other's value, so {rule}"
-    return "store", f"{new.values[0] if new.values else 'a tombstone'} under {key}{hint}{source}"
+    receipt = ", with the receipt of a retry" if new.receipts else ""
+    return "store", f"{new.values[0] if new.values else 'a tombstone'} under {key}{hint}{source}{receipt}"
 
 
 def _ending(subjects: list[str]) -> str:

@@ -31,6 +31,7 @@ class Request:
     action: Action
     future: Future[Any]
     has_context: bool
+    via: str  # The only node that the client uses, or empty if it fails over.
 
 
 class Player:
@@ -107,15 +108,16 @@ class Player:
         if not action.key or not action.node:
             raise ValueError("a request needs a key and a node")
         method, arguments, options = self._request_of(action)
-        if action.node not in self._clients:
-            self._clients[action.node] = self._call(
-                self._sim, "client", to=f"client_{action.node}", via=action.node, deadline_ms=DEADLINE_MS
-            )
+        via = self._via(action)
+        if via not in self._clients:
+            variable = f"client_{via or 'any'}"
+            self._clients[via] = self._call(self._sim, "client", to=variable, via=via, deadline_ms=DEADLINE_MS)
         name = f"{action.kind}_{len(self.requests) + 1}"
-        future = self._call(
-            self._clients[action.node], method, action.key, *arguments, to=name, bucket=BUCKET, **options
-        )
-        self.requests.append(Request(name, action, future.value, "context" in options))
+        future = self._call(self._clients[via], method, action.key, *arguments, to=name, bucket=BUCKET, **options)
+        self.requests.append(Request(name, action, future.value, has_context="context" in options, via=via))
+
+    def _via(self, action: Action) -> str:
+        return "" if self.setup.failover else action.node
 
     def _request_of(self, action: Action) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
         """Return the client method of a request, its arguments after the key, and its options."""
@@ -136,7 +138,7 @@ class Player:
 
     def _context_of(self, put: Action) -> dict[str, Variable]:
         """Return the option that passes a context, if this client's last request for the key was a successful get."""
-        earlier = [each for each in self.requests if (each.action.node, each.action.key) == (put.node, put.key)]
+        earlier = [each for each in self.requests if (each.via, each.action.key) == (self._via(put), put.key)]
         if not earlier or (get := earlier[-1]).action.kind != "get" or not get.future.done() or get.future.exception():
             return {}
         return {"context": Variable(f"{get.name}.result().context", get.future.result().context)}

@@ -17,6 +17,7 @@ from zdynamo.playground.runs import HOP_MS, REQUESTS, TIME_MS_MAX, Action, Run, 
 
 QUIET_MS = 100  # While no drawn message travels, the cluster is inspected at this interval.
 AWAITED = {"write", "write + hint", "read repair", "accept"}  # A run ends after these have arrived.
+CLIENT_WRITES = {"put", "delete", "update"}
 
 
 class Step(Struct):
@@ -56,6 +57,7 @@ class Recorder:
         self._commit_count = 0  # That of the cluster when the copies of the frame were read.
         self._actions: tuple[Action, ...] = ()
         self._pending: list[Request] = []
+        self._attempted: set[str] = set()  # The names of the writes that the client has sent.
         self._travelling: list[Flight] = []
         self._described: set[tuple[str, str]] = set()  # The senders and labels of messages since the last action.
         self._add([narration.describe_start(setup)])
@@ -139,6 +141,8 @@ class Recorder:
         before, after = self._frame, self._inspect()
         self._frame = after
         self._refine_labels(sent, arrived)
+        if player.setup.failover:
+            self._label_retries(sent)
         if before != after:
             self._add(narration.describe_members(before, after))
             self._add(narration.describe_ring(before, after))
@@ -162,6 +166,17 @@ class Recorder:
                 flight.label = "read repair"
             elif lacks_hints and flight.label == "refused" and (flight.sender, "write + hint") in received:
                 flight.label = "no hints"
+
+    def _label_retries(self, sent: list[Flight]) -> None:
+        """Relabel the writes that the client sends when every pending write has had its first attempt."""
+        writes = [request.name for request in self._pending if request.action.kind != "get"]
+        for flight in sent:
+            if flight.label not in CLIENT_WRITES:
+                continue
+            if unsent := [name for name in writes if name not in self._attempted]:
+                self._attempted.add(unsent[0])
+            else:
+                flight.label = "retry"
 
     def _add(self, sentences: Iterable[Sentence]) -> None:
         self.steps += map(self._step_of, sentences)

@@ -44,6 +44,7 @@ class Setup(Struct, frozen=True, forbid_unknown_fields=True):
     bucket: BucketKind = "siblings"
     strict: bool = False
     without: Annotated[tuple[Mechanism, ...], Meta(max_length=5)] = ()
+    failover: bool = False  # If True, one client makes all requests and chooses their nodes, ignoring `Action.node`.
 
 
 class Action(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -2,14 +2,14 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, get_args
 
 from zdynamo.client.values import MSGPACK, decode_value
 from zdynamo.core.node import Node
 from zdynamo.core.records import convergent
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.record import Record, decode_stored
+from zdynamo.core.records.record import Record, current, decode_stored, receipts_in
 from zdynamo.core.records.register import register_in, stamp_of
 from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol import codec, peer
@@ -33,7 +33,7 @@ TOPICS: dict[Topic, Any] = {  # The first match applies. All other messages belo
 
 @dataclass(frozen=True)
 class StoredCopy:
-    """One node's copy of a key.
+    """One node's copy of a key. Comparisons ignore `receipts` and `hidden`.
 
     Attributes:
         values: The stored values, oldest first, even if they have expired or lost under last-write-wins. Several
@@ -41,11 +41,15 @@ class StoredCopy:
         vector: The version vector: the highest write counter of each coordinating node. A node numbers its writes
             across all keys. Empty in a linearizable bucket.
         hints: The names of the owners to which this node has yet to deliver the copy.
+        receipts: The number of retried requests that a plain value or tombstone remembers.
+        hidden: Those of `values` that are attempts of a replaced request, which a receipt hides from gets.
     """
 
     values: list[Any]
     vector: dict[str, int]
     hints: list[str]
+    receipts: int = field(default=0, kw_only=True, compare=False, repr=False)
+    hidden: list[Any] = field(default_factory=list, kw_only=True, compare=False, repr=False)
 
 
 @dataclass(frozen=True)
@@ -163,12 +167,16 @@ class Inspector:
             register = register_in(record)
             values = [decode_value(register.content_type, register.value)] if register.version else []
             return StoredCopy(values, {}, hints)
-        siblings = sorted(record.siblings, key=lambda sibling: sibling.time)
-        values = [decode_value(each.content_type, each.value) for each in siblings if not each.tombstone]
-        if data_type and values:
-            values = [decode_value(MSGPACK, convergent.encode_value(data_type, record, wall_ms=0))]
         counters = sorted((self._actors[actor], counter) for actor, _, counter in record.clock.entries)
-        return StoredCopy(values, dict(counters), hints)  # The last and highest counter of each node remains.
+        vector = dict(counters)  # The last and highest counter of each node remains.
+        siblings = sorted((each for each in record.siblings if not each.tombstone), key=lambda each: each.time)
+        if data_type and siblings:
+            value = decode_value(MSGPACK, convergent.encode_value(data_type, record, wall_ms=0))
+            return StoredCopy([value], vector, hints)
+        values = [decode_value(each.content_type, each.value) for each in siblings]
+        visible = current(record)
+        hidden = [value for sibling, value in zip(siblings, values, strict=True) if sibling not in visible]
+        return StoredCopy(values, vector, hints, receipts=len(receipts_in(record.siblings)), hidden=hidden)
 
     def _name_of(self, member: NodeId) -> str:
         """Return the name in the newest record of a member, which may have been replaced or removed."""

@@ -115,7 +115,7 @@ function changeSetup() {
   const without = [...setupForm.elements.mechanism].map(box => box.value).filter(name => !enabled.includes(name));
   const setup = {
     seed: Number(form.get("seed")), nodes, n, r: Math.min(form.get("r"), n), w: Math.min(form.get("w"), n),
-    bucket, strict: !form.has("sloppy"), without,
+    bucket, strict: !form.has("sloppy"), without, failover: form.has("failover"),
   };
   // The actions cannot be repeated with other nodes or another data type.
   const isCompatible = nodes === run.setup.nodes && WRITES[bucket] === WRITES[run.setup.bucket];
@@ -132,6 +132,8 @@ function showSetup(setup) {
   }
   for (const name of ["seed", "nodes", "n", "r", "w", "bucket"]) fields[name].value = setup[name];
   fields.sloppy.checked = !setup.strict;
+  fields.failover.checked = setup.failover;
+  requestForm.elements.node.closest("label").hidden = setup.failover;
   for (const box of fields.mechanism) box.checked = !setup.without.includes(box.value);
   const kinds = [...WRITES[setup.bucket] ?? ["put"], "get", "delete"];
   for (const button of requestForm.querySelectorAll("button")) button.hidden = button.disabled = !kinds.includes(button.value);

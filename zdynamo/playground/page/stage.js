@@ -18,6 +18,7 @@ export class Stage {
   #scene = svg("g", { "aria-hidden": "true" });
   #flights = svg("g", { "aria-hidden": "true" });
   #places = new Map();
+  #sharedClient = null;  // The place of the only client, if it fails over. Otherwise each client is beside its node.
   #element;
 
   constructor(element) {
@@ -28,7 +29,8 @@ export class Stage {
   get places() { return this.#places; }
 
   /** Reserve a place for every node of the run, so that none moves when another joins. */
-  arrange(names) {
+  arrange(names, hasFailover) {
+    this.#sharedClient = hasFailover ? { x: 0, y: names.length > 2 ? 12 : -105 } : null;
     this.#places = new Map(names.map((name, index) => {
       const angle = 2 * Math.PI * index / names.length - (names.length % 2 ? 0 : Math.PI / names.length);
       return [name, { x: 190 * Math.sin(angle), y: names.length === 1 ? 0 : -122 * Math.cos(angle) + (names.length % 2) * 12 }];
@@ -40,7 +42,9 @@ export class Stage {
   show(frame, copies, clients, colours) {
     const names = Object.keys(frame.processes);
     const links = linksOf(frame).map(link => this.#link(link));
-    this.#scene.replaceChildren(...links, ...clients.map(name => this.#client(name)),
+    const boxes = this.#sharedClient ? [this.#client(this.#sharedClient)]
+      : clients.map(name => this.#client(this.#clientPlace(name), this.#places.get(name)));
+    this.#scene.replaceChildren(...links, ...boxes,
       ...names.map(name => this.#node(name, frame.processes[name], copies[name], colours.get(name))));
   }
 
@@ -67,7 +71,8 @@ export class Stage {
     const place = this.#places.get(name), side = place.y < -1 ? -1 : 1;
     const stored = !copy ? "" : copy.values.length > 1 ? `${copy.values.length} versions` : copy.values[0] ?? "tombstone";
     const state = { stopped: "down", paused: "paused" }[process];
-    const captions = [["stored", stored], [state ? process : "hint", state ?? (copy?.hints.length ? `hint for ${copy.hints.join(", ")}` : "")]];
+    const notes = [[process, state], ["hint", copy?.hints.length && `hint for ${copy.hints.join(", ")}`], ["receipt", copy?.receipts && "receipt"]];
+    const captions = [["stored", stored], notes.find(([, text]) => text) ?? []];  // There is space for one note.
     return svg("g", { class: `node ${process}`, transform: translate(place), "data-node": name },
       svg("circle", { r: RADIUS, stroke: colour }), svg("text", { class: "name" }, name),
       ...captions.filter(([, text]) => text).map(([kind, text], line) =>
@@ -75,13 +80,13 @@ export class Stage {
   }
 
   #clientPlace(name) {
+    if (this.#sharedClient) return this.#sharedClient;
     const { x, y } = this.#places.get(name);
     const outwards = x < -1 ? -1 : 1, isAtEdge = Math.abs(x) > 150;
     return { x: outwards * Math.min(Math.abs(x) + 150, 246), y: y + (!isAtEdge ? 0 : y < -1 ? 105 : -105) };
   }
 
-  #client(name) {
-    const place = this.#clientPlace(name), node = this.#places.get(name);
+  #client(place, node = place) {
     return svg("g", { class: "client", transform: translate(place) }, svg("line", { x2: node.x - place.x, y2: node.y - place.y }),
       svg("rect", { x: -28, y: -14, width: 56, height: 28, rx: 5 }), svg("text", {}, "client"));
   }

@@ -45,7 +45,7 @@ export class View {
     while (list.children.length > kept) list.lastChild.remove();
     this.#recording = recording;
     this.#partitions = new Map(Object.entries(recording.partitions));
-    this.#stage.arrange(Object.keys(recording.frames.at(-1).processes));
+    this.#stage.arrange(Object.keys(recording.frames.at(-1).processes), recording.run.setup.failover);
     offer(byId("key"), [...this.#partitions.keys()]);
     byId("copies").classList.toggle("lww", recording.run.setup.bucket === "lww");
     byId("story").classList.toggle("below-ring", recording.run.actions.some(action => action.kind === "join"));
@@ -112,7 +112,9 @@ function copyCells(copy) {
   if (!copy) return ["", "", ""];
   const values = copy.values.length ? copy.values.map(value => html("code", {}, value)) : [html("i", {}, "tombstone")];
   const vector = Object.entries(copy.vector).map(([name, counter]) => `${name}:${counter}`).join(" ");
-  return [html("div", {}, ...values), vector, copy.hints.join(", ")];
+  const hidden = copy.hidden.map(value => html("div", {}, html("s", {}, html("code", {}, value))));
+  const receipts = copy.receipts > 0 && html("div.soft", {}, `${copy.receipts} receipt${copy.receipts > 1 ? "s" : ""}`);
+  return [html("div", {}, ...values, ...hidden, receipts), vector, copy.hints.join(", ")];
 }
 
 /** Describe a node's opinions as in "c down", leaving out the nodes that it considers alive. */
