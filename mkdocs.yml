@@ -68,6 +68,8 @@ nav:
       - learn/12-consensus.md
       - learn/13-data-types.md
       - learn/14-adding-a-node.md
+      - learn/15-retries.md
+      - learn/paper.md
       - learn/threads.md
   - Guide:
       - guide/python.md

@@ -1,7 +1,10 @@
 """The tutorial's pages and diagrams match its scripts, which use only the public interface."""
 
 import ast
+import inspect
 import os
+import pkgutil
+import re
 import runpy
 import subprocess
 import sys
@@ -32,7 +35,7 @@ def test_each_chapter_is_short_and_shows_its_script_and_solutions() -> None:
 
     shown = [FOLDER / match[2] for page in pages for match in OUTPUT.finditer(page)]
 
-    assert len(CHAPTERS) == 14
+    assert len(CHAPTERS) == 15
     assert sorted(shown) == SCRIPTS
     assert max(len(page.split()) for page in pages) <= CHAPTER_WORDS_MAX
 
@@ -67,6 +70,20 @@ def test_a_script_prints_the_same_output_in_another_process_and_directory(hash_s
     output = subprocess.check_output([sys.executable, script], cwd=tmp_path, env=environment, text=True)
 
     assert f"```text\n{output}```" in script.with_suffix(".md").read_text(), REMEDY
+
+
+def test_each_section_of_the_paper_names_functions_that_their_modules_define() -> None:
+    page = (FOLDER / "paper.md").read_text()
+    rows = re.findall(r"^\| \d.*? \| (.*?) \|", page, re.MULTILINE)
+
+    assert rows
+    assert [chapter for chapter in CHAPTERS if f"]({chapter}.md)" not in page] == []
+    for link in ", ".join(rows).split(", "):
+        name, path = link.removeprefix("[`").removesuffix(".py)").split("`](../../")
+        module = path.removesuffix("/__init__").replace("/", ".")
+        function = pkgutil.resolve_name(f"{module}:{name}")
+        assert inspect.isfunction(function), link
+        assert function.__module__ == module, link
 
 
 def test_the_site_shows_linked_scripts_and_modules() -> None:

@@ -89,6 +89,21 @@ def draw_copies(key: str, variables: Variables, bucket: str = "default") -> Draw
     return drawing
 
 
+def draw_receipts(variables: Variables) -> Drawing:
+    """Draw the nodes in a row, each with the order that gets can see, and its receipt."""
+    sim = variables["sim"]
+    drawing = Drawing(66)
+    centres, width = columns(sim, drawing.width)
+    for name, copy in sim.replicas("order").items():
+        values = [value for value in copy.values if value not in copy.hidden]
+        labels = [(value, "blue" if value == "shipped" else "orange") for value in values]
+        labels += [("receipt", "green")] * copy.receipts
+        if sim.processes[name] == "paused":
+            labels.append(("frozen", "grey"))
+        draw_node(drawing, sim, name, (centres[name], 33), (width, 66), labels)
+    return drawing
+
+
 def draw_acquaintances(variables: Variables) -> Drawing:
     """Draw four nodes in a square, and connect those that know each other."""
     sim, drawing = variables["sim"], Drawing(170)
@@ -271,4 +286,5 @@ DIAGRAMS = {
         partial(draw_copies, "cart", bucket="carts"), "Each box shows that node's copy of the cart."
     ),
     "14-adding-a-node": Diagram(draw_wide_keys, KEYS),
+    "15-retries": Diagram(draw_receipts, "Each box shows that node's copy of the order, without hidden attempts."),
 }
