@@ -89,6 +89,17 @@ def test_a_conversion_needs_level_4_and_a_request_and_waits_for_a_member_that_is
     assert values(get(simulation, "f", b"key")) == {b"value"}
 
 
+def test_a_forming_cluster_refuses_a_conversion():
+    simulation = Simulation(1, min_members=3)
+    simulation.bootstrap_placement = "scattered"
+    simulation.start("a")
+    simulation.run(200)
+
+    refusal = send_request(simulation, "a", ConvertPlacement(request_id(), ""))
+
+    assert "forming" in refusal.reason
+
+
 def restart(simulation, name, zone):
     simulation.stop(name)
     simulation.zones[name] = zone

@@ -37,6 +37,8 @@ class MemberChanges(Component):
         started = Reply(client, ConversionStarted(request.request))
         if layout.placement != "scattered":
             return [started]
+        if placement.forming:  # A second layout would make the cluster accept data without its other members.
+            return [Reply(client, Refused(request.request, placement.forming, retry=True))]
         amendment = AmendLayout(layout.number, layout.buckets, layout.voter_ids, layout.drops, converts=True)
         return [ToRouter(placement.view.cluster, placement.me, amendment), started]
 
