@@ -2,10 +2,10 @@
 
 from support.nodes import LoneNode, request_id, responses
 
-from zdynamo.core.admin.bucket_usage import PAUSE_MS, SAMPLE_RECORDS, UsageScan
+from zdynamo.core.admin.bucket_usage import GROUPED_RECORDS, PAUSE_MS, SAMPLE_RECORDS, UsageScan
 from zdynamo.core.events import Tick
 from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
-from zdynamo.core.replica.replica import NO_BIRTH
+from zdynamo.core.replica.replica import NO_BIRTH, NO_COPY
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import MeasureBuckets
 
@@ -82,3 +82,25 @@ def test_the_size_of_a_sampled_bucket_covers_all_partitions():
 
     _, size_bytes = scan.estimates()["large"]
     assert 0.9 < size_bytes / (keys * len(value)) < 1.2
+
+
+def test_uneven_groups_are_estimated_without_reading_them_all():
+    node = LoneNode()
+    replica, placement = node.node.replica, node.node.placement
+    placement.grouped = frozenset({b"grouped"})
+    record = Record(VersionVector((DOT,)), (Sibling(DOT, 1, 0, False, "", b"v", b"r"),))
+    order = {}
+    for bucket, group, keys in ((b"grouped", b"a/", 600), (b"grouped", b"b/", 2_400), (b"plain", b"", 2_000)):
+        for number in range(keys):
+            key = storage_key(bucket, b"%s%d" % (group, number), placement.partitions, placement.grouped)
+            replica.stage(key, 0, record, NO_COPY)
+            order[replica.partitions.of(key).number] = None
+    node.store.commit()
+    first, large, *others = order
+    scan = UsageScan(replica, [first, *others, large])
+
+    while not scan.advance(placement):
+        pass
+
+    assert abs(scan.estimates()["grouped"][0] - 3_000) < 50
+    assert scan.samples[b"\7grouped"].records == 600 + GROUPED_RECORDS

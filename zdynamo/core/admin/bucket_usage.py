@@ -3,6 +3,10 @@
 Writes maintain no index of buckets. A scan instead visits each bucket's key range in each partition, so it finds even a
 bucket with one key. It counts a bucket's records in whole partitions until the sample is large enough, and from then on
 skips the bucket with one seek per partition. Keys are hashed to partitions, so the sample is random.
+
+The partitions of a grouped bucket are no random sample, because one group may have most of its keys. Such a bucket is
+counted in every partition, but after its first large one only up to `GROUPED_RECORDS`. A partition's Merkle tree has
+the number of all its keys, and the buckets whose counts were *truncated* share those that the scan has not explained.
 """
 
 from msgspec import Struct
@@ -12,6 +16,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_stored
+from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, partition_range
@@ -21,6 +26,7 @@ SAMPLE_RECORDS = 1_000  # Per bucket, for a standard error of 3%. A smaller buck
 SAMPLE_RECORDS_MIN = 32  # Per bucket, however many buckets there are and however large their values.
 SAMPLE_BYTES = 4 * 2**20  # Per bucket.
 ALL_SAMPLES_RECORDS = 20_000  # Shared by all buckets.
+GROUPED_RECORDS = 500  # Per partition of a grouped bucket. Further keys are estimated.
 BUCKETS_FOUND_MAX = 50_000  # A scan that finds more buckets fails.
 SLICE_BYTES = 2**18  # The budget of one slice, which takes a millisecond or two.
 STEP_BYTES = 256  # Charged for each record and seek, in addition to the data.
@@ -39,6 +45,8 @@ class Sample(Struct, gc=False):
     size_bytes: int = 0
     partitions: int = 0  # The number of partitions in the sample, or 0 until it is complete.
     skip_bytes: int = 0  # The cost of skipping the bucket in one partition, or 0 until the sample is complete.
+    earlier_records: int = 0  # The value of `records` before the current partition.
+    largest: int = 0  # The most records counted in one partition.
 
 
 class UsageScan:
@@ -53,6 +61,8 @@ class UsageScan:
         self._position = b""  # The next storage key to visit, or empty between partitions.
         self._was_settled = False  # The state of the current partition when its scan began.
         self._growing: dict[bytes, Sample] = {}  # The samples that the current partition has added to.
+        self._truncated: list[Sample] = []  # Those of them that have further records in that partition.
+        self._explained_keys = 0.0  # The keys of that partition that were counted, or are expected in skipped buckets.
 
     def advance(self, placement: Placement) -> bool:
         """Scan one slice. Return True if the scan is complete."""
@@ -66,15 +76,19 @@ class UsageScan:
             start, end = partition_range(partition.number)
             if not self._position:
                 self._position, self._was_settled = start, partition.is_settled
+                self._truncated = []
+                self._explained_keys = 0
             while budget > 0 and (key := seek(self._position)) is not None and key < end:
                 name = key[PREFIX_BYTES : PREFIX_BYTES + 1 + key[PREFIX_BYTES]]
                 sample = self.samples.get(name)
                 if sample is not None and sample.skip_bytes:
                     self._position, budget = start + sample.end, budget - sample.skip_bytes
+                    self._explained_keys += sample.keys / sample.partitions
                 else:
-                    budget = self._count(name, key, budget)
+                    budget = self._count(name, key, budget, is_grouped=name[1:] in placement.grouped)
             if budget > 0:
-                self._finish_partition(is_settled=self._was_settled and partition.is_settled)
+                self._estimate_truncated(partition)
+                self._finish_partition(placement.grouped, is_settled=self._was_settled and partition.is_settled)
             budget -= STEP_BYTES
         return not self._remaining or len(self.samples) > BUCKETS_FOUND_MAX
 
@@ -88,13 +102,19 @@ class UsageScan:
                 estimates[name[1:].decode(errors="replace")] = usage
         return estimates
 
-    def _count(self, name: bytes, first: bytes, budget: int) -> int:
+    def _count(self, name: bytes, first: bytes, budget: int, *, is_grouped: bool) -> int:
         """Count a bucket's records in the current partition from the key `first` on. Return the remaining budget."""
         end = name[:-1] + bytes((name[-1] + 1,))  # UTF-8 never contains the byte 0xff.
         sample = self._growing[name] = self.samples.setdefault(name, Sample(end))
         is_dead, wall_ms = self._replica.buckets.type_of_key(first).is_dead, self._replica.clock.wall_ms
         self._position = first[:PREFIX_BYTES] + end
+        tree = self._replica.partitions.of(first).tree
+        has_total = tree is not None and tree.scanned_to is None
+        is_limited = is_grouped and has_total and sample.largest > GROUPED_RECORDS
         for key, stored in self._replica.store.scan(first, self._position):
+            if is_limited and sample.records - sample.earlier_records >= GROUPED_RECORDS:
+                self._truncated.append(sample)
+                break
             if budget <= 0:
                 self._position = key
                 break
@@ -103,17 +123,32 @@ class UsageScan:
             sample.read_bytes += size
             budget -= size + STEP_BYTES
             if not is_dead(decode_stored(stored[BIRTH_BYTES:]), wall_ms):
+                self._explained_keys += 1
                 sample.keys += 1
                 sample.size_bytes += size
         return budget - STEP_BYTES
 
-    def _finish_partition(self, *, is_settled: bool) -> None:
+    def _estimate_truncated(self, partition: Partition) -> None:
+        """Share a partition's unexplained keys among its truncated buckets, in proportion to their largest counts."""
+        unexplained = max(0, partition.tree.records - self._explained_keys) if partition.tree else 0
+        weights = sum(sample.largest for sample in self._truncated)
+        for sample in self._truncated:
+            mean_bytes = sample.size_bytes / sample.keys if sample.keys else sample.read_bytes / sample.records
+            keys = max(1, round(unexplained * sample.largest / weights))  # A bucket that may have a key must be listed.
+            sample.keys += keys
+            sample.size_bytes += round(keys * mean_bytes)
+
+    def _finish_partition(self, grouped: frozenset[bytes], *, is_settled: bool) -> None:
         """Record that the current partition was searched, and complete the samples that are large enough."""
         self.searched.append(self._remaining.pop())
         if not is_settled:
             self.recovering.append(self.searched[-1])
         wanted = min(SAMPLE_RECORDS, ALL_SAMPLES_RECORDS // max(1, len(self.samples)))
-        for sample in self._growing.values():
+        for name, sample in self._growing.items():
+            sample.largest = max(sample.largest, sample.records - sample.earlier_records)
+            sample.earlier_records = sample.records
+            if name[1:] in grouped:
+                continue
             if sample.records >= SAMPLE_RECORDS_MIN and (sample.records >= wanted or sample.read_bytes >= SAMPLE_BYTES):
                 sample.partitions = len(self.searched)
                 sample.skip_bytes = STEP_BYTES + min(BLOCK_BYTES, sample.read_bytes // sample.partitions)
