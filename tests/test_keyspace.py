@@ -42,7 +42,7 @@ def test_a_storage_key_encodes_its_partition_bucket_and_key(bucket: bytes, key: 
 
     assert split_storage_key(stored) == (partition_of(bucket, key, partitions), bucket, key)
     assert partition_of_storage_key(stored) < partitions
-    assert is_storage_key(stored, partitions)
+    assert is_storage_key(stored, partitions, grouped=())
 
 
 @given(buckets, keys)
@@ -77,14 +77,14 @@ def test_keys_spread_evenly_over_partitions() -> None:
 
 @pytest.mark.parametrize("garbage", [b"", b"\0", b"\0\0", b"\0\0\5abc", b"\xff\xffcounter"])
 def test_an_invalid_storage_key_is_rejected(garbage: bytes) -> None:
-    assert not is_storage_key(garbage, 256)
+    assert not is_storage_key(garbage, 256, grouped=())
 
 
 def test_a_storage_key_with_the_wrong_partition_is_invalid() -> None:
     stored = storage_key(b"", b"cart", 256, grouped=())
     elsewhere = (partition_of_storage_key(stored) ^ 1).to_bytes(2, "big") + stored[2:]
 
-    assert not is_storage_key(elsewhere, 256)
+    assert not is_storage_key(elsewhere, 256, grouped=())
 
 
 @pytest.mark.parametrize("garbage", [b"", b"\0\0", b"\0\0\5abc"])
@@ -104,3 +104,12 @@ def test_a_partition_range_contains_only_keys_with_its_prefix() -> None:
         False,
     ]
     assert not is_in_partition(0, b"") and not is_in_partition(0, b"\0")
+
+
+@pytest.mark.parametrize(("key", "group"), [(b"a/b/c", b"a/"), (b"a/", b"a/"), (b"/a", b"/"), (b"a", b"a")])
+def test_a_grouped_key_is_placed_by_its_bytes_up_to_the_first_slash(key, group) -> None:
+    stored = storage_key(b"x/y", key, 256, grouped={b"x/y"})
+
+    assert split_storage_key(stored) == (partition_of(b"x/y", group, 256), b"x/y", key)
+    assert is_storage_key(stored, 256, grouped={b"x/y"})
+    assert is_storage_key(stored, 256, grouped={b"other"}) == (key == group)

@@ -89,24 +89,21 @@ def split_storage_key(key: bytes) -> tuple[int, bytes, bytes]:
     return partition_of_storage_key(key), key[PREFIX_BYTES + 1 : end], key[end:]
 
 
-def is_storage_key(key: bytes, partitions: int) -> bool:
-    """Return True if `key` is a well-formed storage key whose partition prefix matches its hash or its group's.
-
-    The result does not depend on bucket settings, so hints, repairs and transfers need no agreement on them.
-    """
+def is_storage_key(key: bytes, partitions: int, grouped: Container[bytes]) -> bool:
+    """Return True if `key` is a well-formed storage key with the partition prefix that `storage_key` gives it."""
     named = key[PREFIX_BYTES:]
     if len(named) <= 1 or len(named) <= 1 + named[0]:
         return False
-    if xxhash.xxh3_64_intdigest(named) * partitions >> 64 == key[0] << 8 | key[1]:
-        return True
-    partition, bucket, name = split_storage_key(key)
-    return partition == partition_of(bucket, name, partitions, grouped=(bucket,))
+    key_at = 1 + named[0]
+    if named[1:key_at] in grouped:
+        named = named[:key_at] + group_of(named[key_at:])
+    return xxhash.xxh3_64_intdigest(named) * partitions >> 64 == key[0] << 8 | key[1]
 
 
 def looks_like_storage_key(key: bytes, partitions: int) -> bool:
     """Return True if `key` is a well-formed storage key, without verifying its hash.
 
-    This is sufficient for reads, because no record is stored under the wrong partition.
+    This is sufficient for reads, which store nothing under the key.
     """
     bucket_at = PREFIX_BYTES + 1
     return len(key) > bucket_at and len(key) > bucket_at + key[PREFIX_BYTES] and key[0] << 8 | key[1] < partitions

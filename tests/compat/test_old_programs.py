@@ -115,6 +115,45 @@ def test_the_shell_examples_print_the_documented_output(release, page, cluster, 
     assert re.fullmatch(re.escape(expected).replace(r"\.\.\.", r"[\w-]*"), output), f"{expected}\n{output}"
 
 
+GROUPED_PROGRAM = """
+import sys, zdynamo
+
+with zdynamo.Client(sys.argv[1], deadline_ms=30_000) as db:
+    for bucket in ("orders", "exact"):
+        keys = sorted(db.keys(prefix="g/", bucket=bucket))
+        for key in keys:
+            found = db.get(key, bucket=bucket)
+            db.put(key, found.value + 1, bucket=bucket, if_context=found.context)
+        db.delete(keys[0], bucket=bucket)
+    for key in keys:
+        with db.lock(key + b"/lock", bucket="exact"):
+            db.counter_add(key, 2, bucket="counts")
+"""
+
+
+def test_release_0_4_uses_grouped_buckets_but_cannot_back_them_up(tmp_path):
+    release = build_release("0.4")
+    keys = [b"g/%d" % number for number in range(10)]
+    settings = {"ZDYNAMO_CLUSTER_PARTITIONS": "16", "ZDYNAMO_STORAGE_DISK_FREE_MIN": "0"}
+    with (
+        local("--memory", "--port", str(free_ports(4)), nodes=4, **settings) as cluster,
+        Client(node := cluster.addresses[0], deadline_ms=30_000) as db,
+    ):
+        db.create_bucket("orders", grouped=True, pr=2, pw=2)
+        db.create_bucket("exact", grouped=True, consistency="linearizable")
+        db.create_bucket("counts", grouped=True, conflict="counter", pr=2, pw=2)
+        for bucket in ("orders", "exact"):
+            db.put_many(dict.fromkeys(keys, 1), bucket=bucket)
+
+        run(release.python, "-c", GROUPED_PROGRAM, node)
+
+        for bucket, expected in (("orders", keys[1:]), ("exact", keys[1:]), ("counts", keys)):
+            found = db.range("g/", bucket=bucket, limit=100)
+            assert {key: found[key].value for key in keys if key in found} == dict.fromkeys(expected, 2)
+        with pytest.raises(AssertionError, match="cannot store grouped buckets"):
+            run(release.command, "backup", tmp_path / "backups", "--node", node)
+
+
 def test_the_installed_clients_and_commands_work_against_current_nodes(release, cluster):
     node = cluster.addresses[0]
 

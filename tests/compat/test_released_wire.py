@@ -70,7 +70,7 @@ RELEASES = {
         level=3,
         schema=wire_0_4,
         former_names={},
-        gated_fields={"Layout": ("placement",), "ClusterBucket": ("grouped",)},
+        gated_fields={"Layout": ("placement",), "ClusterBucket": ("grouped", "earlier_term")},
         gated_types=set(),
         gated_messages=set(),
     ),

@@ -22,6 +22,7 @@ from zdynamo.core.records.register import Register
 from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones, votes
 from zdynamo.core.replica.time_queue import TimeQueue
 from zdynamo.core.store import LOST_WRITES_KEY
+from zdynamo.core.tombstone_gc import relocation
 from zdynamo.errors import ConfigError, StoreFailed
 from zdynamo.protocol.cluster import (
     Addresses,
@@ -57,13 +58,14 @@ STORED_FIELDS = {
     Addresses: "client peer gossip http",
     Layout: "number digest step members places others buckets voter_ids amendments drops placement",
     BucketDrop: "name since",
-    ClusterBucket: "settings consistency state creator revision grouped",
+    ClusterBucket: "settings consistency state creator revision grouped earlier_term",
     Bucket: "name r w pr pw expiry_ms conflict",
     LayoutMember: "id zone weight priority",
     Record: "clock siblings",
     VersionVector: "entries cloud",
     Sibling: "dot time expires_ms tombstone content_type value request gone",
     partitions.SavedPartition: "round state reason transfers quarantined_to told_round taken_under left_over unproven",
+    relocation._SavedGrouping: "grouped unchecked",
     partitions.Transfer: "after sure whole taken durable",
     partitions._NodeState: "cluster layout owned reason rounds_lost",
     startup_check._SavedSession: "generation machine clean old_copy place fsyncs_always",
@@ -76,7 +78,7 @@ STORED_FIELDS = {
     KeyLine: "key bucket siblings context value type element_expires_ms ttl_ms",
     LineSibling: "value type written_ms expires_ms",
     BucketLine: "bucket settings",
-    LineSettings: "consistency r w pr pw expiry_ms conflict",
+    LineSettings: "consistency r w pr pw expiry_ms conflict grouped",
     SavedState: "bucket known key prefix",
     Grant: "name reads writes until_s",
 }

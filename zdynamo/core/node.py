@@ -75,6 +75,7 @@ from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import Reaper
 from zdynamo.core.tombstone_gc.migration import IndexMigration
 from zdynamo.core.tombstone_gc.reindexing import Reindexing
+from zdynamo.core.tombstone_gc.relocation import Relocation
 from zdynamo.core.transfer.cleanup import PartitionCleanup
 from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.core.transfer.progress import LayoutProgress
@@ -180,6 +181,7 @@ class Node:
             *(self._reaper, self._reaper.backlog, self._reaper.purge, BucketDrops(context, self._reaper.purge)),
             self._reindexing,
             IndexMigration(context),
+            Relocation(context, self._reaper.purge, eligibility.verify_rounds),
             handoff,
             cleanup,
             Upgrades(self._handshakes),

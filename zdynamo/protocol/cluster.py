@@ -118,6 +118,7 @@ class ClusterBucket(Struct, array_like=True, frozen=True):
     creator: int = 0  # a hash of the ID of the request that created the bucket, by which a retry recognizes it
     revision: int = 0  # the number of times that the settings have been changed
     grouped: bool = False  # keys are placed by their bytes up to the first slash; always false below feature level 4
+    earlier_term: int = 0  # the highest term before a linearizable bucket became active; 0 below feature level 4
 
     @property
     def name(self) -> str:
@@ -130,8 +131,9 @@ class ClusterBucket(Struct, array_like=True, frozen=True):
 
     @property
     def digested(self) -> object:
-        """The fields that digests include. They omit a false `grouped`, as earlier releases do."""
-        return self if self.grouped else (self.settings, self.consistency, self.state, self.creator, self.revision)
+        """The fields that digests include. They omit `earlier_term` and a false `grouped`, as earlier releases do."""
+        fields = self.settings, self.consistency, self.state, self.creator, self.revision
+        return (*fields, self.grouped) if self.grouped else fields
 
 
 class BucketDrop(Struct, array_like=True, frozen=True, order=True):

@@ -102,6 +102,7 @@ class BucketStatusResponse(Struct, array_like=True, tag=56, frozen=True):
     number: int
     voter_id: int  # The voter ID of the sender's store.
     records: Literal["unknown", "none", "some"]
+    highest_term: int = 0  # The sender's highest promise in any partition.
 
 
 class DropStatusRequest(Struct, array_like=True, tag=62, frozen=True):

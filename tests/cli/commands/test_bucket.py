@@ -36,8 +36,8 @@ def test_a_created_bucket_is_listed_by_every_node(cluster):
         listed = json.loads(cluster.run("bucket", "list", "--json", node=node).stdout)
         assert {**DEFAULTS, "name": "locks", "consistency": "linearizable", "expiry_ms": 90_000} in listed
     rows = [" ".join(line.split()) for line in cluster.run("bucket", "list").stdout.splitlines()]
-    assert rows[0] == "NAME CONSISTENCY STATE SOURCE R W PR PW EXPIRY CONFLICT"
-    assert "locks linearizable active cluster - - - - 1 min 30 s -" in rows
+    assert rows[0] == "NAME CONSISTENCY STATE SOURCE R W PR PW EXPIRY CONFLICT GROUPED"
+    assert "locks linearizable active cluster - - - - 1 min 30 s - -" in rows
 
 
 def test_creation_can_be_repeated_only_with_the_same_settings(cluster):
@@ -71,8 +71,8 @@ def test_a_padded_name_gets_a_warning_and_all_adds_usage(cluster):
     rows = [" ".join(line.split()) for line in change(cluster, "list", "--all").stdout.splitlines()]
 
     assert "warning: the name 'carts '" in created.stderr
-    assert rows[0].endswith("CONFLICT KEYS SIZE")
-    assert "'carts ' eventual active cluster - - - - 30 min lww 0 0 B" in rows
+    assert rows[0].endswith("CONFLICT GROUPED KEYS SIZE")
+    assert "'carts ' eventual active cluster - - - - 30 min lww - 0 0 B" in rows
 
 
 @pytest.mark.parametrize(

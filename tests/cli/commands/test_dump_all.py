@@ -19,7 +19,7 @@ BUCKETS = {
     "sessions": {"conflict": "lww", "expiry_ms": HOUR_MS, "r": 1},
     "merged": {"conflict": "merge:zdynamo.merge:union"},
     "locks": {"consistency": "linearizable", "expiry_ms": HOUR_MS},
-    "visits": {"conflict": "counter"},
+    "visits": {"conflict": "counter", "grouped": True},
     "carts": {"conflict": "set", "expiry_ms": HOUR_MS},
     "profiles": {"conflict": "map"},
     "unused": {"w": 1, "pr": 1, "pw": 1},
@@ -36,7 +36,7 @@ def source():
             client.put("permanent", [1], bucket=bucket, ttl_ms=0)
             client.put(b"\xff", b"\xfe", bucket=bucket, ttl_ms=2 * HOUR_MS)
         client.put(RESERVATION_PREFIX + b"job", 1, bucket="locks")
-        client.counter_add("home", 7, bucket="visits", ttl_ms=HOUR_MS)
+        client.counter_add("page/home", 7, bucket="visits", ttl_ms=HOUR_MS)
         for member, ttl_ms in (("milk", HOUR_MS), (b"tea", 3 * HOUR_MS), (5, 0)):
             client.set_update("ada", add=[member], bucket="carts", ttl_ms=ttl_ms)
             client.map_update("ada", {str(member): member}, bucket="profiles", ttl_ms=ttl_ms)
@@ -73,6 +73,7 @@ def test_an_empty_cluster_receives_every_bucket_with_its_settings_and_ttls(sourc
 
     assert (first.stdout, second.stdout) == ("7 buckets created, 13 keys written\n", "13 keys written\n")
     assert copied_values == values
+    assert [line["bucket"] for line in dumped if "grouped" in line.get("settings", ())] == ["visits"]
     assert copied_expiries == pytest.approx(expiries, abs=HOUR_MS / 10)
     (cart,) = [line for line in dumped if line.get("type") == "set"]
     never, milk, tea = cart["element_expires_ms"]

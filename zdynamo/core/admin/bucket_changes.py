@@ -248,6 +248,9 @@ class BucketChanges(Service):
             is_first = entry.consistency == "linearizable" and not placement.view.layout.has_linearizable("active")
             members = [node for node in placement.layout_members if is_first and node in survey.reports]
             voter_ids = tuple((node, survey.reports[node].voter_id) for node in members)
+            if entry.consistency == "linearizable" and placement.level >= GROUPS_LEVEL:
+                # Versions must rise even if a dropped bucket with another grouping had the keys in other partitions.
+                entry = replace(entry, earlier_term=max(report.highest_term for report in survey.reports.values()))
             return Edit(replace(entry, state="active"), voter_ids)
         if now_ms - self._creating_since_ms[entry.name] >= CREATION_MS:
             change.cancellation = f"the creation of bucket {entry.name!r} was cancelled: {change.obstacle}"

@@ -140,7 +140,8 @@ class BucketReports(Service):
             return unknown  # During a recovery, records may be in quarantine, or may yet arrive.
         is_occupied, expires_at_ms = self._results.get(bucket, (False, 0))
         if now_ms < expires_at_ms:
-            return replace(unknown, records="some" if is_occupied else "none")
+            highest_term = self._replica.votes.highest_term
+            return replace(unknown, records="some" if is_occupied else "none", highest_term=highest_term)
         if bucket in self._requested or len(self._requested) < BUCKETS_REQUESTED_MAX:
             self._requested.setdefault(bucket, {})[requester] = request
         if self._scan is None:

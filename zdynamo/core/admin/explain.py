@@ -62,7 +62,7 @@ class Explanations(Service):
 
     def inspect(self, sender: NodeId, message: Inspect, placement: Placement, now: Now) -> list[Effect]:
         """Respond to a peer with the local state of a key."""
-        if not is_storage_key(message.key, placement.view.constants.partitions):
+        if not is_storage_key(message.key, placement.partitions, placement.grouped):
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
         return [Send(sender, Inspected(message.request, self._local_state(message.key, placement, now)))]
 

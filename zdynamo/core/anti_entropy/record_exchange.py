@@ -17,7 +17,7 @@ from zdynamo.core.replica.merkle import digest
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
-from zdynamo.keyspace import is_storage_key, partition_of_storage_key, partition_range
+from zdynamo.keyspace import partition_of_storage_key, partition_range
 from zdynamo.protocol.background import CompareKeys, LeafKeys, RecordsSwapped, SwapRecords
 from zdynamo.protocol.peer import ReplicaRefused
 
@@ -109,7 +109,7 @@ class RecordExchange:
         size = 0
         self.replica.store.prefetch(key for key, _ in records[:SWAP_KEYS])
         for key, encoded in records[:SWAP_KEYS]:
-            if partition_of_storage_key(key) != number or not is_storage_key(key, placement.partitions):
+            if partition_of_storage_key(key) != number or placement.is_misplaced(key):
                 counts.done += 1
                 counts.refused += 1
                 continue

@@ -48,6 +48,7 @@ class Buckets:
 
     def _apply(self, entries: tuple[ClusterBucket, ...]) -> None:
         self.entries = {entry.name: entry for entry in entries}  # The buckets of the layout.
+        self.earlier_term = max((entry.earlier_term for entry in entries), default=0)  # Every claim must exceed it.
         definitions = self._definitions = dict(sorted((self._sections | self.entries).items()))
         self.table = tuple(each.settings for each in definitions.values())
         self.lww_names = frozenset(bucket.name for bucket in self.table if bucket.conflict == "lww")

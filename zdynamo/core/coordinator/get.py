@@ -42,10 +42,10 @@ from zdynamo.core.records.record import (
     has_ended,
     merge,
 )
-from zdynamo.core.ring.placement import Placement
+from zdynamo.core.ring.placement import REGROUPED, Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
-from zdynamo.protocol.client import MSGPACK, Absent, Found, Overloaded, QuorumNotMet, SiblingValue
+from zdynamo.protocol.client import MSGPACK, Absent, Found, Overloaded, QuorumNotMet, Refused, SiblingValue
 from zdynamo.protocol.cluster import DataType, NodeId
 from zdynamo.protocol.peer import BatchedKey, FetchReplica, FetchReplicas, ReplicaFetched
 
@@ -477,6 +477,8 @@ class Reads(Service):
     def restart(self, outdated: Read, placement: Placement, now: Now) -> list[Effect]:
         """Restart a read under a new ring layout, which may have changed the key's owners."""
         self._drop(outdated)
+        if placement.is_misplaced(outdated.entry.key):
+            return outdated.entry.reject(Refused(outdated.entry.request, REGROUPED, retry=True))
         return self.begin(outdated.entry, placement, now)
 
     def _query_fallback(self, read: Read, placement: Placement, now: Now) -> list[Effect]:

@@ -64,7 +64,7 @@ class ReadRepair(Service):
             for replica, response in responses.items()
             if replica in writers and response.record != encoded and (response.record or includes_missing)
         ]
-        if not outdated:
+        if not outdated or placement.is_misplaced(key):
             return []
         round = min(response.round for response in responses.values())
         if self._is_full:

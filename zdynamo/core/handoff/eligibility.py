@@ -30,6 +30,7 @@ class HintEligibility(Service):
         self._timer = context.timers.add(self.on_timer)
         self._on_peer_round = on_peer_round
         self._requested_at_ms: dict[NodeId, int] = {}  # when each peer was asked last
+        self._verified: set[int] | None = None  # After `verify_rounds`, the partitions that an owner has reported.
 
     def handlers(self) -> Handlers:
         return {RoundsRequest: self.on_request, RoundsResponse: self.on_response}
@@ -37,18 +38,29 @@ class HintEligibility(Service):
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Retry immediately if tombstone GC rounds are missing, because more owners may now be reachable."""
         placement.drop_former_members(self._requested_at_ms)
-        self._timer.set(now.monotonic_ms if self._partitions.rounds_lost else NEVER)
+        self._timer.set(now.monotonic_ms if self._partitions.rounds_lost or self._unverified(placement) else NEVER)
+
+    def verify_rounds(self, placement: Placement, now: Now) -> bool:
+        """Compare the round of every partition with another owner's, once per process. Return True when that is done.
+
+        Any records of a stale data directory that predate a drop or a reaped tombstone then enter quarantine.
+        """
+        if self._verified is None:
+            self._verified = set()
+            self._timer.by(now.monotonic_ms)
+        return not self._unverified(placement)
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         """Request the missing tombstone GC round numbers from the reachable owners."""
         unknown = self._unknown(placement)
+        if not unknown and self._partitions.rounds_lost:
+            self._partitions.mark_rounds(lost=False)
+        unknown += self._unverified(placement)
         if not unknown:
-            if self._partitions.rounds_lost:
-                self._partitions.mark_rounds(lost=False)
             return []
         due_ms, effects = now.monotonic_ms + RETRY_MS, list[Effect]()
         for peer in sorted({owner for number in unknown for owner in placement.writers[number]}):
-            if placement.is_down(peer):
+            if peer == placement.me or placement.is_down(peer):
                 continue
             retry_at_ms = self._requested_at_ms.get(peer, -RETRY_MS) + RETRY_MS
             if not self._has_handshake(peer):
@@ -73,11 +85,17 @@ class HintEligibility(Service):
 
     def on_response(self, sender: NodeId, message: RoundsResponse, placement: Placement, now: Now) -> list[Effect]:
         """Adopt an owner's tombstone GC round numbers. Discard local records that are two or more rounds behind."""
-        if len(message.rounds) != len(placement.writers) or not self._partitions.rounds_lost:
+        is_awaited = self._partitions.rounds_lost or self._verified is not None
+        if len(message.rounds) != len(placement.writers) or not is_awaited:
             return []
         effects: list[Effect] = []
         for number, (owners, round) in enumerate(zip(placement.writers, message.rounds, strict=True)):
-            if sender in owners and placement.me not in owners and UNKNOWN_ROUND < round <= ROUND_MAX:
+            if sender not in owners or not UNKNOWN_ROUND < round <= ROUND_MAX:
+                continue
+            if self._verified is not None:
+                effects += self._on_peer_round(sender, number, round, placement)
+                self._verified.add(number)
+            if placement.me not in owners and self._partitions.rounds_lost:
                 effects += self._on_peer_round(sender, number, round, placement)
                 self._partitions[number].begin_round(round)
                 self._partitions.confirm_round(number)
@@ -95,6 +113,13 @@ class HintEligibility(Service):
             f"cannot store hints for {len(unknown)} partitions until their reaping rounds "
             f"are known{f'; waiting for {down}' if down else ''}"
         )
+
+    def _unverified(self, placement: Placement) -> list[int]:
+        """Return the partitions for which `verify_rounds` awaits another owner."""
+        if self._verified is None:
+            return []
+        shared = (number for number, owners in enumerate(placement.writers) if owners != (placement.me,))
+        return [number for number in shared if number not in self._verified]
 
     def _unknown(self, placement: Placement) -> list[int]:
         """Return the partitions of other owners whose tombstone GC round is still unknown."""

@@ -248,7 +248,7 @@ class CatchUp(Service):
         self._votes.raise_horizon(number, page.horizon_ms)
         for key, record in page.records:
             self._throttle.transfers.spend(RECORD_BYTES + len(key) + len(record))
-            if not (is_in_partition(number, key) and is_storage_key(key, placement.partitions)):
+            if not (is_in_partition(number, key) and is_storage_key(key, placement.partitions, placement.grouped)):
                 return False
             if type(self._replica.merge(0, key, record, page.round)) is ReplicaRefused:
                 return False

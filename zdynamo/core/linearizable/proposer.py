@@ -125,6 +125,8 @@ class Proposer(Service):
 
     def rewrite(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Store a register on all voters under a new stamp, deleting an expired value, so that it can be reaped."""
+        if placement.is_misplaced(key):  # Relocation removes the register.
+            return []
         if not self.rewrites_available:  # A later sweep finds the register again.
             self._counters["repairs.skipped"] += 1
             return []
@@ -150,6 +152,8 @@ class Proposer(Service):
         for term in self._terms.values():  # End all terms first: a failed command may submit others.
             self._end(term)
             term.losses = term.retry_at_ms = 0
+            for proposal in term.proposals.values():
+                proposal.is_misplaced = placement.is_misplaced(proposal.key)
         for term in list(self._terms.values()):
             effects += self._resume(term, placement, now)
         return effects
@@ -184,7 +188,7 @@ class Proposer(Service):
         proposal.started_ms = now.monotonic_ms
         if not self.can_propose(partition, placement):
             return self._fail(proposal, placement, now, NOT_VOTING)
-        if not self._buckets.accepts_proposals(proposal.key):  # Voters may have purged the key.
+        if proposal.is_misplaced or not self._buckets.accepts_proposals(proposal.key):  # Voters may have purged it.
             return self._fail(proposal, placement, now, DROPPED)
         if not term.voters.has_quorum:
             return self._fail(proposal, placement, now)
@@ -217,7 +221,7 @@ class Proposer(Service):
         return effects
 
     def _claim(self, term: Term) -> None:
-        highest = max(term.highest_seen, self._votes.promised(term.partition))
+        highest = max(term.highest_seen, self._votes.promised(term.partition), self._buckets.earlier_term)
         lowest = clock_term(self._clock.wall_ms) if self._clock.is_trusted else 0
         term.number, term.sequence = min(TERM_MAX, max(highest + 1, lowest)), 0
         self._votes.promise(term.partition, term.number)

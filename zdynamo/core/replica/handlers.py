@@ -127,7 +127,7 @@ class ReplicaHandlers(Component):
     ) -> ReplicaStored | ReplicaRefused:
         """Store a record with hints. A fallback that can keep no hint refuses, as no owner would get the record."""
         key = message.key
-        if not is_storage_key(key, placement.partitions):
+        if not is_storage_key(key, placement.partitions, placement.grouped):
             return ReplicaRefused(message.request, "malformed")
         hints, partition = self._replica.hints, self._replica.partitions.of(key)
         known = self._replica.partitions.can_store_hints(partition.number)
@@ -151,7 +151,7 @@ class ReplicaHandlers(Component):
         self, sender: NodeId, request: int, entry: OwnedRecord, placement: Placement, effects: list[Effect]
     ) -> ReplicaStored | ReplicaRefused:
         """Merge a record as an owner and return the response. Append any other effects to `effects`."""
-        if not is_storage_key(entry.key, placement.partitions):
+        if not is_storage_key(entry.key, placement.partitions, placement.grouped):
             return ReplicaRefused(request, "malformed")
         partition = self._replica.partitions[entry.key[0] << 8 | entry.key[1]]
         if not partition.owned:  # A record without a hint would never be removed from a non-owner.

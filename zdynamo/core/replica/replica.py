@@ -106,6 +106,7 @@ class Replica:
         self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(loss))
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
+        self.is_relocating = False  # Set by `Relocation` to postpone reaping rounds while records may be misplaced.
         self.observer: Observer | None = None  # Set only while a watch is subscribed.
         self.successors = 0  # The number of records that `succeed` has staged.
         self.clock = clock
@@ -346,7 +347,7 @@ class Replica:
         return ReplicaStored(request, merged.clock.entries, has_future, _summaries(merged.siblings))
 
     def restore(self, key: bytes, stored: bytes) -> None:
-        """Merge a quarantined copy, given in its stored form, back into the local copy. Registers never return."""
+        """Merge a quarantined or misplaced copy, in its stored form, into the local copy. Registers never return."""
         record = decode_record(stored[BIRTH_BYTES:])
         if stamp_of(record) or self.buckets.is_linearizable_key(key, active=True) or self.buckets.is_dropping_key(key):
             return

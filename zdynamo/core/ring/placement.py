@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from zdynamo.core.ring.ring import ring_of
-from zdynamo.keyspace import partition_of, partition_of_storage_key, split_storage_key
+from zdynamo.keyspace import is_storage_key, partition_of_storage_key
 from zdynamo.protocol.client import OTHER_CLUSTER
 from zdynamo.protocol.cluster import FIRST, MemberView, NodeId, Owners
 from zdynamo.protocol.internal import View
@@ -74,9 +74,8 @@ class Placement:
         return next((old for old, new in self._pairs(partition) if new == self.me), None)
 
     def is_misplaced(self, key: bytes) -> bool:
-        """Return True if a storage key was derived under a layout in which its bucket was grouped differently."""
-        partition, bucket, name = split_storage_key(key)
-        return partition != partition_of(bucket, name, self.partitions, self.grouped)
+        """Return True if a storage key is invalid under this layout, as it may be if derived under another grouping."""
+        return not is_storage_key(key, self.partitions, self.grouped)
 
     def readers_of(self, key: bytes) -> tuple[NodeId, ...]:
         """Return the owners that serve reads of a storage key: N nodes, or fewer in a smaller cluster."""

@@ -28,6 +28,7 @@ STALE = "has a stale replica"  # Each reason is phrased to follow a node's name.
 RECOVERING = "is recovering"
 OTHER_LAYOUT = "has a different layout"
 BACKED_UP = "is being backed up"
+RELOCATING = "is checking a bucket for misplaced records"
 RESTARTED = "restarted or stored a hint during the pass"
 
 Item = tuple[bytes, int]  # A storage key and the digest of its record, or a dropped bucket's key prefix and 0.
@@ -135,6 +136,8 @@ class Participant(Service):
             return OTHER_LAYOUT
         if self._replica.is_cleanup_paused:
             return BACKED_UP
+        if self._replica.is_relocating:
+            return RELOCATING
         if not partition.is_settled:
             passes.pop(number, None)
             return RECOVERING

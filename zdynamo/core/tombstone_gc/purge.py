@@ -51,10 +51,12 @@ class Purge(Scan):
         self._begin_passes = begin_passes
         self._drops: dict[BucketDrop, Progress] = {}  # A later drop of the same name starts over.
         self._seal_at_ms = 0
+        self.has_newest_layout = True  # False while the layout is older than one that the store has used.
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         if placement.level >= DROP_LEVEL:
-            drops = placement.view.layout.drops if self._record_layout(placement) else ()
+            self.has_newest_layout = self._record_layout(placement)
+            drops = placement.view.layout.drops if self.has_newest_layout else ()
             self._drops = {drop: self._drops.get(drop) or Progress() for drop in drops}
         if self._drops:
             self.wake(now)

@@ -23,7 +23,7 @@ from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING, Item, Participant
+from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING, RELOCATING, Item, Participant
 from zdynamo.core.tombstone_gc.purge import Purge
 from zdynamo.core.tombstone_gc.stripping import Rewriter, Stripper
 from zdynamo.keyspace import is_bucket_prefix
@@ -194,6 +194,8 @@ def find_obstacle(replica: Replica, partition: int, placement: Placement) -> str
         return "the partition is being rebalanced"
     if replica.is_cleanup_paused:
         return f"{placement.name_of(placement.me)} {BACKED_UP}"
+    if replica.is_relocating:
+        return f"{placement.name_of(placement.me)} {RELOCATING}"
     down = placement.names(node for node in placement.layout_members if placement.is_down(node))
     if down:
         return f"{down} is down" if "," not in down else f"{down} are down"

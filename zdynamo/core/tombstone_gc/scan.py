@@ -1,4 +1,4 @@
-"""The scheduling that the local scans share: index migration, reindexing and purging."""
+"""The scheduling that the local scans share: index migration, reindexing, purging and relocation."""
 
 from zdynamo.core.background.task import Task
 from zdynamo.core.context import NodeContext, Service

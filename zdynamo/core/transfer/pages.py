@@ -10,7 +10,7 @@ from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transfer.ranges import read_page
-from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, is_storage_key, partition_range
+from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, looks_like_storage_key, partition_range
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaRefused
@@ -83,6 +83,10 @@ class PageMerger(Service):
             if not _is_next(key, page.partition, transfer, placement):
                 transfer.sure = transfer.durable = False
                 continue
+            if placement.is_misplaced(key):  # The source relocates it, but may first need this transfer to end.
+                transfer.sure = transfer.durable = False
+                transfer.after = key
+                continue
             result = self._replica.merge(0, key, encoded, page.round, known)
             if not isinstance(result, ReplicaRefused):
                 self._counters["transfers.records"] += 1
@@ -107,4 +111,4 @@ class PageMerger(Service):
 
 def _is_next(key: bytes, partition: int, transfer: Transfer, placement: Placement) -> bool:
     is_in_order = is_in_partition(partition, key) and key > transfer.after
-    return is_in_order and is_storage_key(key, placement.partitions)
+    return is_in_order and looks_like_storage_key(key, placement.partitions)

@@ -49,7 +49,7 @@ export class Buckets {
 
   #row(bucket) {
     const { name, consistency, conflict, state, obstacle, expiry_ms: expiryMs } = bucket;
-    const type = consistency === "linearizable" ? consistency : conflict;
+    const type = (consistency === "linearizable" ? consistency : conflict) + (bucket.grouped ? ", grouped" : "");
     const quorums = QUORUMS.filter(each => bucket[each]).map(each => `${each}=${bucket[each]}`).join(" ");
     return [
       this.#nameButton(name), state === "active" ? type : `${type} (${[state, obstacle].filter(Boolean).join(": ")})`,

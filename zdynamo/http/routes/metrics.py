@@ -138,6 +138,9 @@ METRICS: dict[str, Metric] = {
     "buckets.creating": Metric(*UNAVAILABLE, {"why": "creating"}),
     "buckets.dropping": Metric(*UNAVAILABLE, {"why": "dropping"}),
     "buckets.records_dropped": Metric("dropped_records_total", "Records removed because their bucket was dropped."),
+    "buckets.records_relocated": Metric(
+        "relocated_records_total", "Records moved because they were stored under outdated settings of a grouped bucket."
+    ),
     "buckets.blocked": Metric(*UNAVAILABLE, {"why": "blocked"}),
     "partitions.taking_over": Metric(
         "partitions_taking_over", "Newly assigned partitions still being copied while other nodes serve reads."

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from zdynamo.client.api.buckets.settings import buckets_of
+from zdynamo.client.api.buckets.settings import BucketInfo, buckets_of
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
@@ -59,7 +59,7 @@ async def create_buckets(client: LoopClient, *, deadline_ms: int = CREATION_MS) 
     existing = {bucket.name: bucket for bucket in buckets_of(topology) if bucket.name in BUCKETS}
     conflicts = {name for name, bucket in existing.items() if bucket.consistency != "linearizable"}
     requests = [
-        ChangeBucket(UNSENT, "", 0, name, "create", "linearizable", expiry_ms=bucket.expiry_ms if bucket else None)
+        _creation_of(bucket or BucketInfo(name))
         for name in BUCKETS
         if name not in conflicts and ((bucket := existing.get(name)) is None or bucket.state != "active")
     ]
@@ -77,3 +77,10 @@ async def create_buckets(client: LoopClient, *, deadline_ms: int = CREATION_MS) 
             f"the Redis gateway cannot use {', '.join(sorted(conflicts))}, because eventually consistent buckets have "
             "these names: drop those buckets, select other databases, or use another cluster"
         )
+
+
+def _creation_of(bucket: BucketInfo) -> ChangeBucket:
+    """Return the request that creates a bucket, or that waits for a creation with these settings."""
+    return ChangeBucket(
+        UNSENT, "", 0, bucket.name, "create", "linearizable", expiry_ms=bucket.expiry_ms, grouped=bucket.grouped
+    )

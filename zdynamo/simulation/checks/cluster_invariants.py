@@ -26,7 +26,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import PASSES_MAX
-from zdynamo.keyspace import partition_of_storage_key, partition_range, split_storage_key, storage_key
+from zdynamo.keyspace import partition_of_storage_key, partition_range, split_storage_key
 from zdynamo.protocol.internal import View
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
@@ -145,6 +145,8 @@ def settled(simulation: Simulation) -> Iterator[Violation]:
         if recovering := partitions.recovering:
             reasons = ", ".join(sorted({partitions[number].reason for number in recovering}))
             yield Violation("settling", f"{name} has {len(recovering)} recovering partitions: {reasons}")
+        if node.node.replica.is_relocating:
+            yield Violation("settling", f"{name} is still checking a bucket for misplaced records")
         if partitions.rounds_lost:
             yield Violation("settling", f"{name} cannot act as a fallback: its reaping rounds are unknown")
     for name, disk in sorted(simulation.disks.items()):
@@ -161,6 +163,8 @@ def convergence(simulation: Simulation) -> Iterator[Violation]:
     }
     for key in sorted({key for each in held.values() for key in each}):
         names = owning[partition_of_storage_key(key)]
+        if key != simulation.storage_key(*place_of(key)):
+            yield Violation("convergence", "a record is stored in the wrong partition", place_of(key))
         copies = {held[name].get(key, b"") for name in names if name in held}
         if len(copies) > 1:
             has = ", ".join(name for name in names if key in held.get(name, ()))
@@ -296,7 +300,7 @@ def final_values(simulation: Simulation, places: Iterable[Key]) -> dict[Key, dic
     found: dict[Key, dict[str, tuple[bytes, ...]]] = {}
     for place in places:
         bucket, key = place
-        stored = storage_key(bucket.encode(), key, simulation.partitions, grouped=())
+        stored = simulation.storage_key(bucket, key)
         found[place] = {
             name: _values(held[name].get(stored, b""), wall_ms)
             for name in owning[partition_of_storage_key(stored)]
