@@ -17,5 +17,5 @@ def test_runs_pass_and_drop_every_type_of_bucket_under_faults() -> None:
     reached = sum((result.coverage for result in results), Counter[str]())
     assert reached.keys() >= {
         "drops completed during a fault", "kept writes verified", "kept writes verified, sloppy",
-        "stale partitions quarantined", "versions compared",
+        "stale partitions quarantined", "versions compared", "ranges, keys returned", "ranges, keys omitted",
     }  # fmt: skip

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.settings import NodeLimits
-from zdynamo.keyspace import partition_of
+from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.cluster import FIRST
-from zdynamo.protocol.levels import BUCKETS_LEVEL
+from zdynamo.protocol.levels import BUCKETS_LEVEL, GROUPS_LEVEL
 from zdynamo.simulation.availability.cost import costs_like_new
 from zdynamo.simulation.availability.phase import PREPARED_MS, AvailabilityPhase
 from zdynamo.simulation.backups import SimulatedBackup
@@ -42,6 +42,7 @@ ALL_KINDS = SHORT_KINDS | SITE_KINDS | {MINORITY_CLOCKS: minority_clocks} | LAST
 SITE_FAULTS = {*SITE_KINDS, *LASTING_SITE_KINDS}
 SITES_RATIO = 0.35  # The share of runs with sites, if the plan has both site faults and others.
 SHORT_CONTEXTS_RATIO = 0.2  # The share of runs whose nodes shorten every context, as they do for very old keys.
+GROUPED_RATIO = 0.75  # The share of runs with grouped buckets, among those whose initial feature level has them.
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
 FORMING_MS = 20_000
 CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
@@ -104,6 +105,11 @@ class Run(ABC):
         simulation.limits = _with_small_pages(simulation.limits, Random(f"pages {plan.seed}"))
         shorten_contexts(simulation, plan, self.coverage)
         self._zones = self._place_in_sites()
+
+    def _has_groups(self) -> bool:
+        """Return True if this seed's workload uses grouped buckets from the start."""
+        is_supported = self.simulation.bootstrap_level.active >= GROUPS_LEVEL
+        return is_supported and Random(f"groups of {self.plan.seed}").random() < GROUPED_RATIO
 
     def _place_in_sites(self) -> ZoneObserver | None:
         """Give some runs several sites, with their faults and their invariant. Return None for the other runs."""
@@ -260,7 +266,7 @@ class Run(ABC):
         awake = self.faults.replaced_awake if self.simulation.limits.r == 1 else []
 
         def is_vouched(place: Key, begin_ms: int, end_ms: int) -> bool:
-            names = owners[partition_of(place[0].encode(), place[1], len(owners))]
+            names = owners[partition_of_storage_key(self.simulation.storage_key(*place))]
             periods = [*awake, *((since_ms, until_ms) for name, since_ms, until_ms in reversions if name in names)]
             return not any(begin_ms <= until_ms and since_ms <= end_ms for since_ms, until_ms in periods)
 

@@ -1,7 +1,7 @@
 """The invariant that W disks have stored a put before it is acknowledged."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, covers, decode_record
@@ -37,10 +37,12 @@ class CommitLog:
         if isinstance(answer, Done | Modified):
             self._acknowledged.setdefault(answer.request, self._sequence)
 
-    def durable_at_reply(self, history: History, *, w: int, partitions: int) -> Iterator[Violation]:
+    def durable_at_reply(
+        self, history: History, *, w: int, partitions: int, grouped: Container[bytes] = ()
+    ) -> Iterator[Violation]:
         """Check that W disks had committed each put, or a version that supersedes it, when its reply left a node."""
         for (bucket, key), operations in history.by_key().items():
-            stored_key = storage_key(bucket.encode(), key, partitions, grouped=())
+            stored_key = storage_key(bucket.encode(), key, partitions, grouped)
             versions = self._replaced[stored_key].union(stored for _, _, stored in self._commits[stored_key])
             requests = {each.dot: each.request for stored in versions for each in self._decode(stored).siblings}
             for put in operations:

@@ -7,7 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Literal, get_args
 
-from zdynamo.keyspace import partition_of_storage_key, storage_key
+from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Absent, DataRequest, Delete, Done, Found, Modified, Modify, Put, Touch, Vote
 from zdynamo.protocol.levels import RECEIPTS_LEVEL
 from zdynamo.protocol.peer import (
@@ -58,7 +58,7 @@ class Participants:
 
     def roles(self, place: Key, begin_ms: int, end_ms: int) -> set[Role]:
         """Return the unusual roles of the nodes that took part in any read or write of a key in an interval."""
-        key = self._storage_key(*place)
+        key = self._simulation.storage_key(*place)
         roles = {role for at_ms, role in self._roles[key] if begin_ms <= at_ms <= end_ms}
         asked = (count for (at_ms, _), count in self._outside_reads[key].items() if begin_ms <= at_ms <= end_ms)
         if any(count < self._simulation.limits.r for count in asked):  # The coordinator may have counted itself.
@@ -90,7 +90,7 @@ class Participants:
 
     def _on_attempt(self, request: DataRequest) -> None:
         self._attempts[request.request] += 1
-        key = self._storage_key(request.bucket, request.key)
+        key = self._simulation.storage_key(request.bucket, request.key)
         self._key_of[request.request] = key
         if isinstance(request, Put | Delete | Touch | Modify) and not request.confirms_retries:
             self._roles[key].add((self._simulation.time_ms, "legacy"))
@@ -163,6 +163,3 @@ class Participants:
             yield "recovering"
         if placement.level < RECEIPTS_LEVEL:
             yield "legacy"
-
-    def _storage_key(self, bucket: str, key: bytes) -> bytes:
-        return storage_key(bucket.encode(), key, self._simulation.partitions, grouped=())

@@ -7,8 +7,8 @@ from msgspec import msgpack
 from zdynamo.core.records.convergent import ENTRY, FLOOR, SLOT
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, Sibling, decode_record
-from zdynamo.keyspace import storage_key
 from zdynamo.simulation.checks.client_invariants import text
+from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, place_of
 from zdynamo.simulation.checks.history import Key, Operation
 from zdynamo.simulation.faults.schedule import FaultRecord
 
@@ -18,15 +18,15 @@ Line = tuple[int, str]  # Time in milliseconds, and text.
 class Versions:
     """Records every version of one key that any node commits."""
 
-    def __init__(self, place: Key, partitions: int) -> None:
-        bucket, key = place
+    def __init__(self, place: Key) -> None:
         self.lines: list[Line] = []
-        self._key = storage_key(bucket.encode(), key, partitions, grouped=())
+        self._place = place
 
     def stored(self, name: str, time_ms: int, staged: dict[bytes, bytes | None]) -> None:
         """Record the changes of a commit that affect this key."""
-        if self._key in staged:
-            stored = staged[self._key]
+        for key, stored in staged.items():
+            if key >= RECORDS_END or place_of(key) != self._place:
+                continue
             version = "no record" if stored is None else format_record(decode_record(stored[BIRTH_BYTES:]))
             self.lines.append((time_ms, f"  {name} stores {version}"))
 

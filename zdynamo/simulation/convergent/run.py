@@ -109,7 +109,7 @@ class ConvergentRun(Run):
         self.recorder = TypeRecorder(simulation)
         self.consumers: list[Consumer] = []
         self._scripts, self._dots, self._commits = Scripts(simulation), DotRegistry(), CommitLog()
-        self._versions = Versions(versions_of, simulation.partitions) if versions_of else None
+        self._versions = Versions(versions_of) if versions_of else None
         self._values: dict[Key, Value] = {}  # The results of the last final reads.
         self._cluster = ""
         self._short_counters_end_ms = 0

@@ -119,6 +119,11 @@ class DropRun(Run):
             if not any(begin_ms <= at_ms <= end_ms for at_ms in self._drops_of(bucket)):
                 yield Violation("drops-hold", f"a call from {begin_ms} to {end_ms} ms did not drop bucket {bucket}")
         yield from self._fallen_versions()
+        yield from self.workload.ranges.violations
+        for omission in self.workload.omissions:
+            if is_vouched(omission.place, omission.begin_ms, omission.end_ms):
+                yield from self._missed_writes(omission)
+        self.coverage.update(self.workload.ranges.coverage)
         if self._final_ms:
             yield from (*self._left_on_disks(self.simulation.time_ms), *self._lost_writes())
         self.coverage["drops"] += len(self._ended_ms)
@@ -183,6 +188,16 @@ class DropRun(Run):
             self.coverage["versions compared"] += bool(earlier)
             if earlier and write.version <= max(earlier):
                 yield Violation("tokens-rise", f"version {write.version} was issued after {max(earlier)}", write.place)
+
+    def _missed_writes(self, omission: Access) -> Iterator[Violation]:
+        """Check that a range has omitted no key that a strict write had stored since the last drop."""
+        bucket, key = omission.place
+        dropped_ms = max((at_ms for at_ms in self._drops_of(bucket) if at_ms <= omission.end_ms), default=0)
+        for write in self.workload.writes:
+            is_earlier = dropped_ms < write.begin_ms and write.end_ms < omission.begin_ms
+            if write.place == omission.place and key != SHARED_KEY and is_earlier and not write.is_sloppy:
+                description = f"a range at {omission.begin_ms} ms missed the write acknowledged at {write.end_ms} ms"
+                yield Violation("regular-reads", description, write.place)
 
     def _lost_writes(self) -> Iterator[Violation]:
         """Check the keys that were written once, in a kept bucket or after the last drop."""

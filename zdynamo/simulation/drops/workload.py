@@ -16,8 +16,10 @@ from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_pu
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import BucketChanged, ChangeBucket, DataRequest, Done, Found, Modified, Refused
+from zdynamo.protocol.levels import GROUPS_LEVEL
 from zdynamo.protocol.linearizable import version_in
 from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.ranges import RangeReader
 from zdynamo.simulation.scripts import RETRY_MS, call, until_answered
 from zdynamo.simulation.simulator import Simulation
 
@@ -25,7 +27,9 @@ DROPPED = ("b", "c")
 KEPT, KEPT_EXACT = "a", "d"  # Their records are adjacent to those of the dropped buckets.
 UNCREATED, LINEARIZABLE = "uncreated", "linearizable"
 TYPES = (UNCREATED, "siblings", "lww", "counter", "set", "map", *[LINEARIZABLE] * 4)
-SHARED_KEY = b"shared"  # Every life of a bucket writes this key. Each other key is written once.
+SHARED_KEY = b"g/shared"  # Every life of a bucket writes this key. Each other key is written once.
+GROUPS = (b"g/", b"h/")  # Every key has a slash, so that its partition depends on the grouping of its bucket.
+REGROUPED_RATIO = 0.8  # How often a bucket is re-created with the other grouping, if the feature level allows it.
 SLOPPY_RATIO = 0.7  # Of the eventually consistent writes to those other keys. The rest are strict.
 DEADLINE_MS = 1_000
 THINK_MS = 300
@@ -55,6 +59,9 @@ class DropWorkload:
         self.outcomes: list[tuple[str, str]] = []
         self.places: dict[Key, None] = {}  # Every key that a client has tried to write.
         self.types = {KEPT: UNCREATED}  # The buckets that are in use.
+        self.grouped: dict[str, bool] = {}  # The setting of each bucket's latest life.
+        self.ranges = RangeReader()
+        self.omissions: list[Access] = []  # The keys that ranges have spanned but not returned.
         self.until_ms = 0
         self._simulation = simulation
         self._random = random
@@ -63,14 +70,25 @@ class DropWorkload:
     def create(self, bucket: str, kind: str) -> Steps:
         """Request a bucket until it exists, or until a late write or a member that is down prevents its creation."""
         settings = {"consistency": kind} if kind == LINEARIZABLE else {"conflict": kind}
+        request = ChangeBucket(UNSENT, "", 0, bucket, "create", grouped=self._choose_grouping(bucket), **settings)  # type: ignore[arg-type]
         while kind != UNCREATED:
-            outcome = yield call(ChangeBucket(UNSENT, "", 0, bucket, "create", **settings), DEADLINE_MS)  # type: ignore[arg-type]
+            outcome = yield call(request, DEADLINE_MS)
             if isinstance(outcome, BucketChanged):
                 break
             if isinstance(outcome, Refused) and not outcome.retry:
                 kind = UNCREATED
             yield Pause(RETRY_MS)
         self.types[bucket] = kind
+        grouped = request.grouped and kind != UNCREATED
+        if grouped != self.grouped.get(bucket, grouped):
+            self.outcomes.append(("re-creation with the other grouping", "ok"))
+        self.grouped[bucket] = grouped
+
+    def _choose_grouping(self, bucket: str) -> bool:
+        if any(disk.kept.level.active < GROUPS_LEVEL for disk in self._simulation.disks.values()):
+            return False
+        was_grouped = self.grouped.get(bucket, self._random.random() < 0.5)
+        return not was_grouped if self._random.random() < REGROUPED_RATIO else was_grouped
 
     def operate(self, bucket: str) -> Steps:
         """Create and drop a bucket repeatedly, and leave the last one."""
@@ -89,7 +107,9 @@ class DropWorkload:
             yield Pause(self._random.random() * THINK_MS)
             bucket = self._random.choice(buckets)
             places = [place for place in self.places if place[0] == bucket and bucket in DROPPED]
-            if places and self._random.random() < 0.4:
+            if self.grouped.get(bucket) and self._random.random() < 0.2:
+                yield from self._read_range(bucket)
+            elif places and self._random.random() < 0.4:
                 place, begin_ms = self._random.choice(places[-12:]), self._simulation.time_ms
                 self._on_read(place, begin_ms, (yield call(make_get(place[1], bucket), DEADLINE_MS)))
             elif bucket in self.types:
@@ -99,6 +119,16 @@ class DropWorkload:
         for bucket, key in self.places:
             begin_ms = self._simulation.time_ms
             self._on_read((bucket, key), begin_ms, (yield from until_answered(make_get(key, bucket))))
+
+    def _read_range(self, bucket: str) -> Steps:
+        begin_ms = self._simulation.time_ms
+        keys = [key for name, key in self.places if name == bucket]
+        reads = yield from self.ranges.read(bucket, keys, self._random, DEADLINE_MS)
+        for key, found in reads.items():
+            if found:
+                self._on_read((bucket, key), begin_ms, found)
+            else:
+                self.omissions.append(Access((bucket, key), begin_ms, self._simulation.time_ms, labels=()))
 
     def _drop(self, bucket: str) -> Steps:
         """Call the client's own operation. A short patience makes the operator abandon and resume some drops."""
@@ -114,7 +144,7 @@ class DropWorkload:
     def _write(self, bucket: str, kind: str) -> Steps:
         label, begin_ms = b"v%d;" % next(self._numbers), self._simulation.time_ms
         is_shared = bucket in DROPPED and kind != "counter" and self._random.random() < 0.6
-        key = SHARED_KEY if is_shared else label
+        key = SHARED_KEY if is_shared else self._random.choice(GROUPS) + label
         self.places[bucket, key] = None
         is_delete = is_shared and self._random.random() < 0.15
         is_sloppy = kind != LINEARIZABLE and (is_shared or self._random.random() < SLOPPY_RATIO)

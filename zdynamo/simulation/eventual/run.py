@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.background import CompareHashes, Hashes
+from zdynamo.protocol.cluster import ClusterBucket
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.levels import OLDEST_LEVEL
 from zdynamo.protocol.peer import Hello, Ping, Pong, Table
@@ -23,7 +24,7 @@ from zdynamo.simulation.eventual.workload import BURST, LATEST, TTLS_MS, Workloa
 from zdynamo.simulation.faults.clocks import undetectable_errors
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.schedule import FaultSchedule
-from zdynamo.simulation.run_base import CONVERGENCE_MS, POLL_MS, REAPED_MS, Run, RunPlan
+from zdynamo.simulation.run_base import CONVERGENCE_MS, FORMING_MS, POLL_MS, REAPED_MS, Run, RunPlan
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.upgrades import one_level
 
@@ -73,16 +74,28 @@ class RandomRun(Run):
         self._participants = Participants(faults)
         if random.random() < BOUNDED_MONITORING:
             simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
-        self.versions = Versions(versions_of, simulation.partitions) if versions_of else None
+        self.versions = Versions(versions_of) if versions_of else None
+
+    def form(self) -> bool:
+        """Start all nodes. In a run with groups, they create every bucket except the default one as grouped."""
+        if not self._has_groups():
+            return super().form()
+        table = bucket_table(self.simulation.limits)
+        self.simulation.buckets = tuple(ClusterBucket(each, state="creating", grouped=True) for each in table)
+        self.workload.plan.grouped = tuple(each.name for each in table)
+        return super().form() and self._until([cluster_invariants.ready], FORMING_MS)
 
     def exercise(self) -> bool:
         return self.work() and self.come_to_rest() and self.stay_quiet()
 
     def check(self) -> Iterator[Violation]:
         history, w = self.history(), self.simulation.limits.w
+        grouped = [name.encode() for name in self.workload.plan.grouped]
         yield from self.dots.violations
         yield from check(history)
-        yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions)
+        yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions, grouped=grouped)
+        yield from self.workload.ranges.violations
+        self.coverage.update(self.workload.ranges.coverage)
         self._count_intersections()
 
     def outcomes(self) -> Iterator[tuple[str, str]]:

@@ -10,6 +10,7 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from zdynamo.client.api.update import Pause, StepsTo
 from zdynamo.client.api.validation import make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.core.settings import NodeLimits
@@ -17,10 +18,13 @@ from zdynamo.protocol.client import KEEP_TTL, Absent, Done, Found
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.simulation.checks.history import Key, Operation, OperationKind
 from zdynamo.simulation.clients import RecordedCall, SimulatedClient
+from zdynamo.simulation.ranges import RangeReader
+from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.simulator import Simulation
 
 STRICT, LATEST, SHORT, OPEN = "strict", "latest", "short", "default"
 SHORT_TTL_MS = 4_000
+RANGE_THINK_MS = 600  # Twice the mean pause between two ranges of a client.
 MANY = 6  # A batch has up to this many registers, plus this many other keys.
 BURST = 16  # The number of keys in a burst.
 TTLS_MS = (1_000, 5_000, 20_000)  # For individual puts and touches.
@@ -57,6 +61,7 @@ class WorkloadPlan(Struct, kw_only=True):
     deadlines_ms: tuple[int, ...] = (500, 1_000, 2_000, 5_000)
     known: int = 2  # Nodes that a client knows initially.
     bursts: int = 0  # The weight of bursts among the other actions, whose weights add up to 133.
+    grouped: tuple[str, ...] = ()  # The grouped buckets, of which each client also reads ranges.
 
 
 class Workload:
@@ -68,6 +73,7 @@ class Workload:
         self.operations: list[Operation] = []
         self.running = 0  # Sessions that have not finished.
         self.until_ms = 0
+        self.ranges = RangeReader()
         self._random = random
 
     def begin(self, for_ms: int) -> None:
@@ -83,6 +89,35 @@ class Workload:
             for _ in range(self.plan.sessions):
                 self.running += 1
                 Session(self, client, Random(random.getrandbits(64))).pause()
+            if self.plan.grouped:
+                Scripts(simulation).start(self._read_ranges(client.name, Random(random.getrandbits(64))), client)
+
+    def _read_ranges(self, client: str, random: Random) -> StepsTo[None]:
+        """Read ranges, and record a strict get of each key that they span."""
+        simulation = self.simulation
+        while simulation.time_ms < self.until_ms:
+            bucket = random.choice(self.plan.grouped)
+            keys = [each.key for each in self.operations if each.bucket == bucket and each.is_write]
+            begin_ms = simulation.time_ms
+            reads = yield from self.ranges.read(bucket, keys, random, random.choice(self.plan.deadlines_ms))
+            for key, found in reads.items():
+                get = Operation(
+                    client=f"{client}, range",
+                    kind="get",
+                    bucket=bucket,
+                    key=key,
+                    request=b"range %d" % len(self.operations),
+                    strict=simulation.limits.r + simulation.limits.w > simulation.n,
+                    begin_ms=begin_ms,
+                    end_ms=simulation.time_ms,
+                    deadline_ms=simulation.time_ms - begin_ms,  # Only each page has a deadline.
+                    outcome="ok",
+                    answer="Found" if found else "Absent",
+                    answers=1,
+                    siblings=tuple(each.value for each in found.siblings) if found else (),
+                )
+                self.operations.append(get)
+            yield Pause(1 + random.random() * RANGE_THINK_MS)
 
 
 class Session:
@@ -154,7 +189,7 @@ class Session:
         """Put a new key that no other operation uses."""
         bucket = self._random.choice((OPEN, OPEN, STRICT, SHORT))
         ttl_ms = self._random.choice((None, LONG_TTL_MS))
-        yield [self._put((bucket, b"new-%d" % len(self._workload.operations)), None, ttl_ms=ttl_ms)]
+        yield [self._put((bucket, self._new_key(b"new")), None, ttl_ms=ttl_ms)]
 
     def _put_many(self) -> Steps:
         """Put a batch like `Client.put_many`. Some puts carry the context of the session's previous write."""
@@ -169,7 +204,7 @@ class Session:
         """Write and then read many keys with the same options, so that most requests take the plain lane."""
         bucket = self._random.choice((OPEN, OPEN, STRICT, LATEST, SHORT))
         owner = self._random.choice((b"all", self._client.name.encode()))
-        keys = [(bucket, b"burst-%s-%d" % (owner, number)) for number in range(BURST)]
+        keys = [(bucket, self._key(b"burst-" + owner, number)) for number in range(BURST)]
         contexts = self._written if self._random.random() < 0.5 else {}
         deadline_ms = self._random.choice(self._workload.plan.deadlines_ms)
         for make in (lambda key: self._put(key, contexts.get(key)), self._read_call):
@@ -218,7 +253,7 @@ class Session:
 
     def _put_and_delete(self) -> Steps:
         """Put and delete concurrently with the same context. Under last-write-wins, either may hide the other."""
-        key = LATEST, b"both-%d" % len(self._workload.operations)
+        key = LATEST, self._new_key(b"both")
         yield [self._put(key, None)]
         if observed := self._written.get(key):
             writes = (self._put, self._delete) if self._random.random() < 0.5 else (self._delete, self._put)
@@ -230,7 +265,7 @@ class Session:
     def _keep_alive(self) -> Steps:
         """Model a web session: put a key once, then read and touch it until it expires."""
         if self._session_key is None:
-            self._session_key = STRICT, b"kept-%d" % len(self._workload.operations)
+            self._session_key = STRICT, self._new_key(b"kept")
             yield [self._put(self._session_key, None, ttl_ms=self._random.choice(TTLS_MS))]
         elif observed := (yield from self._get(self._session_key)):
             if observed.values:
@@ -240,7 +275,7 @@ class Session:
 
     def _keep_ttl(self) -> Steps:
         """Put a value with a short TTL, and overwrite it with one that must expire at the same time."""
-        key = self._random.choice((OPEN, STRICT, LATEST, SHORT)), b"edited-%d" % len(self._workload.operations)
+        key = self._random.choice((OPEN, STRICT, LATEST, SHORT)), self._new_key(b"edited")
         first = self._put(key, None, ttl_ms=TTLS_MS[0])
         yield [first]
         if written := self._written.get(key):
@@ -319,4 +354,10 @@ class Session:
 
     def _register(self) -> Key:
         bucket = self._random.choice((OPEN, OPEN, STRICT, STRICT, LATEST, SHORT))
-        return bucket, b"register-%d" % self._random.randrange(self._workload.plan.keys)
+        return bucket, self._key(b"register", self._random.randrange(self._workload.plan.keys))
+
+    def _new_key(self, name: bytes) -> bytes:
+        return self._key(name, len(self._workload.operations))
+
+    def _key(self, name: bytes, number: int) -> bytes:
+        return (b"%s/%d" if self._workload.plan.grouped else b"%s-%d") % (name, number)

@@ -29,9 +29,10 @@ class Administrator:
         self._expiry_ms = 0  # The last acknowledged setting.
         self._unknown_expiries_ms: set[int] = set()
 
-    def create_bucket(self) -> Steps:
+    def create_bucket(self, *, grouped: bool = False) -> Steps:
         """Request the workload's bucket until it exists."""
-        while not (yield from self._change(ChangeBucket(UNSENT, "", 0, BUCKET, "create", "linearizable"))):
+        request = ChangeBucket(UNSENT, "", 0, BUCKET, "create", "linearizable", grouped=grouped)
+        while not (yield from self._change(request)):
             yield Pause(RETRY_MS)
 
     def change_settings(self, for_ms: int) -> Steps:

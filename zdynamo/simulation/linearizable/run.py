@@ -88,12 +88,13 @@ class LinearizableRun(Run):
         kinds = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
         chosen = {name: SHORT_KINDS[name] for name in kinds}
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=n // 2, lanes=LANES, pace=PACE)
-        if is_bundled := plan.seed % BUNDLED_EVERY == BUNDLED_EVERY - 1:
+        self.is_bundled = plan.seed % BUNDLED_EVERY == BUNDLED_EVERY - 1
+        if self.is_bundled:
             self.oldest_level = BUNDLES_LEVEL
         super().__init__(plan, random, simulation, faults, count)
         self.durability = random.choice(("always", "interval", "never"))
         load = LinearizablePlan(think_ms=random.choice((250, 500, 1_000)))
-        self.workload = LinearizableWorkload(simulation, self._fork(), BUNDLED if is_bundled else load)
+        self.workload = LinearizableWorkload(simulation, self._fork(), BUNDLED if self.is_bundled else load)
         self.administrator = Administrator(simulation, self._fork())
         self.history: list[Operation] = []
         self.observer = RegisterObserver(simulation, "")
@@ -109,6 +110,7 @@ class LinearizableRun(Run):
         self.history = self._recorded()
         self._count()
         yield from self.observer.violations
+        yield from self.workload.ranges.violations
         yield from _findings(self.history)
         yield from self._overlapping_leases()
 
@@ -119,8 +121,10 @@ class LinearizableRun(Run):
         """Create the bucket and run the workload under faults. Return True if all sessions finish."""
         workload, random = self.workload, self._random
         for_ms, cluster = int(self.plan.seconds * 1_000 * PACE), self._observe()
+        if self._has_groups():
+            workload.plan = workload.plan.with_groups()
         operator = workload.connect(cluster)
-        workload.start(self.administrator.create_bucket(), operator, "operator")
+        workload.start(self.administrator.create_bucket(grouped=workload.plan.is_grouped), operator, "operator")
         if random.random() < EARLY_FAULTS_RATIO:
             self.faults.begin(for_ms // 3)
             self._run_for(for_ms // 3)
@@ -129,7 +133,7 @@ class LinearizableRun(Run):
                 self._run_for(DETECTED_WITHIN_MS)
         if not self._until([self.workload.scripts.finished], CONVERGENCE_MS):
             return False
-        for disk in self.simulation.disks.values() if workload.plan is BUNDLED else ():
+        for disk in self.simulation.disks.values() if self.is_bundled else ():
             disk.slow_ms = BUNDLED_COMMIT_MS
         workload.begin(for_ms, cluster)
         self._begin_faults(for_ms)
@@ -141,7 +145,7 @@ class LinearizableRun(Run):
             workload.start(put, workload.connect(cluster, is_faulty=True), "racer")
         self._run_for(for_ms)
         self.faults.end_all()
-        if workload.plan is BUNDLED:
+        if self.is_bundled:
             self.coverage.update({f"bundled workload, ballots {how}": n for how, n in self.observer.ballots.items()})
         return self._until([self.workload.scripts.finished], CONVERGENCE_MS) and not self.violations
 
@@ -251,6 +255,7 @@ class LinearizableRun(Run):
                 reaped.remove(key)
                 coverage["keys recreated after reaping"] += 1
         coverage.update(self.observer.counts)
+        coverage.update(self.workload.ranges.coverage)
         committed = {(name, key, stored[BIRTH_BYTES:]) for _, name, key, stored in self._commits if stored}
         coverage["proposals sent but lost in a crash"] += len(self.observer.proposed - committed)
         coverage["runs that lost a majority"] += self._has_lost_majority

@@ -27,7 +27,7 @@ from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.values import encode_value
 from zdynamo.errors import RequestError
-from zdynamo.keyspace import partition_of
+from zdynamo.keyspace import GROUP_END, partition_of_storage_key
 from zdynamo.protocol.client import (
     Absent,
     ClientRequest,
@@ -43,6 +43,7 @@ from zdynamo.protocol.levels import REVISIONS_LEVEL
 from zdynamo.protocol.linearizable import version_context, version_in
 from zdynamo.simulation.clients import UnreliableDriver, connect
 from zdynamo.simulation.linearizable.recorder import RecordedCall, Recorder
+from zdynamo.simulation.ranges import RangeReader
 from zdynamo.simulation.scripts import Scripts, call
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
@@ -62,6 +63,8 @@ class LinearizablePlan(Struct, kw_only=True):
     think_ms: int = 500  # twice the mean pause between two actions of a session
     beat_ms: int = 0  # If set, all sessions send their calls at the multiples of this time.
     hot_keys: tuple[bytes, ...] = HOT_KEYS
+    idle_keys: tuple[bytes, ...] = IDLE_KEYS
+    is_grouped: bool = False
     deadlines_ms: tuple[int, ...] = (150, 400, 1_000)
     ttls_ms: tuple[int, ...] = TTLS_MS  # of new values
     ttl_ratio: float = 0.15  # the share of new values that expire
@@ -69,7 +72,13 @@ class LinearizablePlan(Struct, kw_only=True):
 
     @property
     def keys(self) -> tuple[bytes, ...]:
-        return (*self.hot_keys, COUNTER, LOG, LOCK, STOCK, SESSION, *IDLE_KEYS)
+        return (*self.hot_keys, COUNTER, LOG, LOCK, STOCK, SESSION, *self.idle_keys)
+
+    def with_groups(self) -> "LinearizablePlan":
+        """Return the plan for a grouped bucket, in which the hot keys form one group and the idle keys another."""
+        hot_keys = tuple(key.replace(b"-", GROUP_END) for key in self.hot_keys)
+        idle_keys = tuple(key.replace(b"-", GROUP_END) for key in self.idle_keys)
+        return replace(self, hot_keys=hot_keys, idle_keys=idle_keys, is_grouped=True)
 
 
 # Many sessions send their calls together and to different keys, so that most ballots travel in bundles.
@@ -87,6 +96,7 @@ class LinearizableWorkload:
         self.random = random
         self.recorder = Recorder(simulation)
         self.until_ms = 0
+        self.ranges = RangeReader()
         self.leases: list[Lease] = []
         self.overlaps: list[tuple[int, int, int]] = []  # The time and both tokens whenever two leases were valid.
         self.numbers = count(1)
@@ -132,7 +142,7 @@ class LinearizableWorkload:
 
     def _omitted(self, listed: dict[int, tuple[bytes, ...]]) -> Iterator[tuple[DataRequest, Outcome]]:
         for key in self.plan.keys:
-            partition = partition_of(BUCKET.encode(), key, self.simulation.partitions)
+            partition = partition_of_storage_key(self.simulation.storage_key(BUCKET, key))
             if partition in listed and key not in listed[partition]:
                 yield make_get(key, BUCKET), Absent(UNSENT, version_context(0, key))
 
@@ -159,6 +169,8 @@ class _Session:
                 self._change_stock: 8,
                 self._change_session: 5,
             }
+        if workload.plan.is_grouped:
+            self._actions[self._read_range] = 15
 
     def steps(self) -> Steps:
         while True:
@@ -246,7 +258,7 @@ class _Session:
 
     def _use_briefly(self) -> Steps:
         """Create a key, and delete it or let it expire."""
-        key, ttl_ms = self._random.choice(IDLE_KEYS), self._random.choice((None, None, TTLS_MS[0]))
+        key, ttl_ms = self._random.choice(self._workload.plan.idle_keys), self._random.choice((None, None, TTLS_MS[0]))
         created = yield self._call(make_compare_and_set(key, self._unique(), BUCKET, version=0, ttl_ms=ttl_ms))
         if not (ttl_ms and isinstance(created, Mutated)):
             yield self._call(make_delete(key, BUCKET))
@@ -281,6 +293,17 @@ class _Session:
         partition = self._random.randrange(self._simulation.partitions)
         kind = SurveyKeys if self._random.random() < 0.5 else ListKeys
         yield self._call(kind(UNSENT, "", 0, BUCKET, partition))
+
+    def _read_range(self) -> Steps:
+        """Read a range, and record a get of each key that it spans."""
+        workload = self._workload
+        deadline_ms = self._random.choice(workload.plan.deadlines_ms)
+        called = workload.recorder.now()
+        reads = yield from workload.ranges.read(BUCKET, workload.plan.keys, self._random, deadline_ms)
+        returned = workload.recorder.now()
+        for key, found in reads.items():
+            response = found or Absent(UNSENT, version_context(0, key))
+            workload.recorder.calls.append(RecordedCall("range", make_get(key, BUCKET), called, returned, response))
 
     def _call(self, request: ClientRequest) -> Call[Any]:
         return call(request, self._random.choice(self._workload.plan.deadlines_ms))
