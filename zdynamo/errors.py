@@ -2,8 +2,6 @@
 
 from typing import Any
 
-NO_NODE_RUNNING = "check that a node is running"  # The remedy in an `Unreachable` error without a known cause.
-
 
 class ZdynamoError(Exception):
     """The base class of all zdynamo errors."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from zdynamo.console import FAILED, QUORUM_NOT_MET, USAGE, WrongUsage, one_line
-from zdynamo.errors import NO_NODE_RUNNING, QuorumNotMet, Unreachable, ZdynamoError
+from zdynamo.errors import QuorumNotMet, Unreachable, ZdynamoError
 
 DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
 PASSWORD_OPTION = re.compile(r"-a|--(pass|password|auth|token|user)\b")  # Of redis-cli, etcdctl and similar tools.
@@ -15,6 +15,7 @@ NEGATIVE_NUMBER = re.compile(r"-\d+(\.\d+)?")
 KEY_OR_TOKEN = re.compile(r"(zdynamo-key-(?=[0-9a-f]{8})|zdynamo-token-(?=[\w-]{12}))[\w-]+")
 URL_WITH_PASSWORD = re.compile(r"(rediss?:/+(?=.+@)|\b\w+://(?=[^/]*:.*@)).", re.IGNORECASE | re.DOTALL)
 PASSWORD_PARAMETER = re.compile(r"([?&](password|token)=)\S+", re.IGNORECASE)
+NO_NODE_RUNNING = "check that a node is running"  # Ends the client's error if no other cause is known.
 NO_ROCKSDB = (
     "storing data on disk needs the package rocksdict, which supports Python 3.11 to 3.14: "
     "install zdynamo[rocksdb] with one of those versions, or start nodes with --memory"
