@@ -182,6 +182,18 @@ def test_a_stored_value_that_does_not_fit_is_reported_and_kept(db):
     assert db.get("bad", bucket="old").value["day"] == 3
 
 
+def test_a_range_converts_its_values_and_names_one_that_does_not_fit(db):
+    db.create_bucket("grouped", grouped=True)
+    orders = db.bucket("grouped", type=Order)
+    db.put_many({"ada/1": PLAIN, "ada/2": PLAIN | {"day": 3}}, bucket="grouped")
+
+    page = orders.range("ada/", limit=1)
+
+    assert page[b"ada/1"].value == ORDER
+    with pytest.raises(Malformed, match=r"^key b'ada/2': the stored value does not fit Order: .* `\$.day`"):
+        orders.range("ada/", limit=1, after=page.cursor)
+
+
 def test_a_resolver_receives_instances(db):
     orders = db.bucket("conflicts", type=Order)
     write_siblings(orders, "k", PAID, ORDER)

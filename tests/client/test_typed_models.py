@@ -102,6 +102,15 @@ def test_a_model_with_an_invalid_field_is_refused(db, name, value):
     assert list(orders.keys(prefix="")) == []
 
 
+def test_a_field_that_would_be_read_from_another_field_is_refused(db):
+    class Linked(BaseModel):
+        id: int = Field(alias="pk")
+        external: int = Field(alias="id")
+
+    with pytest.raises(TypeError, match=r"would change the field .* `\$.external`"):
+        db.bucket("refused", type=Linked).put("k", Linked(pk=1, id=2))
+
+
 def test_values_of_untyped_clients_are_validated(db):
     now = datetime(2026, 1, 2, tzinfo=UTC)
     db.put_many({"line": {"price": "1", "at": now}, "order": PLAIN | {"lines": [{"price": "free"}]}})

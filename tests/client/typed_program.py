@@ -18,6 +18,7 @@ def typed(db: Client) -> None:
     assert_type(orders.get("7", resolver=lambda siblings: assert_type(siblings[0], Order)).siblings, list[Order])
     assert_type(orders.submit_get("7").result().value, Order | None)
     assert_type(orders.update("7", lambda old: assert_type(old, Order | None) or DELETE), Order | None)
+    assert_type(orders.range("a/", limit=1)[b"a/7"].value, Order | None)
     assert_type(next(orders.watch("7")).value, Order | None)
     for found in orders.get_many(["7"]).values():
         if not isinstance(found, Exception):
@@ -40,6 +41,7 @@ async def awaited(db: AsyncClient) -> None:
     orders = db.bucket("orders", type=Order)
     assert_type((await orders.get("7")).value, Order | None)
     assert_type(await orders.update("7", lambda old: old or Order(1)), Order | None)
+    assert_type((await orders.range("a/", limit=1))[b"a/7"].value, Order | None)
     async for event in orders.watch("7"):
         assert_type(event.value, Order | None)
     await orders.put("7", 1)  # type: ignore[arg-type]

@@ -123,6 +123,14 @@ def value_of(outcome: Outcome, resolver: Resolver | None = None) -> Value:
     return Value(siblings, outcome.context, resolver, ends_ms(outcome.siblings))
 
 
+def value_of_key(key: str | bytes, outcome: Outcome, resolver: Resolver | None) -> Value:
+    """Convert an outcome like `value_of`, and name the key if its value is malformed."""
+    try:
+        return value_of(outcome, resolver)
+    except Malformed as error:
+        raise Malformed(f"key {key!r}: {error}") from None
+
+
 def ends_ms(siblings: Sequence[SiblingValue]) -> int:
     """Return the Unix time when the last sibling expires, or 0 if any sibling never expires."""
     ends = [sibling.expires_ms for sibling in siblings]

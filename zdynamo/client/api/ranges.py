@@ -1,7 +1,7 @@
 """Ordered reads of the keys and values of one group."""
 
 from functools import partial
-from typing import NamedTuple
+from typing import Generic, NamedTuple
 
 from msgspec.structs import replace
 
@@ -11,7 +11,7 @@ from zdynamo.client.api.validation import DEFAULT, UNSENT, Duration, check_bucke
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of
-from zdynamo.client.values import Resolver, Value, value_of
+from zdynamo.client.values import N, Resolver, V, Value, value_of_key
 from zdynamo.errors import Malformed, Refused
 from zdynamo.keyspace import GROUP_END, group_of
 from zdynamo.protocol.client import GROUP, NO_GROUP, Found, KeysListed, ListKeys
@@ -19,7 +19,7 @@ from zdynamo.protocol.client import GROUP, NO_GROUP, Found, KeysListed, ListKeys
 RANGE_BYTES = 16 * 2**20  # A range requests no further page once its values exceed this size.
 
 
-class Range(dict[bytes, Value]):
+class Range(dict[bytes, Value[V, N]], Generic[V, N]):
     """The result of `range`: a dict of keys in the requested order, each with the `Value` that a get returns."""
 
     cursor: bytes | None = None  # The last key, which `after` accepts. None at the end of the range.
@@ -33,7 +33,7 @@ class EncodedRange(NamedTuple):
 
 
 def range(
-    self: BaseClient,
+    self: BaseClient[V, N],
     prefix: str | bytes,
     *,
     limit: int,
@@ -43,9 +43,9 @@ def range(
     reverse: bool = False,
     bucket: str | None = None,
     r: int | None = None,
-    resolver: Resolver | None = None,
+    resolver: Resolver[V] | None = None,
     deadline_ms: Duration | None = None,
-) -> StepsTo[Range]:
+) -> StepsTo[Range[V, N]]:
     """Read the keys of one group in byte order, with their values. The result is not a snapshot.
 
     Args:
@@ -66,7 +66,7 @@ def range(
     Raises:
         Refused: The bucket is not grouped, the prefix has no slash, or a bound is outside the group.
         RequestError: A request failed. `Client` lists the subclasses.
-        Malformed: A stored value cannot be decoded. The message names its key.
+        Malformed: A stored value cannot be decoded, or does not fit the handle's type. The message names its key.
 
     Example:
         latest = client.range("user:7/", bucket="orders", reverse=True, limit=20)
@@ -75,13 +75,11 @@ def range(
     request = make_range(prefix, bucket, limit=limit, start=start, end=end, after=after, reverse=reverse, r=r)
     encoded = yield from fetch_range(request, self._within_ms(deadline_ms))
     resolver = resolver or BucketResolver(self._driver(), bucket)
-    result = Range()
+    read = value_of_key if self._type is None else self._type.value_of
+    result: Range[V, N] = Range()
     result.cursor = encoded.cursor
     for key, found in encoded.found.items():
-        try:
-            result[key] = value_of(found, resolver)
-        except Malformed as error:
-            raise Malformed(f"key {key!r}: {error}") from None
+        result[key] = read(key, found, resolver)
     return result
 
 

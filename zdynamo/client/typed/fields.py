@@ -2,7 +2,10 @@
 
 import dataclasses
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from datetime import date
+from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -10,16 +13,18 @@ from zdynamo.client.typed.models import checked_fields, is_model, is_pydantic
 from zdynamo.client.values import BYTES_LIKE, NESTED_MAX
 
 ROOT = "$"
-SCALARS = {str, int, float, bool, bytes, type(None)}
+SCALARS = {str, int, float, bool, bytes, type(None), UUID, Decimal, date}
 INTERCHANGEABLE = ((list, tuple), Set, Mapping, BYTES_LIKE)  # An annotation such as `Sequence` admits several classes.
 
 
 def check_read_back(given: Any, read: Any, path: str = ROOT) -> None:
-    """Raise TypeError if a part of `given` is missing from `read`, or has another class there.
+    """Raise TypeError if a part of `given` is missing from `read`, or has another class or value there.
 
     Validating the stored data is not enough, because a str in a UUID field, for example, is stored like a UUID.
     """
     if type(given) is type(read) and type(given) in SCALARS:
+        if given != read and given == given:  # NaN differs from itself.
+            raise TypeError(locate("a validator, serializer or alias would change the field when it is read", path))
         return
     if not _has_class_of(given, read):
         raise TypeError(locate(f"`{type(given).__name__}` would be read back as `{type(read).__name__}`", path))
@@ -78,5 +83,5 @@ def _field_names(value: Any) -> Sequence[str]:
     if isinstance(value, Struct):
         return value.__struct_fields__
     if dataclasses.is_dataclass(value):
-        return [field.name for field in dataclasses.fields(value)]
+        return [field.name for field in dataclasses.fields(value) if field.init]  # The class computes the others.
     return checked_fields(value) if is_pydantic(type(value)) else ()

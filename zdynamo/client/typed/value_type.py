@@ -12,7 +12,7 @@ from zdynamo.client.engine.calls import T
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.typed.fields import check_read_back, find_failing_path, locate
 from zdynamo.client.typed.models import dump_model, is_model, load_model
-from zdynamo.client.values import Resolver, Value, decode_value, encode_value, value_of
+from zdynamo.client.values import Resolver, Value, decode_value, encode_value, value_of_key
 from zdynamo.errors import Malformed
 
 BINARY = (bytes, bytearray)  # MessagePack stores these without Base64.
@@ -47,10 +47,7 @@ class ValueType(Struct, frozen=True):
 
     def value_of(self, key: str | bytes, outcome: Outcome, resolver: Resolver | None) -> Value:
         """Convert the outcome of a get to a Value with typed siblings. Raises: RequestError, Malformed."""
-        try:
-            plain = value_of(outcome, resolver)
-        except Malformed as error:
-            raise Malformed(f"key {key!r}: {error}") from None
+        plain = value_of_key(key, outcome, resolver)
         siblings = [self._load(key, sibling) for sibling in plain.siblings]
         if isinstance(plain.resolver, BucketResolver):  # Untyped clients share a merge function, so it gets plain data.
             return Value(siblings, plain.context, lambda _: self._load(key, plain.value), plain.expires_ms)
