@@ -69,6 +69,21 @@ def leave_siblings(cluster: InProcessCluster, key: str, *values: object) -> None
             client.put(key, value, context=context)
 
 
+def test_the_url_leads_back_to_the_displayed_key(page: Page, cluster: InProcessCluster, server: RunningServer) -> None:
+    key = f"é/a+b&key=#%41 {MARKUP}"
+    with cluster.client() as client:
+        client.put_many({key: "first", "other": "second"}, bucket="linked")
+    ask(page, "Get", key, "linked")
+    expect(page.locator("article pre")).to_have_text("first")
+
+    page.reload()
+
+    expect(page.locator("article pre")).to_have_text("first")
+    expect(page.get_by_label("Key", exact=True)).to_have_value(key)
+    page.goto(f"{server.url}/#bucket=linked&key=other")
+    expect(page.locator("article pre")).to_have_text("second")
+
+
 def test_a_put_is_visible_to_clients_and_replaces_the_displayed_value(page: Page, cluster: InProcessCluster) -> None:
     put(page, "cart/one", "milk")
     expect(page.locator("article pre")).to_have_text("milk")

@@ -1,5 +1,6 @@
 // The key explorer: get, put, update, delete, list, explain and sibling resolution.
 
+import { saveTarget } from "./address.js";
 import { byId, html, setText, table } from "./dom.js";
 import { renderExplanation } from "./explanation.js";
 import { RequestError, request, errorOf, jsonOf, listPath, partsOf, pathOf, textOf } from "./api.js";
@@ -65,6 +66,12 @@ export class Explorer {
     return this.#try(request => this.#list(request, { bucket, key: "" }));
   }
 
+  /** Select a key and show its value. */
+  openKey(bucket, key) {
+    this.#select(bucket, key);
+    return this.#try(request => this.#get(request, this.#formTarget()));
+  }
+
   #select(bucket, key) {
     this.#form.elements.bucket.value = bucket;
     this.#form.elements.key.value = key;
@@ -87,6 +94,7 @@ export class Explorer {
   /** Fetch and display a key's value or siblings, and return the response. The caller handles a missing key. */
   async #show(request, target, tries = 3) {
     const response = await request("GET", pathOf("keys", target.bucket, target.key), { accept: "application/json" });
+    saveTarget(target);
     this.#clearOtherExplanation(target);
     if (response.ok || response.status === SIBLINGS) this.#updates.learn(target.bucket, response.headers.get(DATA_TYPE));
     else if (response.status === ABSENT) this.#updates.refresh();
@@ -166,11 +174,13 @@ export class Explorer {
     const explanation = jsonOf(response);
     this.#explained.replaceChildren(renderExplanation(explanation));
     this.#explainedKey = { bucket, key };
+    saveTarget({ bucket, key });
     if (explanation.owners.length) this.#choose(explanation.partition);
   }
 
   /** List one page of the keys that have the prefix `key`, as buttons. */
   async #list(request, { bucket, key }, after = "") {
+    saveTarget({ bucket });
     this.#clearOtherExplanation(null);
     if (!after && key.includes("/") && await isGrouped(request, bucket)) return this.#listGroup(request, { bucket, key });
     const query = new URLSearchParams({ limit: PAGE_KEYS });
@@ -212,11 +222,7 @@ export class Explorer {
       const name = typeof key === "string" ? JSON.stringify(key) : `base64 ${key.base64}`;
       return html("span.chip-button.off", { title: "This key is binary or has line breaks: use the command line" }, name);
     }
-    const get = () => {
-      this.#select(bucket, key);
-      return this.#try(request => this.#get(request, { bucket, key }));
-    };
-    return html("button.chip-button", { type: "button", onclick: get }, key);
+    return html("button.chip-button", { type: "button", onclick: () => this.openKey(bucket, key) }, key);
   }
 
   /** Display siblings. The JSON response has their timestamps, and a multipart response has their exact bytes. */
