@@ -108,6 +108,13 @@ def test_load_continues_once_a_line_is_valid(run):
     assert (loaded.stdout, loaded.stderr.count("\n")) == ("1 key written, 40 failed\n", 40)
 
 
+def test_load_warns_once_that_a_base64_value_is_stored_as_an_object(run, db):
+    loaded = run("load", stdin=b'{"key": "object", "value": {"base64": "/w=="}}\n' * 2)
+
+    assert (loaded.returncode, loaded.stderr.count('"siblings": [{"value": {"base64": ...}}]')) == (0, 1)
+    assert db.get("object").value == {"base64": "/w=="}
+
+
 def test_load_reports_the_outcome_of_every_line(run, db):
     lines = b"""{"key": "good", "value": [1]}
         {"key": "half

@@ -54,6 +54,11 @@ def _as_base64(value: bytes) -> dict[str, str]:
     return {"base64": base64.b64encode(value).decode()}
 
 
+def is_base64_object(value: Any) -> bool:
+    """Return True if JSON data has the form in which `json_value` shows bytes."""
+    return isinstance(value, dict) and value.keys() == {"base64"}
+
+
 def json_value(value: Any) -> Any:
     """Convert a value to data that JSON can represent.
 

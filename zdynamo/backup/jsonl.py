@@ -11,7 +11,7 @@ import msgpack
 import msgspec
 from msgspec import UNSET, Raw, Struct
 
-from zdynamo.admin.json_values import decode_context, encode_context, json_value
+from zdynamo.admin.json_values import decode_context, encode_context, is_base64_object, json_value
 from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.validation import check_bucket, check_key, check_ttl
 from zdynamo.client.values import MSGPACK, check_nesting, decode_value, encode_value
@@ -97,6 +97,7 @@ class Stored(Struct):
     is_linearizable: bool = False  # The line was dumped from a linearizable bucket.
     data_type: str = ""  # The type of the counter, set or map bucket that the line was dumped from.
     element_expires_ms: list[int] = []  # As in `KeyLine`.
+    resembles_bytes: bool = False  # The line's `value` is a Base64 object, which is stored without decoding it.
 
 
 def format_bucket_line(info: BucketInfo) -> bytes:
@@ -141,7 +142,15 @@ def parse_line(line: bytes) -> Stored | BucketLine:
             expires_ms = _expires_ms(given.ttl_ms)
             siblings = [(kind, value, expires_ms if at < 0 else at) for kind, value, at in siblings]
         bucket, key = check_bucket(given.bucket), check_key(decode_key(given.key))
-        return Stored(bucket, key, siblings, _has_version(given.context), given.type, given.element_expires_ms)
+        return Stored(
+            bucket,
+            key,
+            siblings,
+            _has_version(given.context),
+            given.type,
+            given.element_expires_ms,
+            resembles_bytes=is_base64_object(given.value),
+        )
     except (msgspec.MsgspecError, TypeError, Refused, Malformed, RecursionError, OverflowError) as error:
         raise ValueError(str(error)) from None
 
@@ -226,7 +235,7 @@ def _encode_value(sibling: SiblingValue) -> Any:
 
 def _decode_value(content_type: str, value: Any) -> bytes:
     """Encode a JSON value as the stored bytes of its content type, or raise ValueError or TypeError."""
-    if isinstance(value, dict) and value.keys() == {BYTES}:
+    if is_base64_object(value):
         return _decode_base64(value)
     if content_type == MSGPACK:
         return bytes(msgpack.packb(value, use_bin_type=True))
@@ -237,6 +246,6 @@ def _decode_value(content_type: str, value: Any) -> bytes:
 
 def _decode_base64(encoded: Any) -> bytes:
     """Decode a `{"base64": ...}` object, or raise ValueError."""
-    if not isinstance(encoded, dict) or encoded.keys() != {BYTES} or not isinstance(encoded[BYTES], str):
+    if not is_base64_object(encoded) or not isinstance(encoded[BYTES], str):
         raise ValueError(f'a key must be a string or {{"{BYTES}": ...}}')
     return base64.b64decode(encoded[BYTES], validate=True)

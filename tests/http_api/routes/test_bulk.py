@@ -46,6 +46,16 @@ def test_each_operation_has_the_same_result_as_a_single_request(http: Http) -> N
     assert answers[1]["error"]["code"] == "absent"
 
 
+def test_a_base64_value_is_stored_as_an_object_with_a_warning(http: Http) -> None:
+    value = {"base64": "/w=="}
+
+    written = many(http, {"op": "put", "key": "plain", "value": 1}, {"op": "put", "key": "object", "value": value})
+    simple = http.ask("POST", "/kvstore", {"key": "object", "value": value})
+
+    assert "to store bytes" in written.json["warning"] == simple.json["warning"]
+    assert list(many(http, {"op": "get", "key": "object"}).json) == ["answers"]
+
+
 def test_a_context_leaves_siblings_as_with_single_puts(http: Http) -> None:
     seen = many(http, {"op": "put", "key": "cart", "value": 0}).json["answers"][0]["context"]
     for value in (1, 2):

@@ -37,6 +37,10 @@ if TYPE_CHECKING:
 LINE_BYTES_MAX = 256 * 2**20  # JSON escapes can make a record of the default maximum size six times as long.
 ENDS_EARLY = "the file is incomplete: it lacks the last line of dump --all; unless you filtered it, export it again"
 UNMARKED = "the file may be incomplete: it is not the unedited output of dump --all from release 0.5 or later"
+NOT_BYTES = (
+    '"value": {"base64": ...} is stored as an object, here and in any later line: '
+    'to store bytes, write "siblings": [{"value": {"base64": ...}}]'
+)
 
 FileArgument = Annotated[
     Path | None, Argument(metavar="[FILE]", parser=path_parser, help="A JSON Lines file. Default: standard input (-).")
@@ -64,7 +68,8 @@ def load(
 
     Each line overwrites its key, so the last line for a key wins. A minimal line is {"key": ..., "value": ...}, and
     may also have "bucket" and "ttl_ms". Expired lines are skipped. A line that fails is reported with its number,
-    loading continues, and the exit code is 1. With --json, the outcome of every line is printed.
+    loading continues, and the exit code is 1. With --json, the outcome of every line is printed. Loading stops if the
+    first 20 lines are all invalid.
 
     The output of dump --all creates the missing buckets with their settings. For other input, create a linearizable,
     counter, set or map bucket first. In a linearizable bucket, keys get new versions and a line with siblings fails.
@@ -87,6 +92,10 @@ def load(
         outcomes["weakened"] += line.is_weakened
         if line.is_weakened and outcomes["weakened"] == 1:
             note(f"warning: the keys are from a linearizable bucket, but bucket {bucket} is eventually consistent")
+        if line.stored and line.stored.resembles_bytes:
+            outcomes["resembles_bytes"] += 1
+            if outcomes["resembles_bytes"] == 1:
+                note(f"warning: line {line.number}: {NOT_BYTES}")
         if line.bucket and line.has_other_settings:
             note(f"warning: bucket {line.bucket.name!r} exists, and keeps settings that differ from line {line.number}")
         if as_json:

@@ -11,8 +11,9 @@ from typing import Any
 
 import msgpack
 import msgspec
+from msgspec import UNSET, UnsetType
 
-from zdynamo.admin.json_values import exact_members, json_value
+from zdynamo.admin.json_values import exact_members, is_base64_object, json_value
 from zdynamo.client.values import (
     BIGGER,
     MSGPACK,
@@ -127,6 +128,13 @@ def json_of(sibling: SiblingValue, *, exact: bool = False) -> Any:
         return json_value(exact_members(data) if exact else data)
     except RecursionError:
         raise Malformed("the stored value is nested too deeply to be shown as JSON") from None
+
+
+def warning_for(value: Any) -> str | UnsetType:
+    """Return a warning if a JSON value was probably meant as bytes."""
+    if not is_base64_object(value):
+        return UNSET
+    return '{"base64": ...} is stored as an object: to store bytes, PUT them to /v1/buckets/BUCKET/keys/KEY'
 
 
 def stored_json(value: Any) -> tuple[str, bytes]:

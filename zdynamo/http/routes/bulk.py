@@ -16,7 +16,7 @@ from zdynamo.client.base import DEADLINE_MS
 from zdynamo.client.engine.outcomes import NOT_STARTED, Outcome, answer_of
 from zdynamo.errors import Overloaded, ZdynamoError
 from zdynamo.http.app_state import SMALL_BYTES_MAX
-from zdynamo.http.framework.media import json_of, stored_json
+from zdynamo.http.framework.media import json_of, stored_json, warning_for
 from zdynamo.http.framework.operation import Answer, Body, operation
 from zdynamo.http.framework.parameters import EXACT, KEEP_TTL, PR, PW, TIMEOUT, TTL, R, W
 from zdynamo.http.framework.problems import Problem, busy, malformed, not_found, problem_of
@@ -73,6 +73,7 @@ class BulkAnswer(Struct):
     """The results, in request order."""
 
     answers: list[KeyAnswer]
+    warning: str | UnsetType = UNSET
 
 
 @operation(
@@ -99,7 +100,7 @@ async def bulk(request: Request) -> Response:
     writes = {each.key: sent for each, sent in zip(operations, requests, strict=True) if each.op != "get"}
     written = await _write(request, writes)
     reads = _read_in_batches(request, [each for each in requests if isinstance(each, Get)])
-    return await stream_if_large(_encode_answers(request, [each.key for each in operations], written, reads), JSON)
+    return await stream_if_large(_encode_answers(request, operations, written, reads), JSON)
 
 
 async def _write(request: Request, writes: dict[str, ClientRequest]) -> dict[str, Outcome | KeyAnswer]:
@@ -116,19 +117,21 @@ async def _write(request: Request, writes: dict[str, ClientRequest]) -> dict[str
 
 async def _encode_answers(
     request: Request,
-    keys: list[str],
+    operations: list[KeyOperation],
     written: dict[str, Outcome | KeyAnswer],
     reads: AsyncGenerator[Outcome | Problem, None],
 ) -> AsyncGenerator[bytes, None]:
     """Yield a `BulkAnswer` as JSON, one key at a time."""
     async with aclosing(reads):
         yield b'{"answers":['
-        for position, key in enumerate(keys):
+        for position, key in enumerate(each.key for each in operations):
             outcome = written[key] if key in written else await anext(reads)
             if position:
                 yield b","
             yield msgspec.json.encode(key_answer(request, key, outcome, is_write=key in written))
-        yield b"]}\n"
+        warnings = (warning_for(each.value) for each in operations)
+        warning = next((each for each in warnings if each is not UNSET), None)
+        yield b'],"warning":%s}\n' % msgspec.json.encode(warning) if warning else b"]}\n"
 
 
 async def _read_in_batches(request: Request, gets: list[ClientRequest]) -> AsyncGenerator[Outcome | Problem, None]:

@@ -8,7 +8,7 @@ from starlette.responses import Response
 from zdynamo.client.api.validation import make_delete, make_get
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.gateway.views import topology_for
-from zdynamo.http.framework.media import json_of, stored_json
+from zdynamo.http.framework.media import json_of, stored_json, warning_for
 from zdynamo.http.framework.operation import Answer, Body, operation
 from zdynamo.http.framework.problems import malformed, not_found
 from zdynamo.http.framework.request import Request
@@ -57,6 +57,7 @@ class StoredKey(Struct):
 
     key: str
     node: str
+    warning: str | UnsetType = UNSET
 
 
 class FoundValue(Struct):
@@ -109,7 +110,7 @@ async def store(request: Request) -> Response:
     if given.bucket and given.bucket != DEFAULT_BUCKET:
         raise malformed(f"/kvstore writes only to the bucket {DEFAULT_BUCKET}: use /v1/buckets/BUCKET/keys")
     await put_value(request, DEFAULT_BUCKET, key, await request.convert(stored_json, value), given.ttl_ms)
-    return JsonResponse(StoredKey(key, request.state.served_by))
+    return JsonResponse(StoredKey(key, request.state.served_by, warning_for(value)))
 
 
 @operation(
