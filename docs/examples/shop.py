@@ -1,21 +1,36 @@
-"""A small shop: sessions, carts, stock, a job lock and feature flags. See docs/guide/shop.md.
+"""A small shop: sessions, carts, stock, an order history, a job lock and feature flags. See docs/guide/shop.md.
 
 An operator runs `shop.py setup` once, with a token for all buckets. The application then needs a token for only its
-own five. Both read ZDYNAMO_NODES and ZDYNAMO_TOKEN.
+own six. Both read ZDYNAMO_NODES and ZDYNAMO_TOKEN.
 """
 
 import secrets
 import sys
 import threading
 from contextlib import suppress
-from datetime import timedelta
-from typing import Any
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from urllib.parse import quote
+from uuid import UUID, uuid4
 
 from zdynamo import Client, KeyEvent, StatusEvent
-from zdynamo.errors import ConditionFailed, LockTimeout, RequestError
+from zdynamo.errors import ConditionFailed, LockTimeout, Refused, RequestError
 
 SESSION_TTL = timedelta(minutes=30)
 CART_TTL = timedelta(days=7)
+
+
+@dataclass
+class Order:
+    id: UUID
+    placed_at: datetime
+    items: list[str]
+
+
+@dataclass
+class StockReport:
+    counts: dict[str, int | str | None]  # `zdynamo put` stores a count as text, and a listed key can be deleted.
+    fence: int
 
 
 class SoldOut(Exception):
@@ -31,6 +46,15 @@ def create_buckets(db: Client) -> None:
     # Stock and locks must be exact, so they need a majority.
     db.create_bucket("stock", consistency="linearizable", exist_ok=True)
     db.create_bucket("jobs", consistency="linearizable", exist_ok=True)
+    try:
+        db.create_bucket("orders", conflict="lww", grouped=True, exist_ok=True)
+    except Refused as error:  # The shop can sell without a history.
+        print(f"the order history is off until `shop.py setup` creates its bucket: {error}", file=sys.stderr)
+
+
+def group_of(user: str) -> str:
+    """Return the prefix of a user's orders. A slash in the name is escaped, because it would end the group."""
+    return f"{quote(user, safe='')}/"
 
 
 class Flags:
@@ -64,10 +88,11 @@ class Shop:
 
     def __init__(self, db: Client) -> None:
         self.flags = Flags(db)
-        self._sessions = db.bucket("sessions")
-        self._carts = db.bucket("carts")
+        self._sessions = db.bucket("sessions", type=str)
+        self._carts = db.bucket("carts", type=list[str])
         self._stock = db.bucket("stock")
-        self._jobs = db.bucket("jobs")
+        self._jobs = db.bucket("jobs", type=StockReport)
+        self._orders = db.bucket("orders", type=Order)
 
     def log_in(self, user: str) -> str:
         session = secrets.token_urlsafe()
@@ -76,7 +101,7 @@ class Shop:
 
     def user_of(self, session: str) -> str | None:
         """Return the user of a session, and extend the session. Return None if it has expired."""
-        user: str | None = self._sessions.get(session).value
+        user = self._sessions.get(session).value
         if user is not None:
             self._sessions.touch(session)
         return user
@@ -89,16 +114,17 @@ class Shop:
         self._carts.set_update(user, remove=[item])
 
     def cart(self, user: str) -> list[str]:
-        return list(self._carts.get(user).value or [])
+        return self._carts.get(user).value or []
 
     def restock(self, item: str, count: int) -> int:
         return self._stock.increment(item, count)
 
     def check_out(self, user: str) -> list[str]:
-        """Sell the items in a cart, and return them. Raises: SoldOut.
+        """Sell the items in a cart, record the order, and return the items. Raises: SoldOut.
 
         No operation spans several keys. A failure can therefore leave the stock count too low, but never oversells.
         """
+        has_history = self._has_history(user)
         taken: list[str] = []
         for item in self.cart(user):
             try:
@@ -109,21 +135,48 @@ class Shop:
                     raise SoldOut(item) from None
                 raise
             taken.append(item)
+        if taken and has_history:
+            self._record_order(user, taken)
         self._carts.set_update(user, remove=taken)  # Unlike a delete, this keeps items that were added meanwhile.
         return taken
+
+    def orders(self, user: str, *, limit: int = 20, after: bytes | None = None) -> tuple[list[Order], bytes | None]:
+        """Return a user's orders, latest first, and the `after` of the next page. Raises: Refused without a history."""
+        page = self._orders.range(group_of(user), reverse=True, limit=limit, after=after)
+        return [found.value for found in page.values() if found.value], page.cursor
 
     def write_stock_report(self, worker: str) -> bool:
         """Run the job unless another worker is running it. Return True if this worker did."""
         with suppress(LockTimeout), self._jobs.lock("report-lock", owner=worker, wait_ms=0) as lock:
             counts = {key.decode(): self._stock.get(key).value for key in self._stock.keys(prefix="")}
-            report = {"counts": counts, "fence": lock.token}
+            report = StockReport(counts, fence=lock.token)
 
-            def newer(old: Any) -> Any:  # A worker that was paused beyond its lease must not replace a later report.
-                return old if old and old["fence"] > lock.token else report
+            def newer(old: StockReport | None) -> StockReport:
+                # A worker that was paused beyond its lease must not replace a later report.
+                return old if old and old.fence > lock.token else report
 
             self._jobs.update("report", newer)
             return True
         return False
+
+    def _has_history(self, user: str) -> bool:
+        """Return False if the bucket is missing or not permitted. A put now would prevent its creation as grouped."""
+        try:
+            self.orders(user, limit=1)
+        except Refused as error:
+            if error.retry:
+                raise
+            return False
+        return True
+
+    def _record_order(self, user: str, items: list[str]) -> None:
+        order = Order(uuid4(), datetime.now(UTC), items)
+        try:
+            self._orders.put(f"{group_of(user)}{order.placed_at:%Y-%m-%dT%H:%M:%S.%fZ}/{order.id}", order)
+        except RequestError as error:
+            if not error.may_be_applied:
+                self._put_back(items)
+            raise
 
     def _put_back(self, items: list[str]) -> None:
         for item in items:
@@ -142,6 +195,9 @@ def main() -> None:
         user = shop.user_of(shop.log_in("ada")) or "guest"
         shop.add_to_cart(user, "tea")
         print(f"{user} bought {shop.check_out(user)}, gift wrap:", shop.flags.is_on("gift-wrap"))
+        with suppress(Refused):
+            latest, _ = shop.orders(user, limit=3)
+            print("latest orders:", [order.items for order in latest])
         print("report written:", shop.write_stock_report("worker-1"))
 
 

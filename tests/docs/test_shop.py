@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from zdynamo.errors import RequestError
+from zdynamo.errors import Refused, RequestError
 
 example = SimpleNamespace(**runpy.run_path(str(Path(__file__).parents[2] / "docs" / "examples" / "shop.py")))
 
@@ -43,7 +43,40 @@ def test_a_partition_loses_no_cart_item_and_oversells_nothing(zdynamo_simulation
     with pytest.raises(example.SoldOut, match="tea"):
         minority.check_out("ada")
     assert minority.check_out("bob") == [] and not minority.flags.is_on("gift-wrap")
+    assert [[order.items for order in minority.orders(user)[0]] for user in ("ada", "bob")] == [[], [["tea"]]]
     assert minority.write_stock_report("c")
     assert db.get("report", bucket="jobs").value["counts"] == {"bread": 1, "tea": 0}
     with db.lock("report-lock", bucket="jobs"):
         assert not majority.write_stock_report("a")
+
+
+def buy(shop, user, item):
+    shop.restock(item, 1)
+    shop.add_to_cart(user, item)
+    return shop.check_out(user)
+
+
+@pytest.mark.slow
+@pytest.mark.zdynamo(nodes=1, partitions=4)
+def test_a_shop_with_untyped_data_sells_without_a_history_and_can_add_one(zdynamo_simulation):
+    db = zdynamo_simulation.client()
+    db.create_bucket("sessions", conflict="lww", expiry_ms=example.SESSION_TTL)
+    db.create_bucket("carts", conflict="set", expiry_ms=example.CART_TTL)
+    for name in ("stock", "jobs"):
+        db.create_bucket(name, consistency="linearizable")
+    db.put("session", "ada", bucket="sessions")
+    db.put("rice", "5", bucket="stock")
+    db.put("report", {"counts": {"rice": "5"}, "fence": 1}, bucket="jobs")
+    shop = example.Shop(db)
+
+    assert buy(shop, shop.user_of("session"), "rice") == ["rice"] and shop.write_stock_report("a")
+    with pytest.raises(Refused):
+        shop.orders("ada")
+
+    example.create_buckets(db)
+    for user, item in (("ada", "tea"), ("ada", "bread"), ("ada/x", "salt"), ("ada", "milk")):
+        buy(shop, user, item)
+    latest, cursor = shop.orders("ada", limit=2)
+    older, end = shop.orders("ada", limit=2, after=cursor)
+
+    assert ([order.items for order in latest + older], end) == ([["milk"], ["bread"], ["tea"]], None)
