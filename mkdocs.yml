@@ -79,6 +79,8 @@ nav:
       - guide/redis-migration.md
       - guide/redis-failover.md
       - guide/cli.md
+      - guide/loading.md
+      - guide/modelling.md
       - guide/buckets.md
       - guide/expiry.md
       - guide/conflicts.md

@@ -21,6 +21,7 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
         "docs/consistency.md",
         "docs/guide/python.md",
         "docs/guide/typed.md",
+        "docs/guide/modelling.md",
         "docs/guide/buckets.md",
         "docs/guide/conflicts.md",
         "docs/guide/expiry.md",

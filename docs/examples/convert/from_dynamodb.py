@@ -1,0 +1,78 @@
+"""Convert a full export in DynamoDB JSON to lines for `zdynamo load`. See docs/guide/loading.md."""
+
+import argparse
+import json
+import sys
+from base64 import b64decode, b64encode
+from decimal import Decimal
+from typing import Any
+
+import msgpack
+
+
+def to_plain(attribute: dict[str, Any]) -> Any:
+    if len(attribute) != 1:
+        raise ValueError(f"an attribute has the types {list(attribute)}")
+    [(kind, value)] = attribute.items()
+    match kind:
+        case "S" | "BOOL":
+            return value
+        case "NULL":
+            return None
+        case "N":  # A float would round the number.
+            number = Decimal(value)
+            return int(number) if number == int(number) and abs(number) < 2**63 else value
+        case "B":
+            return b64decode(value, validate=True)
+        case "SS" | "NS" | "BS":
+            return [to_plain({kind[0]: member}) for member in value]
+        case "L":
+            return [to_plain(item) for item in value]
+        case "M":
+            return {name: to_plain(item) for name, item in value.items()}
+    raise ValueError(f"unknown type {kind!r}")
+
+
+def to_text(attribute: dict[str, Any]) -> str:
+    value = to_plain(attribute)
+    if value is None or value == "":
+        raise ValueError("a key attribute is empty")
+    return value.hex() if isinstance(value, bytes) else str(value)
+
+
+def make_key(item: dict[str, Any], partition_key: str, sort_key: str | None) -> str:
+    partition = to_text(item[partition_key])
+    if sort_key is None:
+        return partition
+    position = to_text(item[sort_key])
+    if "N" in item[sort_key]:
+        if not position.isdigit() or len(position) > 20:
+            sys.exit(f"padding cannot keep the sort key {position!r} in order: adapt make_key to your numbers")
+        position = position.zfill(20)
+    group = partition.replace("%", "%25").replace("/", "%2F")  # The first slash ends the group.
+    return f"{group}/{position}"
+
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("--key", required=True, help="the name of the partition key")
+parser.add_argument("--sort-key", help="the name of the sort key, if the table has one")
+arguments = parser.parse_args()
+seen = set()
+for number, line in enumerate(sys.stdin.buffer, 1):
+    if line.isspace():
+        continue
+    try:
+        item = json.loads(line)["Item"]
+        key = make_key(item, arguments.key, arguments.sort_key)
+        packed = msgpack.packb(to_plain({"M": item}))  # Unlike JSON, MessagePack can hold binary attributes.
+    except KeyError as error:
+        sys.exit(f"line {number} has no {error}: pass a full export, and the names of the table's keys")
+    except (ValueError, TypeError, AttributeError, ArithmeticError) as error:
+        sys.exit(f"line {number} is invalid ({error}): pass decompressed DynamoDB JSON in UTF-8, one item per line")
+    if key in seen:
+        sys.exit(f"line {number} repeats the key {key!r}: pass --sort-key, and only one export")
+    seen.add(key)
+    sibling = {"type": "application/msgpack", "value": {"base64": b64encode(packed).decode()}}
+    print(json.dumps({"key": key, "siblings": [sibling]}))
+if not seen:
+    sys.exit("the input has no items: check the path of the export")
