@@ -5,7 +5,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from support import secured
+from support.deadlines import SETUP_MS
 
+from zdynamo import Client
 from zdynamo.errors import Refused, RequestError
 
 example = SimpleNamespace(**runpy.run_path(str(Path(__file__).parents[2] / "docs" / "examples" / "shop.py")))
@@ -80,3 +83,15 @@ def test_a_shop_with_untyped_data_sells_without_a_history_and_can_add_one(zdynam
     older, end = shop.orders("ada", limit=2, after=cursor)
 
     assert ([order.items for order in latest + older], end) == ([["milk"], ["bread"], ["tea"]], None)
+
+
+@pytest.mark.slow
+def test_a_token_without_the_orders_bucket_can_still_sell(tmp_path):
+    narrow = secured.token(reads=("flags",), writes=("sessions", "carts", "stock", "jobs"))
+    with secured.secured_node(tmp_path) as address, Client(address, token=narrow, deadline_ms=SETUP_MS) as db:
+        with Client(address, token=secured.token(writes=("*",)), deadline_ms=SETUP_MS) as operator:
+            example.create_buckets(operator)
+
+        example.create_buckets(db)
+
+        assert buy(example.Shop(db), "ada", "tea") == ["tea"]

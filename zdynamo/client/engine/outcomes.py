@@ -107,7 +107,9 @@ def fail(outcome: Outcome) -> NoReturn:
             raise _deadline_error(outcome)
         case NoNodeReached(addresses=addresses, problem=problem):
             places = ", ".join(address.removeprefix("tcp://") for address in addresses)
-            raise errors.Unreachable(f"no node could be reached at {places}: {problem or 'check that a node is running'}")
+            raise errors.Unreachable(
+                f"no node could be reached at {places}: {problem or 'check that a node is running'}"
+            )
         case DriverEnded(error=error):
             raise error
         case other:
