@@ -28,6 +28,7 @@ Run a benchmark. Use an otherwise idle machine.
   linearizable  linearizable buckets compared with etcd
   locks         records and memory left behind by locks
   watch         watch latency compared with etcd, and the cost of idle and stopped watches
+  ranges        the latest 20 keys of a group, compared with etcd
   grow          effect of a joining node on clients
   refill        effect of recovering a lost disk on clients
   drain         effect of hinted handoff on clients
@@ -54,7 +55,7 @@ MODULES = [
     "consensus.linearizable", "consensus.locks", "watches.watch", "rebalance.grow", "rebalance.refill",
     "rebalance.drain", "rebalance.throttle", "rebalance.backup", "redis_gateway.failover",
     "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
-    "redis_gateway.redis_import",
+    "redis_gateway.redis_import", "ranges.ranges",
 ]  # fmt: skip
 
 if __name__ == "__main__":

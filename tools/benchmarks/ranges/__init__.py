@@ -1,0 +1,1 @@
+"""Range reads, compared with etcd."""
