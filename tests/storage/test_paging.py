@@ -54,7 +54,7 @@ def read_pages(store, start, end, *, reverse):
 def test_pages_equal_a_sorted_dictionary_with_deleted_runs_and_staged_changes(store, seed):
     random = Random(seed)
     naming = [*NAMINGS.values()][seed % len(NAMINGS)]
-    keys = [START + naming(number) for number in range(3 * SKIPS_MAX)]
+    keys = [START + naming(number) for number in range(4 * SKIPS_MAX)]
     dense = random.randrange(len(keys))
     model = dict.fromkeys([*random.sample(keys, 3), *keys[dense : dense + 40], START[:-1], END], b"v")
     fill(store, [*keys, *model], kept=model)
@@ -74,7 +74,7 @@ def test_pages_equal_a_sorted_dictionary_with_deleted_runs_and_staged_changes(st
 
 
 def test_a_scan_pauses_within_a_run_of_deleted_keys_in_both_directions(store):
-    keys = [START + b"%05d" % number for number in range(3 * SKIPS_MAX)]
+    keys = [START + b"%05d" % number for number in range(4 * SKIPS_MAX)]
     fill(store, keys, kept=())
 
     for reverse in (False, True):

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from rocksdict import Rdict, RdictIter, ReadOptions
 
 PAGE_S = 0.004  # A scan pauses after this time, including that of its consumer.
-SKIPS_MAX = 2_000  # The deleted and overwritten entries that one step of an iterator may skip.
+SKIPS_MAX = 1_000  # The deleted and overwritten entries that one step of an iterator may skip.
 NARROWING_BITS = 4  # An abandoned window is retried with a sixteenth of its width.
 NARROWINGS_MAX = 32  # After this many in a row, which takes keys with 16 bytes of 0x00 or 0xff, skips are unlimited.
 UNLIMITED = 0
