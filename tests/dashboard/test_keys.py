@@ -593,11 +593,11 @@ def test_the_form_forgets_the_type_of_a_dropped_bucket(page: Page, cluster: InPr
 
 def test_a_group_is_listed_in_order_with_its_values(page, cluster):
     with cluster.client() as client:
-        client.create_bucket("orders", grouped=True)
-        client.put_many({f"u/{number:02}": [2**60 + number, MARKUP] for number in range(52)}, bucket="orders")
+        client.create_bucket("history", grouped=True)
+        client.put_many({f"u/{number:02}": [2**60 + number, MARKUP] for number in range(52)}, bucket="history")
     rows = page.get_by_role("table", name="Keys of the group").locator("tbody tr")
 
-    ask(page, "List keys", "u/", "orders")
+    ask(page, "List keys", "u/", "history")
     expect(rows.nth(1)).to_have_text(f'u/01[ {2**60 + 1}, "{MARKUP}" ]')
     page.get_by_role("button", name="Reverse").click()
     expect(rows.first).to_contain_text("u/51")

@@ -129,7 +129,7 @@ def test_a_resync_reads_no_unchanged_key(cluster, bucket):
         events(watch)
         before = reads(cluster), total(cluster, "listings")
 
-        client.create_bucket("another")  # A new layout causes a gap.
+        client.set_bucket(bucket, expiry_ms=3_600_000)  # New settings cause a gap.
 
         assert events(watch, 2000) == []
         assert reads(cluster) == before[0]
