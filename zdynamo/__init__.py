@@ -2,8 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-from zdynamo.system.platforms import import_attribute
-
 __path__.append(f"{__path__[0]}/compat/released")  # Makes the module names of earlier releases importable.
 __version__ = "0.5.0"
 __all__ = [
@@ -68,5 +66,8 @@ _HOMES = {  # Imported on first use, because a node does not need the client.
 
 def __getattr__(name: str) -> object:
     if name in _HOMES:
+        # Imported late, because `python -m zdynamo` loads this module while a local math.py can shadow Python's.
+        from zdynamo.system.platforms import import_attribute
+
         return import_attribute(_HOMES[name], name)
     raise AttributeError(f"module 'zdynamo' has no attribute {name!r}")
