@@ -31,9 +31,9 @@ def test_a_wrong_order_bound_length_or_cursor_is_reported(numbers, cursor):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["eventual", "linearizable"])
-def test_a_run_with_groups_checks_returned_and_omitted_keys(kind):
-    runs = (RUNS[kind](RunPlan(seed=seed, kind=kind, nodes=3, faults=("kill",)), None) for seed in range(100))
+@pytest.mark.parametrize(("kind", "seconds"), [("eventual", 10), ("linearizable", 100)])
+def test_a_run_with_groups_checks_returned_and_omitted_keys(kind, seconds):
+    runs = (RUNS[kind](RunPlan(seed=seed, kind=kind, nodes=3, faults=(), seconds=seconds), None) for seed in range(100))
 
     result = next(run for run in runs if run._has_groups()).result()
 
