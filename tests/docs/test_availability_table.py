@@ -41,6 +41,10 @@ def list_keys(db, key):
     assert list(db.keys(prefix=key)) == [key.encode()]
 
 
+def read_range(db, key):
+    assert list(db.range(key, limit=1)) == [key.encode()]
+
+
 def lock(db, key):
     with db.lock(key, wait_ms=5_000):
         pass
@@ -53,12 +57,15 @@ def add_member(db, key):
 # By their names in the table: the bucket, the preparation of a key before any failure, and the call.
 OPERATIONS = {
     "put": ("default", put, put),
+    "put in a grouped bucket": ("grouped", put, put),
     "counter increment": ("counters", nothing, lambda db, key: db.counter_add(key, id="once")),
     "set update": ("sets", add_member, lambda db, key: db.set_update(key, add=["new"], remove=["old"])),
     "map update": ("maps", nothing, lambda db, key: db.map_update(key, {"field": VALUE})),
     "get of a stored key": ("default", put, get),
     "get of an absent key": ("default", nothing, get_absent),
     "listing": ("default", put, list_keys),
+    "range": ("grouped", put, read_range),
+    "put with `keep_ttl`": ("default", put, lambda db, key: db.put(key, VALUE, keep_ttl=True)),
     "delete without a context": ("default", put, lambda db, key: db.delete(key)),
     "update": ("default", put, lambda db, key: db.update(key, str.upper)),
     "conditional put": ("default", nothing, lambda db, key: db.put(key, VALUE, if_absent=True)),
@@ -67,6 +74,7 @@ OPERATIONS = {
     "strict put": ("strict", put, put),
     "linearizable get": ("exact", put, get),
     "linearizable write": ("exact", put, put),
+    "linearizable range": ("exact-grouped", put, read_range),
     "lock": ("exact", nothing, lock),
 }
 # These involve no key, and receive an unused bucket name instead.
@@ -93,7 +101,11 @@ def read_table():
 def start(nodes, n):
     majority = n // 2 + 1
     buckets = BUCKETS | {"strict": {"pr": majority, "pw": majority}}
-    return simulate(nodes=nodes, n=n, r=majority, w=majority, partitions=PARTITIONS, buckets=buckets)
+    sim = simulate(nodes=nodes, n=n, r=majority, w=majority, partitions=PARTITIONS, buckets=buckets)
+    with sim.client() as db:
+        db.create_bucket("grouped", grouped=True)
+        db.create_bucket("exact-grouped", consistency="linearizable", grouped=True)
+    return sim
 
 
 def prepare_keys(sim, db, name, failures):

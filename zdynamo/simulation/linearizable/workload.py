@@ -143,7 +143,7 @@ class LinearizableWorkload:
     def _omitted(self, listed: dict[int, tuple[bytes, ...]]) -> Iterator[tuple[DataRequest, Outcome]]:
         for key in self.plan.keys:
             partition = partition_of_storage_key(self.simulation.storage_key(BUCKET, key))
-            if partition in listed and key not in listed[partition]:
+            if partition in listed and key not in listed[partition]:  # [exemption: listed-key]
                 yield make_get(key, BUCKET), Absent(UNSENT, version_context(0, key))
 
 
