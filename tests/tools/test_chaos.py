@@ -352,7 +352,7 @@ def test_command_rejects_an_invalid_plan_in_one_line(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("network", ["relay", pytest.param("namespaces", marks=needs_hosts)])
 def test_each_kind_of_fault_is_injected_without_violations(tmp_path: Path, network: str) -> None:
-    kinds = sorted(set(KINDS) - {"kill", "full-disk", "lost-disk", "stuck", "power-cut"})
+    kinds = sorted(set(KINDS) - {"kill", "full-disk", "lost-disk", "stuck", "power-cut", "damaged-block"})
     kinds = [kind for kind in kinds if network == "relay" or KINDS[kind].needs == "relay"]
     plan = Plan(
         steps=1, calm_s=(0.2, 0.2), fault_s=(0.6, 0.6), detect_s=1.0, load=SMALL, faults={kind: {} for kind in kinds},

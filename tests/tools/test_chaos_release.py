@@ -208,6 +208,7 @@ def test_release_plan_requires_every_workload() -> None:
 
     assert workloads >= {"archive", "sloppy", "lww", "merge", "linearizable", "counter", "set", "map"}
     assert workloads >= {"watch", "redis", "sentinel", "bucket"}
+    assert workloads >= {"old", "grouped", "grouped-checked", "range", "retried"}
 
 
 @pytest.mark.parametrize(
@@ -216,6 +217,9 @@ def test_release_plan_requires_every_workload() -> None:
         (Plan(steps=0, upgrade_from="0.2", memory=True), "upgrade_from requires RocksDB"),
         (Plan(upgrade_from="0.3", network="relay", faults={"cut": {}}), 'require network = "namespaces"'),
         (Plan(faults={"power-cut": {}, "full-disk": {}}), "exclude faults.full-disk"),
+        (Plan(steps=0, converts=True), "set upgrade_from"),
+        (Plan(faults={"retry-storm": {}}), "requires the workload that retries"),
+        (Plan(faults={"damaged-block": {}}, memory=True), "damaged-block requires RocksDB"),
         (Plan(steps=0, zone_loss=0.1), "set zones to at least 2"),
         (Plan(steps=0, linearizable=plans.LinearizablePlan(sentinel_workers=1)), "requires linearizable.redis_workers"),
         (Plan(nodes=2, soaks=True, faults={"kill": {}}), "soaks requires three nodes"),

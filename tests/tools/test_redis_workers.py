@@ -4,8 +4,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 from fault_tests.experiment.history import Recorder
-from fault_tests.experiment.linearizable_verdict import operations_in
 from fault_tests.experiment.plan import LinearizablePlan
+from fault_tests.verdicts.linearizable_verdict import operations_in
 from fault_tests.workloads.redis_workers import RedisWorker, Targets
 from support.redis_gateway import TIMEOUT_MS, redis_cluster, redis_gateway
 

@@ -9,7 +9,7 @@ reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan
     tools/chaos.py --plan resize --rounds 1 three nodes join, and three leave; also --rate
     tools/chaos.py --plan watch-and-types      watches, counters, sets and maps, with kills, a join and a leave
     tools/chaos.py --plan sequential        100,000 writes; every get must return the last one
-    tools/chaos.py --plan release           upgrade from 0.4, then all features for 30 minutes; requires root
+    tools/chaos.py --plan release           upgrade from 0.4, then all features for 20 minutes; requires root
     tools/chaos.py --plan power-cuts        all nodes lose their unsynced writes; requires root
     tools/chaos.py --plan outages           drop packets for up to 100 s at a time; requires root
     tools/chaos.py --list
@@ -32,9 +32,9 @@ is a period without a successful call. An outage of one worker lasts from the st
 Convergence is first measured without reads, from hint counts, Merkle trees and `explain`. After the plan's
 `converge_s`, every key is read from all owners, which repairs any remaining differences.
 
-Plans with an upgrade, watches, drops or convergent types count operations by kind. An operation is "verified" if its
-key was finally read and passed every check, and "restored" if it ended before the last backup began and its key also
-passed in the restored cluster. Resource use is judged only after a soak of at least ten minutes.
+Plans with an upgrade, watches, drops, groups or convergent types count operations by kind. An operation is "verified"
+if its key was finally read and passed every check, and "restored" if it ended before the last backup began and its key
+also passed in the restored cluster. Resource use is judged only after a soak of at least ten minutes.
 
 Further fault tests, each with its own --help: tools/chaos.py sets, detection and flood.
 """
@@ -55,12 +55,12 @@ from msgspec import Struct, field
 
 from fault_tests.experiment import plan as plans
 from fault_tests.experiment.history import FaultRecord, Line, Recorder, check_complete, read
-from fault_tests.experiment.linearizable_verdict import operations_in
 from fault_tests.experiment.plan import LinearizablePlan, Network, Plan, PlanError
 from fault_tests.experiment.run import run_plan
 from fault_tests.experiment.verdict import Verdict, judge, show
 from fault_tests.faults.mounts import may_mount, reexec_in_mount_namespace
 from fault_tests.faults.power import why_no_power_cuts
+from fault_tests.verdicts.linearizable_verdict import operations_in
 from zdynamo.console import note, progress_bar
 from zdynamo.protocol.cluster import Consistency
 from zdynamo.simulation.checks.linearizability import write_history
@@ -75,7 +75,7 @@ class Options(Struct):
     list: Annotated[bool, "list the bundled plans"] = False
     check: Annotated[Path | None, "only check the history of an earlier run"] = None
     steps: Annotated[int | None, "number of steps to run", {"flags": ["--steps", "--kills", "--rounds"]}] = None
-    seconds: Annotated[float | None, "start no new step after N seconds, and soak until then"] = None
+    seconds: Annotated[float | None, "start no new step after N seconds; a soak ends then instead"] = None
     nodes: Annotated[int | None, "number of nodes"] = None
     storage: Annotated[Literal["rocksdb", "memory"] | None, "storage engine"] = None
     network: Annotated[Network | None, "how to inject link faults (default: namespaces, if possible)"] = None

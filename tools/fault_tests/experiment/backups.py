@@ -19,6 +19,7 @@ from fault_tests.experiment.history import (
 from fault_tests.experiment.plan import Plan
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.workloads.drop_workers import read_dropped_bucket
+from fault_tests.workloads.group_workers import read_groups
 from fault_tests.workloads.linearizable_workers import read_linearizable_keys
 from fault_tests.workloads.type_workers import read_typed_keys
 from zdynamo.client import Client
@@ -54,6 +55,7 @@ def verify_restore(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]]
                 values = found.values if isinstance(found, FinalValues) else ()
                 recorder.add(RestoredValues(found.bucket, found.key, values))
             read_typed_keys(client, recorder)
+            read_groups(client, recorder)
             if plan.drops:
                 recorder.add(RestoredBucket(read_dropped_bucket(client, plan.drops)))
         if plan.linearizable:

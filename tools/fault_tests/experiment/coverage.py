@@ -11,10 +11,11 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from fault_tests.experiment import drop_verdict
 from fault_tests.experiment.history import (
     ARCHIVE,
     COUNTER,
+    GROUPED,
+    GROUPED_LINEARIZABLE,
     LINEARIZABLE,
     LWW,
     MAP,
@@ -28,6 +29,8 @@ from fault_tests.experiment.history import (
     Call,
     DropCheck,
     Failover,
+    FaultRecord,
+    GroupCall,
     Line,
     LinearizableCall,
     LoadSpan,
@@ -38,13 +41,17 @@ from fault_tests.experiment.history import (
     WatchCheck,
     split_at_restore,
 )
-from fault_tests.experiment.linearizable_verdict import SUCCESSES_MIN, kind_of
 from fault_tests.experiment.plan import Plan
-from fault_tests.experiment.type_verdict import certain_removals
+from fault_tests.verdicts import drop_verdict
+from fault_tests.verdicts.linearizable_verdict import SUCCESSES_MIN, kind_of
+from fault_tests.verdicts.type_verdict import certain_removals
 from zdynamo.simulation.checks.client_invariants import Violation
 
 GAP_SECONDS_MAX = 120.0  # A kind of operation that does not succeed for this long has stalled.
-ARCHIVED, UPGRADING = "archive put", "write during the upgrade"  # These kinds end before the faults begin.
+ARCHIVED, UPGRADING = "archive put", "write during the upgrade"
+OLD = "old client"
+DURING = " during "  # A kind with this word occurs only in some periods, so it may have gaps.
+STORM = "retried write during retry-storm"
 WATCHED, DROPS = "watch comparison", "bucket drop"
 TYPE_KINDS = (
     f"{COUNTER} increment", f"{COUNTER} increment with ID", f"{COUNTER} get", f"{MERGE} increment", f"{MERGE} get",
@@ -73,7 +80,7 @@ class _Outcome(NamedTuple):
 
 def required_kinds(plan: Plan) -> list[str]:
     """Return the kinds of operation that must make progress. Only plans with certain workloads have any."""
-    if not (plan.upgrade_from or plan.types or plan.watches or plan.drops):
+    if not (plan.upgrade_from or plan.types or plan.watches or plan.drops or plan.groups):
         return []
     load, kinds = plan.load, list[str]()
     workers = {STRICT: round(load.strict * load.workers), LWW: round(load.lww * load.workers)}
@@ -87,8 +94,21 @@ def required_kinds(plan: Plan) -> list[str]:
         for client in ("redis", SENTINEL):
             if getattr(plan.linearizable, f"{client}_workers"):
                 kinds += [f"{client} {action}" for action in ("get", "put", "delete", "increment")]
+    if plan.old_clients:
+        kinds += [f"{OLD} {UPGRADING}", *(f"{OLD} {kind}" for kind in weights if weights[kind])]
+    kinds += _group_kinds(plan) if plan.groups else []
     kinds += [DROPS] if plan.drops else []
     return [*kinds, *(TYPE_KINDS if plan.types else ()), *([WATCHED] if plan.watches else ())]
+
+
+def _group_kinds(plan: Plan) -> Iterator[str]:
+    for bucket in (GROUPED, GROUPED_LINEARIZABLE):
+        yield from (f"{bucket} {action}" for action in ("put", "delete", "get", "range"))
+    yield from (f"range{DURING}{fault}" for fault in plan.faults)
+    if "retry-storm" in plan.faults:
+        yield STORM
+    if plan.old_clients:
+        yield from (f"{OLD} {GROUPED} {action}" for action in ("put", "get"))
 
 
 def judge_coverage(
@@ -117,7 +137,7 @@ def judge_coverage(
                 is_restored = outcome.is_checked and outcome.end_ms < backup_ms and outcome.key not in not_restored
                 each.restored = (each.restored or 0) + is_restored
     for load in (line for line in original if isinstance(line, LoadSpan)):
-        for kind in coverage.keys() - {ARCHIVED, UPGRADING}:
+        for kind in (kind for kind in coverage if kind != ARCHIVED and DURING not in kind):
             times = [load.from_ms, *sorted(ms for ms in ends[kind] if load.from_ms < ms < load.until_ms), load.until_ms]
             coverage[kind].longest_gap_s = round(max(later - earlier for earlier, later in pairwise(times)) / 1000, 1)
     problems = [what for kind, each in coverage.items() for what in _problems(kind, each)]
@@ -140,13 +160,16 @@ def _problems(kind: str, each: Coverage) -> Iterator[str]:
 def _outcomes(lines: Sequence[Line]) -> Iterator[_Outcome]:
     upgrade = next((line for line in lines if isinstance(line, UpgradeSpan)), UpgradeSpan("", 0, 0))
     removals = {id(call) for call, _ in certain_removals([line for line in lines if isinstance(line, TypeCall)])}
+    faults = [line for line in lines if isinstance(line, FaultRecord) and not line.skipped]
     for line in lines:
         if isinstance(line, Call):
-            kind = ARCHIVED if line.key.startswith(ARCHIVE) else f"{line.bucket} {line.kind}"
-            key, is_write = (line.bucket, line.key.encode()), line.kind != "get"
-            yield _Outcome(kind, key, line.end_ms, line.outcome == "ok", is_write)
-            if is_write and upgrade.at_ms < line.begin_ms < upgrade.ended_ms:
-                yield _Outcome(UPGRADING, key, line.end_ms, line.outcome == "ok", is_write)
+            for kind in _kinds_of_call(line, upgrade):
+                key = line.bucket, line.key.encode()
+                yield _Outcome(kind, key, line.end_ms, line.outcome == "ok", line.kind != "get")
+        elif isinstance(line, GroupCall) and not line.is_final:
+            for kind in _kinds_of_group_call(line, faults):
+                key = line.bucket, line.group.encode()
+                yield _Outcome(kind, key, line.end_ms, line.outcome == "ok", line.is_write)
         elif isinstance(line, LinearizableCall) and line.operation.outcome != "condition_failed" and not line.is_final:
             call, kind = line.operation, kind_of(line.operation)
             kind = kind if call.key.startswith(REDIS) else f"linearizable {kind}"
@@ -162,3 +185,15 @@ def _outcomes(lines: Sequence[Line]) -> Iterator[_Outcome]:
             yield _Outcome(WATCHED, ("", b""), line.end_ms, not line.problems, False)
         elif isinstance(line, DropCheck):
             yield _Outcome(DROPS, drop_verdict.KEY, line.end_ms, True, True)
+
+
+def _kinds_of_call(call: Call, upgrade: UpgradeSpan) -> Iterator[str]:
+    yield ARCHIVED if call.key.startswith(ARCHIVE) else f"{OLD if call.is_old_client else call.bucket} {call.kind}"
+    if call.kind != "get" and upgrade.at_ms < call.begin_ms < upgrade.ended_ms:
+        yield f"{OLD} {UPGRADING}" if call.is_old_client else UPGRADING
+
+
+def _kinds_of_group_call(call: GroupCall, faults: Sequence[FaultRecord]) -> Iterator[str]:
+    yield f"{OLD} {GROUPED} {call.action}" if call.is_old_client else f"{call.bucket} {call.action}"
+    for fault in (fault for fault in faults if fault.at_ms < call.begin_ms and call.end_ms < fault.ended_ms):
+        yield f"{'retried write' if call.is_retried else call.action}{DURING}{fault.kind}"

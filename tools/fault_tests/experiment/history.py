@@ -22,12 +22,15 @@ from zdynamo.simulation.checks.register_model import Operation as RegisterOperat
 STRICT, SLOPPY = "strict", "sloppy"  # buckets: with pr=2 and pw=2, and with the defaults
 LWW, MERGE, LINEARIZABLE = "lww", "merge", "checked"  # More buckets.
 COUNTER, SET, MAP = "counter", "set", "map"  # Buckets that are named after their types.
+GROUPED = "grouped"  # With pr=2 and pw=2.
+GROUPED_LINEARIZABLE = "grouped-checked"
 DROPPED = "dropped"  # The bucket that is repeatedly dropped.
 ARCHIVE = "archive"  # Prefix of keys that are written once, before the upgrade and the faults.
 REDIS = "redis:"  # Prefix of the keys of Redis clients.
 SENTINEL = "sentinel"  # Prefix of the names of the Redis clients that use Sentinel discovery.
 EVERYWHERE = "every replica"
 RESTORED = "the restored cluster"
+DATA_LOSSES = ("lost-disk", "power-cut", "damaged-block")  # The faults in which a node loses stored writes.
 LEVEL_LEARNED_MS = 2 * REFRESH_MS  # Clients learn of a new feature level when they refresh the topology.
 
 
@@ -54,6 +57,7 @@ class Call(Struct, tag="call", omit_defaults=True, kw_only=True):
 
     worker: int
     client: str
+    is_old_client: bool = False  # The client runs the release that the plan upgrades from.
     kind: OperationKind
     bucket: str
     key: str
@@ -157,6 +161,34 @@ class TypeCall(Struct, tag="type-call", omit_defaults=True, kw_only=True):
     is_final: bool = False  # A read of all owners after the end of the load.
 
 
+class GroupCall(Struct, tag="group-call", omit_defaults=True, kw_only=True):
+    """One operation in a grouped bucket. The fields from `start` to `limit` are the arguments of a range."""
+
+    action: Literal["put", "delete", "get", "range"]
+    bucket: str
+    group: str
+    key: str = ""
+    value: str = ""
+    start: str | None = None
+    end: str | None = None
+    after: str | None = None
+    reverse: bool = False
+    limit: int = 0
+    found: dict[str, tuple[str, ...]] = {}  # The values of each key, in the order of the result.
+    cursor: str | None = None
+    begin_ms: float = 0.0
+    end_ms: float = 0.0
+    outcome: OperationOutcome = "ok"
+    error: str = ""
+    is_old_client: bool = False
+    is_retried: bool = False  # The client sent the write more than once.
+    is_final: bool = False  # A read of the whole group after the end of the load.
+
+    @property
+    def is_write(self) -> bool:
+        return self.action in ("put", "delete")
+
+
 class Reaping(Struct, tag="reaping"):
     """The result of emptying every counter, set and map at the end of a run."""
 
@@ -233,7 +265,7 @@ class NodeExit(Struct, tag="exit"):
 
 
 class RebalanceSpan(Struct, tag="change", kw_only=True):
-    """A join or leave, from the first node start or leave request until rebalancing and cleanup are complete."""
+    """A join, leave or conversion of the placement, from its request until rebalancing and cleanup are complete."""
 
     what: str  # Human-readable description.
     at_ms: int
@@ -329,6 +361,7 @@ Line = (
     | LinearizableCall
     | LockCall
     | TypeCall
+    | GroupCall
     | Reaping
     | WatchCheck
     | DropCheck
@@ -433,7 +466,7 @@ def _add_conditions(history: History, lines: Sequence[Line]) -> None:
     """Derive the quorums, feature level and clocks of the operations from the plan, the faults and the upgrade."""
     header = next((line for line in lines if isinstance(line, Header)), Header("?", 0, 0))
     faults = [line for line in lines if isinstance(line, FaultRecord) and not line.skipped]
-    losses = (fault for fault in faults if header.memory or fault.kind in ("lost-disk", "power-cut"))
+    losses = (fault for fault in faults if header.memory or fault.kind in DATA_LOSSES)
     intact_until_ms = min((fault.at_ms for fault in losses), default=math.inf)
     upgraded_ms = max((line.ended_ms + LEVEL_LEARNED_MS for line in lines if isinstance(line, UpgradeSpan)), default=-1)
     clock_faults = (fault for fault in faults if fault.kind == "clock")
@@ -441,7 +474,7 @@ def _add_conditions(history: History, lines: Sequence[Line]) -> None:
     for operation in history.operations:
         operation.degraded = operation.decided_ms >= intact_until_ms
         operation.strict |= header.owners_only and not operation.degraded
-        operation.legacy = operation.begin_ms <= upgraded_ms
+        operation.legacy |= operation.begin_ms <= upgraded_ms
 
 
 def restored_history_of(lines: Sequence[Line]) -> History | None:
@@ -457,7 +490,7 @@ def restored_history_of(lines: Sequence[Line]) -> History | None:
 
 
 def split_at_restore(lines: Sequence[Line]) -> tuple[Sequence[Line], list[Line]]:
-    """Return the original cluster's lines, and the linearizable and type calls that the restored cluster must explain.
+    """Return the original cluster's lines, and the optional workloads' calls that the restored cluster must explain.
 
     A write that ended before the last backup began must be present. A write that overlaps the backup may be present.
     """
@@ -470,7 +503,9 @@ def split_at_restore(lines: Sequence[Line]) -> tuple[Sequence[Line], list[Line]]
 
 
 def _as_of_backup(line: Line, backup: BackupSpan) -> Line | None:
-    if isinstance(line, TypeCall) and line.action != "get" and line.begin_ms <= backup.until_ms:
+    if isinstance(line, TypeCall | GroupCall):
+        if line.action in ("get", "range") or line.begin_ms > backup.until_ms:
+            return None
         return line if line.end_ms < backup.from_ms or line.outcome == "nothing" else replace(line, outcome="unknown")
     if isinstance(line, LinearizableCall) and not line.is_final and line.operation.called <= backup.until_ms:
         is_certain = line.operation.returned < backup.from_ms or line.operation.outcome == "not_applied"
@@ -493,6 +528,7 @@ def _operation(call: Call, number: int) -> Operation:
         begin_ms=math.floor(call.begin_ms),
         deadline_ms=call.deadline_ms,
         doubled=call.doubled,
+        legacy=call.is_old_client,
         end_ms=math.ceil(call.end_ms),
         outcome=call.outcome,
         answer=call.answer,

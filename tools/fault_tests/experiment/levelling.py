@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from fault_tests.experiment.history import Line, Recorder, ResourceSample
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.faults.disks import DAMAGED_STORE
 from zdynamo.devtools.local_cluster import Child
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.storage.rocksdb_directory import LOG_FILE_BYTES_MAX, WRITE_BUFFER_BYTES
@@ -93,6 +94,8 @@ def disk_use(data: Path) -> dict[str, float]:
     """Return the size in MiB of each part of a data directory."""
     sizes = {DISK: 0, WAL: 0, INFO_LOG: 0}
     for path in data.rglob("*"):
+        if DAMAGED_STORE in path.parts:  # The fault that causes this copy also waits for its removal.
+            continue
         part = WAL if path.suffix == ".log" else INFO_LOG if path.name.startswith("LOG") else DISK
         with suppress(FileNotFoundError):  # RocksDB deletes files concurrently.
             sizes[part] += path.stat().st_size

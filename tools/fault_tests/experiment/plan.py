@@ -23,6 +23,7 @@ KINDS: dict[str, type[Fault]] = {
     "blink": processes.RepeatedPause,
     "stutter": processes.Stutter,
     "starve": processes.Starvation,
+    "retry-storm": processes.RetryStorm,
     "clock": processes.ClockShift,
     "cut": links.Cut,
     "one-way": links.OneWayCut,
@@ -35,6 +36,7 @@ KINDS: dict[str, type[Fault]] = {
     "full-disk": disks.FullDisk,
     "stuck": disks.StuckDisk,
     "lost-disk": disks.LostDisk,
+    "damaged-block": disks.DamagedBlock,
     "power-cut": disks.PowerCut,
 }
 UNKNOWN = "Object contains unknown field `"  # Prefix of msgspec's error message.
@@ -144,6 +146,14 @@ class WatchPlan(Struct, forbid_unknown_fields=True):
     keys: Annotated[int, Meta(ge=1)] = 3  # Watched keys in each bucket.
 
 
+class GroupPlan(Struct, forbid_unknown_fields=True):
+    """Writes, gets and ranges in an ordinary and a linearizable grouped bucket, with the deadline of `LoadPlan`."""
+
+    workers: Annotated[int, Meta(ge=4, le=200)] = 8  # Each has its own client and group. Every fourth is linearizable.
+    rate: Positive = 8  # Target steps per second, over all workers. A step is a write, a range and a get.
+    keys: Annotated[int, Meta(ge=1, le=900)] = 12  # Keys of each group that are overwritten and deleted.
+
+
 class DropPlan(Struct, forbid_unknown_fields=True):
     """A bucket that is repeatedly filled, dropped and created again."""
 
@@ -165,14 +175,16 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     memory: bool = False
     network: Network = "namespaces"  # For link faults. Without root, the relay is used instead.
     steps: Annotated[int, Meta(ge=0)] = 10  # Maximum number of steps.
-    seconds: Seconds = 0  # No step starts after this time. If zero, all steps run.
+    seconds: Seconds = 0  # No step starts after this time. If zero, and before a soak, all steps run.
     joining: Annotated[int, Meta(ge=0)] = 0  # Number of nodes that join, and that leave, in each step.
     steady_rounds: Annotated[int, Meta(ge=0)] = 0  # Additional rounds of faults after each join and each leave.
     backs_up: bool = False  # Back up in each step, and restore the last backup at the end.
     # Start with this release and a cluster key, and upgrade under load.
     upgrade_from: Literal["0.2", "0.3", "0.4"] | None = None
-    # After the steps, inject faults until `seconds` have passed. These faults spare one node, whose resource use must
-    # level off.
+    old_clients: bool = False  # Python clients of that release also run, until the end.
+    converts: bool = False  # After the upgrade, convert to neighbour placement under load.
+    # After the steps, inject each kind of fault once, and then random ones until `seconds` have passed. These faults
+    # spare one node, whose resource use must level off.
     soaks: bool = False
     at_once: Annotated[int, Meta(ge=1)] = 1  # Concurrent faults per step, or per join or leave.
     calm_s: Span = (1.0, 2.0)  # before each step
@@ -190,6 +202,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     sequential: SequentialPlan | None = None
     types: TypesPlan | None = None
     watches: WatchPlan | None = None
+    groups: GroupPlan | None = None
     drops: DropPlan | None = None
     node: dict[str, dict[str, Setting]] = {}  # settings of all nodes, as in zdynamo.toml
     after_upgrade: dict[str, dict[str, Setting]] = {}  # further settings, applied in a second rolling restart
@@ -270,9 +283,7 @@ def check(plan: Plan) -> None:
         raise PlanError(f"joining = {plan.joining} for {plan.steps} steps exceeds the limit of {NODES_MAX} nodes")
     if plan.load.strict + plan.load.lww > 1:
         raise PlanError("load.strict and load.lww add up to more than 1: lower one of them")
-    for name in ("backs_up", "upgrade_from", "soaks"):
-        if getattr(plan, name) and plan.memory:
-            raise PlanError(f"{name} requires RocksDB: set memory = false")
+    _check_prerequisites(plan)
     if plan.soaks and (plan.nodes < 3 or not kinds):
         raise PlanError("soaks requires three nodes and a table such as [faults.kill]")
     if plan.needs("mounts") and (plan.has_sidecars or plan.needs("machines")):
@@ -284,6 +295,18 @@ def check(plan: Plan) -> None:
     for fault, name in zip(kinds, plan.faults, strict=True):
         if plan.nodes < fault.nodes_min:
             raise PlanError(f"faults.{name} needs {fault.nodes_min} nodes, but the plan has {plan.nodes}")
+
+
+def _check_prerequisites(plan: Plan) -> None:
+    for name in ("backs_up", "upgrade_from", "soaks"):
+        if getattr(plan, name) and plan.memory:
+            raise PlanError(f"{name} requires RocksDB: set memory = false")
+    if "damaged-block" in plan.faults and plan.memory:
+        raise PlanError("faults.damaged-block requires RocksDB: set memory = false")
+    if "retry-storm" in plan.faults and not plan.groups:
+        raise PlanError("faults.retry-storm requires the workload that retries: add the table [groups]")
+    if (plan.old_clients or plan.converts) and not plan.upgrade_from:
+        raise PlanError("old_clients and converts require an earlier release: set upgrade_from")
 
 
 def _check_linearizable(load: LinearizablePlan) -> None:

@@ -32,18 +32,20 @@ from fault_tests.experiment.history import (
 )
 from fault_tests.experiment.levelling import sampling
 from fault_tests.experiment.plan import KINDS, Plan
-from fault_tests.experiment.upgrade import cluster_key, program_of, reconfigure, upgrade
+from fault_tests.experiment.upgrade import cluster_key, convert, old_client, program_of, reconfigure, upgrade
 from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.mounts import may_mount
 from fault_tests.workloads.clients import clients_of
 from fault_tests.workloads.drop_workers import DropWorker
+from fault_tests.workloads.group_workers import group_load, read_groups
 from fault_tests.workloads.linearizable_workers import linearizable_load
+from fault_tests.workloads.old_client import OldClient
 from fault_tests.workloads.redis_workers import sentinel_load
 from fault_tests.workloads.sequential_workers import read_sequential_keys, sequential_load
 from fault_tests.workloads.type_workers import empty_typed_keys, read_typed_keys, type_load
 from fault_tests.workloads.watch_workers import watch_load
-from fault_tests.workloads.workers import running, working
+from fault_tests.workloads.workers import old_workers, running, working
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import ClusterFailed
 
@@ -86,7 +88,7 @@ class Experiment:
         started = time.monotonic()
         for _ in range(self._plan.steps):
             self._wait(self._plan.calm_s, "no faults")
-            if self._plan.seconds and time.monotonic() - started > self._plan.seconds:
+            if not self._plan.soaks and 0 < self._plan.seconds < time.monotonic() - started:
                 break
             self._restart_exited()
             self._back_up()
@@ -120,7 +122,7 @@ class Experiment:
         partitions = next((count for count in counts if count is not None), None)
         owned = self._cluster.partitions_owned()
         self._cluster.terminate(*self._cluster.names)
-        if self._plan.joining:
+        if self._plan.joining or self._plan.converts:
             records = 0 if self._plan.memory else self._cluster.count_unowned_records(owned)
             self._recorder.add(UnownedData(partitions=partitions, records=records))
         self._record(self._cluster.exits(), self._before)
@@ -136,7 +138,8 @@ class Experiment:
         spared = self._rng.choice(self._cluster.names[1:])  # Sentinel clients prefer the first node's gateway.
         self._spared = {spared}
         with sampling(self._cluster, spared, self._recorder):
-            self._round()
+            for fault in self._rng.sample(self._faults, len(self._faults)):
+                self._round(fault)
             while time.monotonic() < until_s:
                 self._round()
         self._back_up()
@@ -163,10 +166,10 @@ class Experiment:
         for _ in range(self._plan.steady_rounds):
             self._round()
 
-    def _round(self) -> None:
+    def _round(self, fault: Fault | None = None) -> None:
         self._wait(self._plan.calm_s, "no faults")
         self._restart_exited()
-        self._inject_and_recover()
+        self._inject_and_recover(fault)
 
     def _change(self, action: str, names: Sequence[str], began_ms: float) -> None:
         """Inject faults during a rebalance and wait for the rebalance to complete."""
@@ -194,21 +197,21 @@ class Experiment:
                 raise ClusterFailed(f"{problem} after {CHANGE_SECONDS:.0f} s")
             time.sleep(POLL_SECONDS)
 
-    def _inject_and_recover(self) -> None:
-        """Inject and clear one step's faults, then wait until all nodes see each other alive."""
+    def _inject_and_recover(self, fault: Fault | None = None) -> None:
+        """Inject and clear one step's faults, beginning with `fault`. Wait until all nodes see each other alive."""
         try:
             with self.fault_gate:
-                self._inject_all()
+                self._inject_all(fault)
             self._detect()
             self._wait(self._plan.fault_s, "; ".join(active.what for active, _ in self._active))
         finally:
             ended = self._end_all()
         self._recover(ended)
 
-    def _inject_all(self) -> None:
+    def _inject_all(self, first: Fault | None) -> None:
         targets = Targets(self._cluster, self._rng, set(self._spared))
         count = min(self._plan.at_once, len(self._faults))
-        kinds: list[Fault] = []
+        kinds = [first] if first else []
         while len(kinds) < count:
             free = [fault for fault in self._faults if fault not in kinds]
             kinds += self._rng.choices(free, [fault.weight for fault in free])
@@ -320,6 +323,7 @@ def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder,
                 if plan.sequential:
                     progress(description="reading the sequential keys")
                     read_sequential_keys(client, recorder)
+                read_groups(client, recorder)
                 if plan.types:
                     read_typed_keys(client, recorder)
                     progress(description="waiting for emptied keys to be reaped")
@@ -335,9 +339,16 @@ def _run_under_load(
 ) -> None:
     """Run the upgrade and the steps. Each workload starts as soon as the cluster supports it."""
     deadline_ms = plan.load.deadline_ms
+
+    def connect_old_client() -> OldClient:
+        return stack.enter_context(old_client(cluster, plan))
+
     with ExitStack() as stack:
         clients = [stack.enter_context(closing(each)) for each in clients_of(cluster, deadline_ms)]
         stack.enter_context(working(plan.load, clients, recorder, seed))
+        old_group_client = connect_old_client() if plan.old_clients and plan.groups else None
+        if plan.old_clients:
+            stack.enter_context(running(old_workers(plan.load, connect_old_client, recorder, seed)))
         if plan.upgrade_from == "0.2":
             upgrade(cluster, plan.upgrade_from, recorder, progress)
         progress(description="creating buckets")
@@ -351,6 +362,10 @@ def _run_under_load(
         if plan.upgrade_from and plan.upgrade_from != "0.2":
             upgrade(cluster, plan.upgrade_from, recorder, progress)
         stack.enter_context(running(droppers))
+        if plan.groups:
+            stack.enter_context(group_load(plan.groups, cluster, old_group_client, recorder, deadline_ms, seed))
+        if plan.converts:
+            convert(cluster, recorder, progress)
         reconfigure(cluster, plan, progress)
         if plan.linearizable and plan.has_sentinels:
             stack.enter_context(

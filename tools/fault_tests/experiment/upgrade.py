@@ -4,16 +4,17 @@ import os
 import time
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from harness.cluster import description_of, node_status, run_zdynamo, wait_until
 from harness.output import Progress
 from harness.releases import build_release
 
-from fault_tests.experiment.history import Recorder, UpgradeSpan
+from fault_tests.experiment.history import RebalanceSpan, Recorder, UpgradeSpan
 from fault_tests.experiment.plan import Plan
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.workloads.old_client import OldClient
 from zdynamo.devtools.local_cluster import Child, ClusterFailed
 from zdynamo.protocol.levels import NEWEST
 from zdynamo.security.tokens import VARIABLE
@@ -43,12 +44,22 @@ def cluster_key(release: str, folder: Path) -> Iterator[Path]:
         os.environ[VARIABLE] = previous
 
 
+@contextmanager
+def old_client(cluster: ChaosCluster, plan: Plan) -> Iterator[OldClient]:
+    """Yield a client of the release that the plan upgrades from. Raises: ClusterFailed."""
+    assert plan.upgrade_from
+    python = program_of(plan.upgrade_from)[0]
+    name = cluster.network.clients[0]
+    with closing(OldClient(python, name, cluster.addresses, plan.load.deadline_ms, cluster.source_of(name))) as client:
+        _require_release("a client", client.version, plan.upgrade_from)
+        yield client
+
+
 def upgrade(cluster: ChaosCluster, release: str, recorder: Recorder, progress: Progress) -> None:
     """Restart each node with the current release, and finalize the upgrade. Raises: ClusterFailed, RequestError."""
     at_ms = int(recorder.now_ms())
     for child in cluster.children:
-        if (version := node_status(child).version).removesuffix(".0") != release:
-            raise ClusterFailed(f"{child.name} runs {version} before the upgrade, but the plan requires {release}")
+        _require_release(child.name, node_status(child).version, release)
     _rolling_restart(cluster, "upgrading", progress)
     progress(description="finalizing the upgrade")
     time.sleep(MIXED_SECONDS)
@@ -66,6 +77,26 @@ def reconfigure(cluster: ChaosCluster, plan: Plan, progress: Progress) -> None:
         cluster.choose_sentinels()
     if plan.after_upgrade or plan.has_sentinels:
         _rolling_restart(cluster, "reconfiguring", progress)
+
+
+def convert(cluster: ChaosCluster, recorder: Recorder, progress: Progress) -> None:
+    """Convert the cluster to neighbour placement. Raises: ClusterFailed, also if no replica moved."""
+    progress(description="converting the placement")
+    at_ms = int(recorder.now_ms())
+    before = cluster.topology().layout
+    _run_until_accepted(cluster, "placement", "convert", "--yes")
+    wait_until(lambda: cluster.is_balanced() and cluster.count_unowned_partitions() == 0, STEP_SECONDS)
+    after = cluster.topology().layout
+    moved = sum(len({*new} - {*old}) for old, new in zip(before.owners, after.owners, strict=True))
+    what = f"conversion from {before.placement} to {after.placement}, which moved {moved} replicas"
+    if (before.placement, after.placement) != ("scattered", "neighbours") or not moved:
+        raise ClusterFailed(f"the {what}, did not test a move to neighbour placement")
+    recorder.add(RebalanceSpan(what=what, at_ms=at_ms, ended_ms=int(recorder.now_ms())))
+
+
+def _require_release(program: str, version: str, release: str) -> None:
+    if version.removesuffix(".0") != release:
+        raise ClusterFailed(f"{program} runs {version} before the upgrade, but the plan requires {release}")
 
 
 def _rolling_restart(cluster: ChaosCluster, purpose: str, progress: Progress) -> None:

@@ -7,14 +7,7 @@ from harness.output import format_cell, show_rows, show_summary
 from msgspec import Struct, field
 from msgspec.structs import astuple, replace
 
-from fault_tests.experiment import (
-    drop_verdict,
-    levelling,
-    linearizable_verdict,
-    sequential_verdict,
-    type_verdict,
-    watch_verdict,
-)
+from fault_tests.experiment import levelling
 from fault_tests.experiment.coverage import Coverage, judge_coverage
 from fault_tests.experiment.history import (
     RESTORED,
@@ -23,6 +16,7 @@ from fault_tests.experiment.history import (
     DropCheck,
     Failover,
     FaultRecord,
+    GroupCall,
     Header,
     Line,
     LoadSpan,
@@ -37,8 +31,6 @@ from fault_tests.experiment.history import (
     split_at_restore,
 )
 from fault_tests.experiment.levelling import Resources
-from fault_tests.experiment.linearizable_verdict import LinearizableSummary, judge_linearizable
-from fault_tests.experiment.sequential_verdict import SequentialSummary, judge_sequential
 from fault_tests.experiment.statistics import (
     Latency,
     Spread,
@@ -50,8 +42,18 @@ from fault_tests.experiment.statistics import (
     longest_worker_gap_ms,
     spread,
 )
-from fault_tests.experiment.type_verdict import TypeSummary
-from fault_tests.experiment.watch_verdict import WatchSummary
+from fault_tests.verdicts import (
+    drop_verdict,
+    group_verdict,
+    linearizable_verdict,
+    sequential_verdict,
+    type_verdict,
+    watch_verdict,
+)
+from fault_tests.verdicts.linearizable_verdict import LinearizableSummary, judge_linearizable
+from fault_tests.verdicts.sequential_verdict import SequentialSummary, judge_sequential
+from fault_tests.verdicts.type_verdict import TypeSummary
+from fault_tests.verdicts.watch_verdict import WatchSummary
 from zdynamo.console import note
 from zdynamo.simulation.checks.client_invariants import Violation, check
 
@@ -108,6 +110,7 @@ class Verdict(Struct, kw_only=True):
     types: TypeSummary | None = None
     watches: dict[str, WatchSummary] = field(default_factory=dict)
     drops: Spread | None = None  # The durations of the bucket drops.
+    ranges: int = 0  # The range reads that were checked.
     failovers: int = 0  # Of all Sentinel clients.
     resources: Resources | None = None
     coverage: dict[str, Coverage] = field(default_factory=dict)  # By kind of operation.
@@ -135,7 +138,7 @@ def judge(lines: Sequence[Line]) -> Verdict:
     original, restored = split_at_restore(lines)
     verdict.linearizable, violations = judge_linearizable(original)
     verdict.sequential, sequential_violations = judge_sequential(original)
-    violations += sequential_violations
+    violations += [*sequential_violations, *group_verdict.judge_groups(original)]
     verdict.types, type_violations = type_verdict.judge_types(original)
     verdict.watches, watch_violations = watch_verdict.judge_watches(original)
     verdict.resources, resource_violations = levelling.judge_resources(original)
@@ -190,6 +193,7 @@ def _measure(lines: Sequence[Line], header: Header, injected: Sequence[FaultReco
         seconds=(load.until_ms - load.from_ms) / 1000,
         upgrade=next((line for line in lines if isinstance(line, UpgradeSpan)), None),
         drops=spread(round((line.end_ms - line.begin_ms) / 1000, 3) for line in lines if isinstance(line, DropCheck)),
+        ranges=sum(isinstance(line, GroupCall) and (line.action, line.outcome) == ("range", "ok") for line in lines),
         failovers=sum(isinstance(line, Failover) for line in lines),
     )
 
@@ -203,6 +207,7 @@ def _checked_guarantees(verdict: Verdict) -> list[str]:
         *(type_verdict.GUARANTEES if verdict.types else ()),
         *(watch_verdict.GUARANTEES if verdict.watches else ()),
         *([drop_verdict.GUARANTEE] if verdict.drops else ()),
+        *([group_verdict.GUARANTEE] if verdict.ranges else ()),
         *(["progress"] if verdict.coverage else ()),
         *([levelling.GUARANTEE] if verdict.resources and verdict.resources.is_judged else ()),
     ]
@@ -212,6 +217,7 @@ def _check_restored(lines: Sequence[Line], restored: Sequence[Line]) -> list[Vio
     """Check the cluster that was restored from the last backup. `restored` is a result of `split_at_restore`."""
     history = restored_history_of(lines)
     others = judge_linearizable(restored, is_restored=True)[1] + type_verdict.judge_types(restored)[1]
+    others += group_verdict.judge_groups(restored)
     others += drop_verdict.judge_restored_drops(lines)
     return [
         *(check(history) if history else ()),

@@ -76,6 +76,7 @@ class ChaosCluster(KillableCluster):
         self.disks = SmallDisks()
         self.lost_disk = False  # in this step
         self.lost_disks = 0
+        self.storm = threading.Event()  # Set during a retry storm.
         self.is_finalized = True  # Whether all nodes and gateways use the newest feature level.
         self._exits: list[str] = []  # Unrequested exits and unclean shutdowns.
         self._relay: RelayProcess | None = None

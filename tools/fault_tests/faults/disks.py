@@ -1,13 +1,23 @@
-"""Disk faults: full, failing and lost disks, and power cuts."""
+"""Disk faults: full, failing, damaged and lost disks, and power cuts."""
 
 from typing import Annotated, ClassVar, Literal
 
+from harness.cluster import description_of, kill, node_status, wait_until
+from harness.disks import invert_byte
 from msgspec import Meta, field
 
-from fault_tests.faults.cluster import Facility
+from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.mounts import may_mount
 from fault_tests.relay.links import Impairment, both_ways
+from zdynamo.devtools.local_cluster import Child, ClusterFailed
+from zdynamo.storage.damage import MARKER
+from zdynamo.storage.salvage import DAILY_SALVAGES_MAX
+
+SCRUB_VARIABLE = "ZDYNAMO_STORAGE_SCRUB_INTERVAL_MS"
+DAMAGED_STORE = "store.damaged"  # A node deletes this directory when it has recovered.
+SALVAGES = "store.salvages"  # A node's counter.
+REPAIR_SECONDS = 120.0
 
 Amounts = Annotated[list[Annotated[int, Meta(ge=0)]], Meta(min_length=1)]
 
@@ -64,6 +74,51 @@ class LostDisk(Fault):
         cluster.kill_node(victim)
         cluster.lose_disk(victim)
         return ActiveFault(f"disk of {victim} lost", lambda: cluster.restart_node(victim), down=victim)
+
+
+class DamagedBlock(Fault):
+    """Inverts a byte in the largest table file of a stopped node, and starts the node with a scrub.
+
+    The fault lasts until the node has found the damage, salvaged its store and recovered. Otherwise the run fails.
+    """
+
+    nodes_min: ClassVar[int] = 3
+
+    def inject(self, targets: Targets) -> ActiveFault:
+        cluster = targets.cluster
+        if cluster.has_leaving_nodes() or cluster.is_rebalancing():
+            raise FaultSkipped("damaged-block: a rebalance could discard the block before it is read")
+        child = cluster.child(targets.victim())
+        salvages = node_status(child).counters[SALVAGES]
+        if salvages >= DAILY_SALVAGES_MAX:
+            raise FaultSkipped(f"damaged-block: a node salvages its store at most {DAILY_SALVAGES_MAX} times a day")
+        cluster.terminate(child.name)  # A running node could have the block in its cache, or replace the file.
+        table = max(child.data.glob("store/*.sst"), key=lambda path: path.stat().st_size, default=None)
+        if table is None:
+            cluster.restart_node(child.name)
+            raise FaultSkipped("damaged-block: the node has no table file yet")
+        invert_byte(table, targets.rng.randrange(table.stat().st_size // 2))  # Data blocks come first.
+        child.environment[SCRUB_VARIABLE] = "1"
+        cluster.restart_node(child.name)
+        del child.environment[SCRUB_VARIABLE]
+        return ActiveFault(f"damaged block on {child.name}", lambda: _supervise_salvage(cluster, child, salvages))
+
+
+def _supervise_salvage(cluster: ChaosCluster, child: Child, earlier_salvages: int) -> None:
+    """Restart a node that exits because of damage, and wait for its recovery. Raises: ClusterFailed."""
+
+    def has_salvaged() -> bool:
+        status = description_of(child)
+        return status is not None and status.counters[SALVAGES] > earlier_salvages
+
+    try:
+        wait_until(lambda: child.ended is not None or has_salvaged(), REPAIR_SECONDS)
+        if (child.data / "store" / MARKER).exists():
+            kill(child)  # The node has exited, so this only releases its pipe.
+            cluster.restart_node(child.name)
+        wait_until(lambda: has_salvaged() and not (child.data / DAMAGED_STORE).exists(), REPAIR_SECONDS)
+    except ClusterFailed:
+        raise ClusterFailed(f"{child.name} did not repair its damaged block: {child.last_words()}") from None
 
 
 class PowerCut(Fault):

@@ -56,6 +56,12 @@ class Targets(Struct):
         self.taken.update(victims)
         return victims
 
+    def remaining(self) -> list[str]:
+        """Choose every unaffected node."""
+        free = [name for name in self.cluster.names if name not in self.taken]
+        self.taken.update(free)
+        return free
+
     def all_nodes(self) -> list[str]:
         """Choose every node. Raises: FaultSkipped."""
         if self.taken:

@@ -79,14 +79,31 @@ class Starvation(Fault):
     running_s: Positive = 0.3
 
     def inject(self, targets: Targets) -> ActiveFault:
+        return ActiveFault("CPU starvation of all nodes", self._starve(targets, targets.all_nodes()).close)
+
+    def _starve(self, targets: Targets, names: list[str]) -> ExitStack:
         def starve(stop: Event, name: str, rng: Random) -> None:
             while not stop.wait(rng.expovariate(1 / self.running_s)):
                 targets.cluster.pause_for(name, rng.expovariate(1 / self.stopped_s), stop)
 
         stack = ExitStack()
-        for name in targets.all_nodes():
+        for name in names:
             stack.enter_context(background_thread(starve, name, Random(targets.rng.random())))
-        return ActiveFault("CPU starvation of all nodes", stack.close)
+        return stack
+
+
+class RetryStorm(Starvation):
+    """Starves all unaffected nodes while the workers of the groups use new clients and no rate limit."""
+
+    stopped_s: Positive = 0.25
+    running_s: Positive = 1.0
+
+    def inject(self, targets: Targets) -> ActiveFault:
+        names = targets.remaining()
+        stack = self._starve(targets, names)
+        targets.cluster.storm.set()
+        stack.callback(targets.cluster.storm.clear)
+        return ActiveFault(f"retry storm on {' '.join(names)}", stack.close)
 
 
 ClockOffset = Annotated[float, Meta(gt=0, le=1e11)]  # Milliseconds, up to about three years.

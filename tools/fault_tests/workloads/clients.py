@@ -1,14 +1,17 @@
 """Experiment clients, which connect from separate addresses and track retried writes."""
 
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import zmq
 
-from fault_tests.faults.cluster import ChaosCluster
 from zdynamo.client import Client
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import Delete, Put
 from zdynamo.protocol.codec import decode_requests
+
+if TYPE_CHECKING:  # An earlier release imports this module too; see `old_client.py`.
+    from fault_tests.faults.cluster import ChaosCluster
 
 
 class LoadClient:
@@ -18,7 +21,13 @@ class LoadClient:
         """Connect from the host `source`. If `source` is empty, the operating system chooses the address."""
         self.name = name
         self._context = RetryTracker(source)
-        self.client = Client(*addresses, deadline_ms=deadline_ms, context=self._context)
+        self._connect = partial(Client, *addresses, deadline_ms=deadline_ms, context=self._context)
+        self.client = self._connect()
+
+    def reconnect(self) -> None:
+        """Replace the client with a new one. No other thread may be using it."""
+        self.client.close()
+        self.client = self._connect()
 
     def retried(self, key: str, value: bytes = b"") -> bool:
         """Return True if a completed write was retried, and forget the write. Omit `value` for a delete."""
@@ -32,12 +41,12 @@ class LoadClient:
         self._context.destroy(0)
 
 
-def clients_of(cluster: ChaosCluster, deadline_ms: int) -> list[LoadClient]:
+def clients_of(cluster: "ChaosCluster", deadline_ms: int) -> list[LoadClient]:
     """Create one client for each client name of the cluster's network."""
     return [client_at(cluster, name, deadline_ms) for name in cluster.network.clients]
 
 
-def client_at(cluster: ChaosCluster, name: str, deadline_ms: int) -> LoadClient:
+def client_at(cluster: "ChaosCluster", name: str, deadline_ms: int) -> LoadClient:
     """Create a client. With network faults, `name` selects the source address that identifies the client's links."""
     return LoadClient(name, cluster.addresses, deadline_ms, cluster.source_of(name))
 

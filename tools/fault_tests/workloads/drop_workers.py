@@ -5,20 +5,12 @@ reuse the same keys with different values.
 """
 
 import random
-import time
-from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
-from fault_tests.experiment.convergence import RETRY_SECONDS
 from fault_tests.experiment.history import DROPPED, DropCheck, Recorder
 from fault_tests.experiment.plan import DropPlan
-from fault_tests.workloads.workers import PacedWorker
+from fault_tests.workloads.workers import PATIENCE_SECONDS, PacedWorker, repeat
 from zdynamo.client import Client
-from zdynamo.errors import RequestError
-
-PATIENCE_SECONDS = 300  # A drop waits for every member, and for rebalancing.
-T = TypeVar("T")
 
 
 class DropWorker(PacedWorker):
@@ -36,7 +28,7 @@ class DropWorker(PacedWorker):
 
     def step(self) -> None:
         before, begin_ms = read_dropped_bucket(self._db, self._plan), self._recorder.now_ms()
-        _repeat(partial(self._db.drop_bucket, DROPPED, force=True))
+        repeat(partial(self._db.drop_bucket, DROPPED, force=True))
         end_ms = self._recorder.now_ms()
         self._generation += 1
         self._create()
@@ -46,32 +38,20 @@ class DropWorker(PacedWorker):
 
     def _create(self) -> None:
         if self._generation % 2:
-            _repeat(partial(self._db.create_bucket, DROPPED, consistency="linearizable"))
+            repeat(partial(self._db.create_bucket, DROPPED, consistency="linearizable"))
         else:
-            _repeat(partial(self._db.create_bucket, DROPPED, pr=2, pw=2))
+            repeat(partial(self._db.create_bucket, DROPPED, pr=2, pw=2))
 
     def _fill(self) -> list[str]:
         """Put half of the keys, and return their values."""
         keys = self._random.sample(self._plan.key_names, (self._plan.keys + 1) // 2)
         values = {key: f"{key} of generation {self._generation}" for key in keys}
         for key, value in values.items():
-            _repeat(partial(self._db.put, key, value, bucket=DROPPED))
+            repeat(partial(self._db.put, key, value, bucket=DROPPED))
         return sorted(values.values())
 
 
 def read_dropped_bucket(db: Client, plan: DropPlan) -> list[str]:
     """Return the distinct values of all keys. Raises: RequestError."""
-    found = (_repeat(partial(db.get, key, bucket=DROPPED)) for key in plan.key_names)
+    found = (repeat(partial(db.get, key, bucket=DROPPED)) for key in plan.key_names)
     return sorted({value for each in found for value in each.siblings})
-
-
-def _repeat(send: Callable[[], T]) -> T:
-    """Call `send` until it succeeds. Raises: its last RequestError after `PATIENCE_SECONDS`."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while True:
-        try:
-            return send()
-        except RequestError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(RETRY_SECONDS)

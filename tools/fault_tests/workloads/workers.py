@@ -11,13 +11,14 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
 from fault_tests.experiment.history import ARCHIVE, LWW, SLOPPY, STRICT, Call, Recorder
 from fault_tests.experiment.plan import LoadPlan
 from fault_tests.workloads.clients import LoadClient
+from fault_tests.workloads.old_client import OldClient
 from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.errors import DeadlineExceeded, OutcomeUnknown, RequestError
 from zdynamo.simulation.checks.history import OperationKind, OperationOutcome
@@ -28,8 +29,11 @@ ELEMENTS_MAX = 10  # Set size. The oldest elements are evicted.
 FORWARDED_MS = 50  # A write slower than this may have been forwarded to a second node.
 LATE_S = 5.0  # Grace period for a call to return after its deadline.
 BEHIND_S = 1.0  # A worker drops any backlog beyond this.
+PATIENCE_SECONDS = 300  # A change of a bucket waits for every member, and for rebalancing.
+REPEAT_SECONDS = 0.5
 NEW = "new"  # Prefix of keys with one writer.
 PADDING = b"."  # Pads values to their size. Omitted from the history.
+T = TypeVar("T")
 
 
 class Observation(NamedTuple):
@@ -80,7 +84,7 @@ class Worker(PacedWorker):
     """Runs and records one operation at a time. Workers may share a client."""
 
     def __init__(
-        self, number: int, client: LoadClient, recorder: Recorder, load: LoadPlan, seed: int, bucket: str
+        self, number: int, client: LoadClient | OldClient, recorder: Recorder, load: LoadPlan, seed: int, bucket: str
     ) -> None:
         rng = random.Random(f"{seed}/{number}")
         super().__init__(f"chaos-{number}", rng, load.workers / load.rate, load.deadline_ms)
@@ -197,6 +201,7 @@ class Worker(PacedWorker):
         call = Call(
             worker=self._number,
             client=self._client.name,
+            is_old_client=isinstance(self._client, OldClient),
             kind=kind,
             bucket=self.bucket,
             key=key,
@@ -216,6 +221,18 @@ class Worker(PacedWorker):
 
     def _pad(self, value: str) -> bytes:
         return value.encode().ljust(self._load.value_bytes, PADDING)
+
+
+def repeat(send: Callable[[], T]) -> T:
+    """Call `send` until it succeeds. Raises: its last RequestError after `PATIENCE_SECONDS`."""
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while True:
+        try:
+            return send()
+        except RequestError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(REPEAT_SECONDS)
 
 
 def outcome_of(kind: OperationKind, error: RequestError | None) -> OperationOutcome:
@@ -238,6 +255,16 @@ def working(load: LoadPlan, clients: list[LoadClient], recorder: Recorder, seed:
         for number in range(load.workers)
     ]
     return running(workers)
+
+
+def old_workers(load: LoadPlan, connect: Callable[[], OldClient], recorder: Recorder, seed: int) -> list[Worker]:
+    """Return one further worker for each bucket, with the client of an earlier release.
+
+    They use only half of the shared keys, because their writes weaken the guarantees on retries for the whole key.
+    """
+    load = msgspec.structs.replace(load, keys=(load.keys + 1) // 2, sets=(load.sets + 1) // 2, preload=0, archive=0)
+    buckets = enumerate((STRICT, LWW, SLOPPY), start=load.workers)
+    return [Worker(number, connect(), recorder, load, seed, bucket) for number, bucket in buckets]
 
 
 @contextmanager

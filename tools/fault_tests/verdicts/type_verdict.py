@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec import Struct
 
 from fault_tests.experiment.history import MAP, SET, Line, Reaping, TypeCall
-from fault_tests.experiment.linearizable_verdict import CounterTotals
+from fault_tests.verdicts.linearizable_verdict import CounterTotals
 from zdynamo.simulation.checks.client_invariants import Violation
 
 GUARANTEES = ("counters", "no-lost-add", "no-undone-remove", "reaping")

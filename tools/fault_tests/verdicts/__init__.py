@@ -1,0 +1,1 @@
+"""The checks of the optional workloads. `experiment/verdict.py` combines their results."""
