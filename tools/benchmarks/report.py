@@ -4,7 +4,7 @@ Each section is saved in generated/benchmarks.json as soon as it is measured, an
 Sections that are not measured keep their saved figures. The sections availability and throttle also keep their earlier
 runs of the same version, machine and month, and the page reports all of them.
 
-    tools/bench.py report                                 all sections, which takes about two hours
+    tools/bench.py report                                 all sections, which takes over an hour
     tools/bench.py report --only peers --rounds 7
     tools/bench.py report --only sentinel redis --seconds 2
     tools/bench.py report --only availability --rounds 1  as root; a round takes about four minutes
@@ -16,6 +16,7 @@ import os
 import platform
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from shutil import which
 from typing import Annotated, TypeVar
@@ -37,7 +38,7 @@ from benchmarks.redis_gateway import (
     sentinel_clients,
     writers,
 )
-from benchmarks.tables import TABLES
+from benchmarks.tables import TABLES, throughput
 from benchmarks.volume import volume
 from benchmarks.watches import watch
 from benchmarks.wide_area import sites
@@ -53,6 +54,7 @@ REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, 
     ("availability", "etcd", "etcd"),
     ("sites", "etcd", "etcd"),
     ("linearizable", "etcd", "etcd"),
+    ("ranges", "etcd", "etcd"),
     ("watch", "etcd", "etcd"),
     ("volume", "etcd", "etcd"),
     ("sentinel", "redis", "redis-server"),
@@ -144,14 +146,20 @@ def measure_section(name: str, options: Options) -> Section:
     if table := TABLES.get(name):
         rounds = (options.rounds or table.rounds) if table.rounds else 1
         seconds = (options.seconds or table.seconds) if table.seconds else 0.0
-        return Section(environment, rounds, seconds, table.measure(rounds, seconds))
+        measure = partial(throughput.range_reads, etcd=_etcd(options)) if name == "ranges" else table.measure
+        return Section(environment, rounds, seconds, measure(rounds, seconds))
     options = replace(options, rounds=options.rounds or ROUNDS, seconds=options.seconds or peers.SECONDS)
     return _measure_comparison(name, options, environment)
 
 
+def _etcd(options: Options) -> str:
+    return [*options.etcd, "etcd"][0]
+
+
 def _measure_comparison(name: str, options: Options, environment: str) -> Section:
     """Measure a section that saves the whole result of its tool."""
-    etcd, redis = [*options.etcd, "etcd"][0], [*options.redis, "redis-server"][0]
+    etcd = _etcd(options)
+    redis = [*options.redis, "redis-server"][0]
     if name == "availability":
         faults = availability.Options(systems=["ordinary", "etcd-leader", "etcd-follower"], rounds=1, etcd=etcd)
         return Section(environment, faults.rounds, faults.seconds, availability=availability.run(faults))

@@ -12,6 +12,7 @@ from harness.measurement import OPERATIONS, alternate, measure_without_errors
 from harness.output import track
 
 from benchmarks.cluster_size import capacity
+from benchmarks.ranges import ranges
 from benchmarks.tables.table import Figures, Samples, Table
 from zdynamo import Client, Value
 from zdynamo.devtools.load import LoadGenerator, Measurement
@@ -135,6 +136,11 @@ def routing(rounds: int, seconds: float) -> Samples:
     return figures
 
 
+def range_reads(rounds: int, seconds: float, etcd: str = "etcd") -> Samples:
+    result = ranges.run(ranges.Options(rounds=rounds, seconds=seconds, etcd=etcd))
+    return {row.replace("etcd", f"etcd {result.etcd_version}"): cells for row, cells in ranges.tabulate(result).items()}
+
+
 def modelled_capacity(_rounds: int, _seconds: float) -> Figures:
     return capacity.tabulate(capacity.run(capacity.Options(only="model")).modelled)
 
@@ -152,6 +158,19 @@ TABLES = {
         0.4 in the same round. That release batches all puts.""",
         corner="Puts in flight",
         measure=routing,
+        rounds=5,
+        seconds=1.0,
+    ),
+    "ranges": Table(
+        title="Range reads",
+        description="""`tools/bench.py ranges` reads the latest 20 keys of a small and a large
+        [group](../guide/ranges.md) with their values, one request at a time. CPU time is the sum over three servers.
+        zdynamo uses RocksDB and `Client`, which decodes the values. etcd has a minimal client, which does not.
+
+        Without groups, the client lists the prefix, sorts the keys and calls `get_many`. etcd reads a whole range
+        before it sorts it in descending order, so its second row reads the first 20 keys instead.""",
+        corner="System",
+        measure=range_reads,
         rounds=5,
         seconds=1.0,
     ),
