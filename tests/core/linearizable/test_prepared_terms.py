@@ -120,6 +120,22 @@ def test_a_voter_that_reports_a_newer_register_does_not_prepare_the_term():
     assert increment(owners, "ab") == 2
 
 
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_the_holder_of_an_outbid_prepared_term_cannot_create_a_key_again(has_copy):
+    owners = Owners()
+    claim(owners, "abc")
+    first = owners.run(owners.mutate("b", "increment", by=1), "bc")
+    if has_copy:
+        owners.copy("b", "a")
+    request = owners.mutation("increment", by=1)
+
+    owners.propose("a", request)
+    second = owners.run(request, "ac")
+
+    assert (first.result, second.result) == (1, 2)
+    assert second.version > first.version
+
+
 def test_neither_a_minority_nor_the_matches_of_an_earlier_term_prepare_a_term():
     owners = Owners("abcde")
     claim(owners, "acd")
