@@ -247,3 +247,13 @@ def test_planning_a_large_conversion_takes_fewer_calls_than_planning_a_new_clust
         owners(plain(48), before, partitions=1024, placement="pending")
 
     assert Stats(conversion).total_calls < Stats(creation).total_calls
+
+
+def test_giving_one_member_after_another_its_own_zone_moves_nothing() -> None:
+    given_zones = [(zone, 1) for zone in "xxyyzz"]
+    before = owners(members(*given_zones))
+
+    for index in range(len(given_zones)):
+        given_zones[index] = (f"own {index}", 1)
+
+        assert moved(before, owners(members(*given_zones), before)) == 0
