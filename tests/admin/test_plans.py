@@ -37,8 +37,13 @@ def test_shrinking_below_n_leaves_fewer_replicas() -> None:
     assert (plan.copies, plan.before.copies, plan.after.copies) == (0, 3, 2)
 
 
-def test_a_receiver_without_enough_space_is_flagged() -> None:
-    nodes = [description("a"), description("b", free_bytes=1_000), description("c")]
+@pytest.mark.parametrize("reserve", [0, 10_000])
+def test_a_receiver_without_enough_space_above_its_reserve_is_flagged(reserve) -> None:
+    nodes = [
+        description("a", free_bytes=1, store__reserved_bytes=reserve),  # It sends 4,096 bytes to each of the others.
+        description("b", free_bytes=reserve + 4_000, store__reserved_bytes=reserve),
+        description("c", free_bytes=reserve + 5_000, store__reserved_bytes=reserve),
+    ]
     seen = snapshot(*nodes)
     alone = replace(seen.topology, layout=layout_changing("a", "a"))
 

@@ -160,8 +160,12 @@ def _partition_sizes(description: NodeDescription, partitions: int) -> tuple[flo
 
 
 def _has_space(size: float, description: NodeDescription | None) -> bool:
-    free_bytes = description.statistics.store.free_bytes if description else -1
-    return free_bytes < 0 or size < free_bytes
+    """Return False if a node would refuse values before it has received `size` bytes."""
+    if description is None or not size:
+        return True
+    free_bytes = description.statistics.store.free_bytes
+    reserved_bytes = description.counters.get("store.reserved_bytes", 0)  # Releases before 0.5 do not report it.
+    return free_bytes < 0 or size < free_bytes - reserved_bytes
 
 
 def _distribution(table: Owners, layout: Layout) -> Distribution:

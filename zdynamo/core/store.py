@@ -59,6 +59,7 @@ class Store(Protocol):
     durability: str  # "always", "interval" or "never"
     durable: bool  # If false, no data outlives the process, so a restart is equivalent to a lost disk.
     disk_space: DiskSpace  # Free disk space as of the last commit or sync.
+    disk_free_min: int  # The fewest free bytes that count as "enough".
     is_saturated: bool  # The disk is so far behind that records must be refused, or commits would soon block.
     syncs: SyncSchedule
     commits: int  # Number of commits so far.

@@ -69,7 +69,7 @@ class RocksStore(StagingStore):
         self.durability = durability
         self._folder = folder
         self._checkpoint = folder.with_name("checkpoint")
-        self._disk_free_min = disk_free_min
+        self.disk_free_min = disk_free_min
         self._database = open_database(folder, memory_bytes)
         self.damaged_stores = DamagedDirectories(folder)
         self._reader = Reader(
@@ -139,7 +139,7 @@ class RocksStore(StagingStore):
 
     def scrub(self, start: bytes, *, is_replicated: bool) -> Iterator[tuple[bytes, bytes]]:
         def damaged(error: Exception) -> Exception:
-            spare_bytes = self._space.left() - self._disk_free_min
+            spare_bytes = self._space.left() - self.disk_free_min
             obstacle = find_obstacle(self._folder, spare_bytes, loses_keys=not is_replicated)
             if obstacle and not is_environment_error(str(error)):
                 return SalvageBlocked(obstacle)
@@ -262,7 +262,7 @@ class RocksStore(StagingStore):
 
     def _check_free_space(self) -> None:
         left = self._space.left()
-        self.disk_space = "none" if left < WRITE_FREE_MIN else "little" if left < self._disk_free_min else "enough"
+        self.disk_space = "none" if left < WRITE_FREE_MIN else "little" if left < self.disk_free_min else "enough"
 
     def _fsync(self) -> None:
         self._database.flush_wal(sync=True)

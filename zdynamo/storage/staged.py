@@ -22,6 +22,7 @@ class StagingStore(ABC):
 
     def __init__(self) -> None:
         self.disk_space: DiskSpace = "enough"
+        self.disk_free_min = 0
         self.is_saturated = False
         self.syncs = SyncSchedule()
         self.commits = 0

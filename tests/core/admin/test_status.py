@@ -1,5 +1,7 @@
 """The cluster and node status reported to clients and operators."""
 
+from contextlib import closing
+
 from msgspec.structs import replace
 from support.nodes import LoneNode, request_id, responses, view
 from support.tombstones import TOMBSTONE, VALUE, keys_of, node_with
@@ -9,6 +11,7 @@ from zdynamo.core.ring.ring import ring_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import ClientLimits, DescribeCluster, DescribeNode, NodeDescription, Topology
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.storage.rocksdb import RocksStore
 
 
 def topology(node: LoneNode) -> Topology:
@@ -100,3 +103,10 @@ def test_a_description_looks_up_the_ring_at_most_once_while_members_are_down() -
 
     assert all("no voting majority" in "".join(each) for each in found)
     assert ring_of.cache_info().hits - before.hits <= 1
+
+
+def test_a_node_reports_its_disk_reserve(tmp_path) -> None:
+    with closing(RocksStore(tmp_path / "store", durability="never", disk_free_min=1_000)) as store:
+        (answer,) = responses(LoneNode(store=store).submit(DescribeNode(request_id(1), "")))
+
+    assert answer.counters["store.reserved_bytes"] == 1_000

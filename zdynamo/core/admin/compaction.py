@@ -28,10 +28,11 @@ class Compaction(Service):
         return [Reply(client, progress)]
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        """Return the values of the compaction metrics. The memory engine has none."""
+        """Return the values of the disk space and compaction metrics. The memory engine has none."""
         if self._store.engine == "memory":
             return {}
         return {
+            "store.reserved_bytes": self._store.disk_free_min,
             "store.garbage_bytes": sum(self._store.garbage.values()),
             "store.compactions": self._store.compaction.compactions,
             "store.level0_files": self._store.compaction.level0_files,

@@ -109,6 +109,7 @@ METRICS: dict[str, Metric] = {
     ),
     "tombstones.reaped": Metric("tombstones_reaped_total", "Tombstones and expired values removed."),
     "expired.stripped": Metric("expired_stripped_total", "Expired records whose values were dropped before reaping."),
+    "store.reserved_bytes": Metric("store_reserved_bytes", "Free space below which the node stores only deletes."),
     "store.garbage_bytes": Metric("store_garbage_bytes", "Estimated obsolete bytes that are waiting for compaction."),
     "store.compactions": Metric("store_compactions_total", "Key ranges compacted to reclaim disk space."),
     "store.level0_files": Metric("store_level0_files", "Files that await compaction in level 0. Writes stall at 20."),
