@@ -3,8 +3,8 @@
 A write in flight can make a leaf differ briefly. The leaves are therefore compared twice, and only those that differ
 both times are examined. One request is in flight at a time, and local keys are scanned in bounded slices.
 
-A leaf in which no key differs is compared a third time. Writes change the difference between two leaves only while they
-are in flight, so an unchanged difference shows that one of the trees does not match its records.
+If no key of a leaf differs, but the difference between the leaves is unchanged afterwards, one of the trees may not
+match its records. The leaf is examined once more, because a value that arrives and is then deleted looks the same.
 """
 
 from collections import deque
@@ -21,6 +21,7 @@ from zdynamo.protocol.cluster import NodeId
 
 TIMEOUT_MS = 3_000  # Minimum timeout of each request. A later comparison retries a failed exchange.
 RECHECK_MS = 250  # Delay between the two leaf comparisons, which lets in-flight writes arrive.
+EXAMINATIONS = 2  # How often the keys of a leaf must fail to explain its difference before the trees are rebuilt.
 RECOVERING = "is recovering"
 NOT_BUILT = "is still building its Merkle trees"
 DOWN = "is down"
@@ -74,11 +75,15 @@ class Exchange(Task):
         if not self._unexplained:
             return
         self.differs = True
-        await self._repair_keys(frozenset(self._unexplained))
-        if self._unexplained:  # These leaves differ, but none of their keys did.
-            await self.sleep(for_ms=0)
-            third = await self._compare_leaves()
-            self.found_wrong_tree = not self._unexplained.items().isdisjoint(third.items())
+        for _ in range(EXAMINATIONS):
+            await self._repair_keys(frozenset(self._unexplained))
+            if self._unexplained:  # These leaves differ, but none of their keys did.
+                await self.sleep(for_ms=0)
+                latest = await self._compare_leaves()
+                self._unexplained = dict(self._unexplained.items() & latest.items())
+            if not self._unexplained:
+                return
+        self.found_wrong_tree = True
 
     async def _compare_leaves(self) -> dict[int, int]:
         """Return the difference between the two trees at each leaf where they differ."""
@@ -102,6 +107,7 @@ class Exchange(Task):
         """Fetch the peer's keys in these leaves page by page, and swap the records that differ."""
         if len(leaves) > leaves_of(self.placement.partitions) // 2:
             leaves = frozenset()  # Selects all leaves.
+        self._after = b""
         await self._pace()
         while True:
             page = await self._fetch_keys(leaves)
