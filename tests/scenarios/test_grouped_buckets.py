@@ -27,6 +27,7 @@ AT_REST = (
     cluster_invariants.one_view,
     cluster_invariants.settled,
     cluster_invariants.hints_drained,
+    cluster_invariants.indexed,
     cluster_invariants.convergence,
 )
 
@@ -139,6 +140,50 @@ def test_a_snapshot_from_before_a_re_creation_keeps_its_new_write_but_not_the_dr
     heal(sim)
 
     assert contents(db) == {NEW: b"new"}
+
+
+@pytest.mark.parametrize("grouped", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_a_write_that_replaces_a_dropped_value_of_a_snapshot_survives(grouped):
+    sim, db = cluster()
+    db.put(OLD, b"old", bucket="shop", w=3)
+    snapshot = sim.simulation.disks["c"].copy(snapshot=True)
+    db.drop_bucket("shop", force=True)
+    db.create_bucket("shop", grouped=grouped)
+    restart_isolated(sim, "c", snapshot)
+
+    assert type(send_request(sim.simulation, "c", put(OLD, w=1))) is Done
+    heal(sim)
+
+    assert contents(db) == {OLD: b"new"}
+
+
+@pytest.mark.slow
+def test_quarantine_separates_new_updates_from_the_stale_parts_of_their_records():
+    sim, db = cluster()
+    for kind in ("set", "counter"):
+        db.create_bucket(kind, conflict=kind, grouped=True)
+    for key in ("g/deleted", "g/kept"):
+        db.set_update(key, add=["old"], bucket="set", w=3)
+        db.counter_add(key, 10, bucket="counter", w=3)
+    db.put(OLD, b"old", bucket="shop", w=3)
+    db.create_bucket("dropped")
+    snapshot = sim.simulation.disks["c"].copy(snapshot=True)
+    for kind in ("set", "counter"):
+        db.delete("g/deleted", bucket=kind)
+    db.drop_bucket("dropped")  # This advances the reaping rounds of every partition.
+    sim.run_until(lambda: not any(b"g/deleted" in key for key, _ in cluster_invariants.records(sim.simulation, "a")))
+    restart_isolated(sim, "c", snapshot)
+
+    stale = sim.client(via="c")
+    for key in ("g/deleted", "g/kept"):
+        stale.set_update(key, add=["new"], bucket="set", w=1)
+        stale.counter_add(key, 1, bucket="counter", w=1)
+    stale.put(OLD, b"new", bucket="shop", w=1)
+    heal(sim)
+
+    assert [each.value for each in db.range("g/", bucket="set", limit=9).values()] == [["new"], ["new", "old"]]
+    assert [each.value for each in db.range("g/", bucket="counter", limit=9).values()] == [1, 11]
+    assert contents(db) == {OLD: b"new"}
 
 
 def test_a_node_that_could_not_save_its_layout_moves_only_its_misplaced_record():

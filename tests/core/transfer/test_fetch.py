@@ -21,7 +21,8 @@ from support.records import record
 from zdynamo.core.background.slices import SLICE_RECORDS
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.events import Effect, FromPeer, LogEvent, Send, Tick, ViewChanged
-from zdynamo.core.records.record import decode_record
+from zdynamo.core.records.context import encode_context
+from zdynamo.core.records.record import NOTHING_SEEN, decode_record
 from zdynamo.core.replica.partitions import Transfer
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.settings import NodeLimits
@@ -737,11 +738,20 @@ def test_a_new_key_written_by_this_process_is_not_quarantined() -> None:
     assert {sibling.value for sibling in found.siblings} == {b"mine", b"new"}
 
 
-def test_a_write_over_a_stale_record_is_written_again_by_a_retry() -> None:
+def test_a_write_that_has_replaced_a_stale_record_is_resent_in_the_current_round() -> None:
+    node = stale_node()
+    ((_, store), _) = sent(node.submit(put(1, OLD[10:], b"mine")), StoreReplica)
+
+    ((_, again),) = sent(node.receive("b", ReplicaRefused(store.request, "stale round", 5)), StoreReplica)
+
+    assert (again.round, again.record) == (5, store.record)
+
+
+def test_a_write_beside_a_stale_sibling_is_completed_by_a_retry() -> None:
     """The record's clock mixes the stale history with the writer's context, and cannot be separated."""
     node = stale_node()
     assert node.key(OLD[10:]) == OLD
-    effects = node.submit(put(1, OLD[10:], b"mine"))
+    effects = node.submit(put(1, OLD[10:], b"mine", context=encode_context(NOTHING_SEEN, OLD)))
     ((_, store), _) = sent(effects, StoreReplica)
 
     refused = [
@@ -749,7 +759,8 @@ def test_a_write_over_a_stale_record_is_written_again_by_a_retry() -> None:
         for peer in "bc"
         for effect in node.receive(peer, ReplicaRefused(store.request, "stale round", 5))  # type: ignore[attr-defined]
     ]
-    retried = node.answer_reads(node.submit(put(1, OLD[10:], b"mine", attempt=2)), round=5)
+    retry = put(1, OLD[10:], b"mine", context=encode_context(NOTHING_SEEN, OLD), attempt=2)
+    retried = node.answer_reads(node.submit(retry), round=5)
     ((_, again), _) = sent(retried, StoreReplica)
 
     assert sent(refused, StoreReplica) == []
@@ -762,7 +773,7 @@ def test_a_write_over_a_stale_record_is_written_again_by_a_retry() -> None:
 def test_a_later_write_is_not_mistaken_for_a_quarantined_one() -> None:
     """Otherwise the first write would be acknowledged but stored nowhere."""
     node = stale_node()
-    effects = node.submit(put(1, OLD[10:], b"mine"))
+    effects = node.submit(put(1, OLD[10:], b"mine", context=encode_context(NOTHING_SEEN, OLD)))
     ((_, store), _) = sent(effects, StoreReplica)
     refused = ReplicaRefused(store.request, "stale round", 5)  # type: ignore[attr-defined]
     node.receive("b", refused)

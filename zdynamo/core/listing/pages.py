@@ -65,7 +65,7 @@ def read_page(
     """List up to `limit` local keys of a range.
 
     Only a group concentrates many deleted keys in one place, so only the scan of a grouped bucket may pause. Records in
-    the wrong partition are skipped. They stem from failed writes of a node whose bucket settings were outdated.
+    the wrong partition are skipped until `Relocation` has moved them.
     """
     start, end, reverse = range
     pairs = store.scan_page(start, end, reverse=reverse) if range.is_grouped(placement) else store.scan(start, end)

@@ -1,8 +1,8 @@
 """Quarantine for the records of a partition whose local copy was found to be stale.
 
 Tombstones may have been purged since the copy was made, so its records must not be returned, merged or sent. They are
-moved under `OWN_KEYS` in batches, or individually when a key is accessed first. A record that only this process has
-written is not part of the stale copy, and stays in place.
+moved under `OWN_KEYS` in batches, or individually when a key is accessed first. The versions that this process has
+written are not part of the stale copy, and may have been acknowledged, so they stay in place.
 
 A stale copy may itself contain an older quarantine, into which its records are then merged. Each entry stores the
 tombstone GC round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
@@ -10,7 +10,7 @@ tombstone GC round in which it was moved, so that an entry of the older quaranti
 
 from zdynamo.core.background.slices import SLICE_BYTES, SLICE_RECORDS
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
-from zdynamo.core.records.record import EMPTY, decode_record, encode_record, merge
+from zdynamo.core.records.record import EMPTY, Record, VersionVector, decode_record, encode_record, merge
 from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.store import OWN_KEYS, Store
@@ -73,25 +73,40 @@ class Quarantine:
         moved = self._store.get(KEY + key) or b""
         if moved.startswith(round):
             return
-        before, stored = moved[ROUND_BYTES:], self._store.get(key)
-        if stored is None or self._is_new(stored):
+        before = moved[ROUND_BYTES:]
+        stored = self._store.get(key) or b""
+        birth = stored[:BIRTH_BYTES]
+        encoded = stored[BIRTH_BYTES:]
+        record = decode_record(encoded) if stored else EMPTY
+        kept = _written_by(self._dots.actor, record) if self._dots.is_of_this_process(int.from_bytes(birth)) else EMPTY
+        if kept is record:
             self._store.put(KEY + key, round + before)
             return
         self._store.put(KEY + key, round + (_merged(before, stored) if before else stored))
-        self._store.delete(key)
+        kept_encoded = encode_record(kept) if kept.siblings else b""
+        if kept_encoded:
+            self._store.put(key, birth + kept_encoded)
+        else:
+            self._store.delete(key)
         self._store.garbage[key[:2]] += len(stored)
-        encoded = stored[BIRTH_BYTES:]
-        record = decode_record(encoded)
-        self._tombstones.replace(key, record, EMPTY)
+        self._tombstones.replace(key, record, kept)
         if partition.tree is not None:
-            partition.tree.replace(key, record, encoded, EMPTY, b"")
+            partition.tree.replace(key, record, encoded, kept, kept_encoded)
 
-    def _is_new(self, stored: bytes) -> bool:
-        """Return True if this process generated every dot in a stored copy's clock."""
-        if not self._dots.is_of_this_process(int.from_bytes(stored[:BIRTH_BYTES], "big")):
-            return False
-        clock, actor = decode_record(stored[BIRTH_BYTES:]).clock, self._dots.actor
-        return all(dot[0] == actor for dot in clock.entries + clock.cloud)
+
+def _written_by(actor: int, record: Record) -> Record:
+    """Return the record with only an actor's siblings.
+
+    If others are omitted, so are their actors' clock entries, which would delete those siblings on other replicas.
+    """
+    siblings = tuple(sibling for sibling in record.siblings if sibling.dot[0] == actor)
+    if not siblings:
+        return EMPTY
+    if siblings == record.siblings:
+        return record
+    entries = tuple(dot for dot in record.clock.entries if dot[0] == actor)
+    cloud = tuple(dot for dot in record.clock.cloud if dot[0] == actor)
+    return Record(VersionVector(entries, cloud), siblings)
 
 
 def _merged(before: bytes, stored: bytes) -> bytes:
