@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from zdynamo.storage.reads.paging import PAGE_S, SKIPS_MAX
+from zdynamo.storage.reads.paging import PAGE_S, SKIPS_MAX, SKIPS_MIN
 from zdynamo.storage.rocksdb import RocksStore
 
 START = b"\x00\x01\x01bg/"
@@ -21,7 +21,7 @@ NAMINGS = {
 
 @pytest.fixture
 def store(tmp_path):
-    """Yield a store whose scans pause after about four steps."""
+    """Yield a store whose scans pause after about four steps, and skip as slowly as over large values."""
     clock = count(step=PAGE_S / 4).__next__
     with closing(RocksStore(tmp_path / "store", durability="never", disk_free_min=0, clock=clock)) as opened:
         yield opened
@@ -54,8 +54,8 @@ def read_pages(store, start, end, *, reverse):
 def test_pages_equal_a_sorted_dictionary_with_deleted_runs_and_staged_changes(store, seed):
     random = Random(seed)
     naming = [*NAMINGS.values()][seed % len(NAMINGS)]
-    keys = [START + naming(number) for number in range(4 * SKIPS_MAX)]
-    dense = random.randrange(len(keys))
+    keys = [START + naming(number) for number in range(8 * SKIPS_MIN)]
+    dense = random.randrange(len(keys) - 40)
     model = dict.fromkeys([*random.sample(keys, 3), *keys[dense : dense + 40], START[:-1], END], b"v")
     fill(store, [*keys, *model], kept=model)
     for key in random.sample(sorted(model), 10):
@@ -73,8 +73,9 @@ def test_pages_equal_a_sorted_dictionary_with_deleted_runs_and_staged_changes(st
             assert all(len(position) <= len(keys[0]) for position in pauses)
 
 
-def test_a_scan_pauses_within_a_run_of_deleted_keys_in_both_directions(store):
-    keys = [START + b"%05d" % number for number in range(4 * SKIPS_MAX)]
+@pytest.mark.parametrize("prefix", [b"", bytes(30), b"\xff" * 30], ids=["short", "padded", "inverted"])
+def test_a_scan_pauses_within_a_run_of_deleted_keys_in_both_directions(store, prefix):
+    keys = [START + prefix + b"%05d" % number for number in range(4 * SKIPS_MIN)]
     fill(store, keys, kept=())
 
     for reverse in (False, True):
@@ -82,3 +83,28 @@ def test_a_scan_pauses_within_a_run_of_deleted_keys_in_both_directions(store):
 
         assert pairs == []
         assert any(keys[0] < position < keys[-1] for position in pauses)
+
+
+def test_a_scan_crosses_keys_with_many_overwritten_versions(store):
+    keys = [START + b"%d" % number for number in range(9)]
+    for _ in range(4 * SKIPS_MIN):
+        fill(store, keys, kept=keys[3:5])
+
+    for reverse in (False, True):
+        pairs, pauses = read_pages(store, START, END, reverse=reverse)
+
+        assert [key for key, _ in pairs] == sorted(keys[3:5], reverse=reverse)
+        assert all(len(position) <= len(keys[0]) for position in pauses)
+
+
+def test_a_scan_takes_long_steps_over_deleted_keys_that_are_quick_to_skip(tmp_path):
+    readings = count()
+    keys = [START + b"%05d" % number for number in range(4 * SKIPS_MAX)]
+    store = RocksStore(tmp_path / "store", durability="never", disk_free_min=0, clock=lambda: next(readings) / 10**9)
+    with closing(store):
+        fill(store, keys, kept=[keys[SKIPS_MAX]])
+
+        for reverse in (False, True):
+            assert list(store.scan_page(START, END, reverse=reverse)) == [(keys[SKIPS_MAX], b"v")]
+
+    assert next(readings) < 4 * len(keys) / SKIPS_MIN

@@ -229,7 +229,7 @@ class RocksStore(StagingStore):
 
     def _scan_page(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
         try:
-            yield from PageScan(self._database, start, end, reverse=reverse).pairs(self._clock)
+            yield from PageScan(self._database, start, end, self._clock, reverse=reverse).pairs()
         except Exception as error:
             raise self._damaged(error) from None
 
