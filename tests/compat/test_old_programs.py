@@ -128,6 +128,11 @@ with zdynamo.Client(sys.argv[1], deadline_ms=30_000) as db:
     for key in keys:
         with db.lock(key + b"/lock", bucket="exact"):
             db.counter_add(key, 2, bucket="counts")
+    watches = [db.watch(key, bucket="orders") for key in keys[1:]] + [db.watch(prefix="g/", bucket="orders")]
+    for watch in watches:
+        next(event for event in watch if event.type == "synced")
+    db.put_many(dict.fromkeys(keys[1:], 3), bucket="orders")
+    assert [next(iter(watch)).value for watch in watches] == [3] * len(watches)
 """
 
 
@@ -147,9 +152,9 @@ def test_release_0_4_uses_grouped_buckets_but_cannot_back_them_up(tmp_path):
 
         run(release.python, "-c", GROUPED_PROGRAM, node)
 
-        for bucket, expected in (("orders", keys[1:]), ("exact", keys[1:]), ("counts", keys)):
+        for bucket, expected, value in (("orders", keys[1:], 3), ("exact", keys[1:], 2), ("counts", keys, 2)):
             found = db.range("g/", bucket=bucket, limit=100)
-            assert {key: found[key].value for key in keys if key in found} == dict.fromkeys(expected, 2)
+            assert {key: found[key].value for key in keys if key in found} == dict.fromkeys(expected, value)
         with pytest.raises(AssertionError, match="cannot store grouped buckets"):
             run(release.command, "backup", tmp_path / "backups", "--node", node)
 

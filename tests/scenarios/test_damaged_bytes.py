@@ -24,22 +24,22 @@ from zdynamo.testkit import Shape, SimulatedCluster
 pytestmark = pytest.mark.slow
 
 FILES = ("*.sst", "*.log", "MANIFEST-*", "*.sst", "[BCIOWr]*")
-KEYS = [f"k{number}" for number in range(60)]
+KEYS = [f"{number % 7}/{number}" for number in range(60)]
 
 
 class Supervised:
     """A cluster whose nodes are restarted when they meet damage."""
 
-    def __init__(self, parent, seed, partitions, nodes=3):
+    def __init__(self, parent, seed, partitions, nodes=3, *, grouped=False):
         self.random = Random(seed)
         self.sim = SimulatedCluster(seed, Shape(nodes=nodes, partitions=partitions))
         self.disks = self.sim.simulation.disks
         self.folders = {name: parent / name / "store" for name in self.sim.names}
         self.exits = Counter()
         self.db = self.sim.client()
-        self.db.create_bucket("exact", consistency="linearizable")
+        self.db.create_bucket("exact", consistency="linearizable", grouped=grouped)
         for conflict in ("lww", "counter", "set", "map"):
-            self.db.create_bucket(conflict, conflict=conflict)
+            self.db.create_bucket(conflict, conflict=conflict, grouped=grouped)
         self.write(KEYS)
         self.sim.simulation.limits = replace(self.sim.simulation.limits, scrub_interval_ms=2_000)
         for name, folder in self.folders.items():
@@ -98,7 +98,7 @@ class Supervised:
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("DAMAGE_RUNS", "3"))))
 def test_a_random_damaged_byte_changes_no_value_deletion_or_version(tmp_path, seed):
-    with closing(Supervised(tmp_path, seed, partitions=4)) as cluster:
+    with closing(Supervised(tmp_path, seed, partitions=4, grouped=seed % 2 == 0)) as cluster:
         random = cluster.random
         victim, stale, current = random.sample(cluster.sim.names, 3)
         cluster.write(random.sample(KEYS, 20))
@@ -126,7 +126,7 @@ def test_a_random_damaged_byte_changes_no_value_deletion_or_version(tmp_path, se
 
 @pytest.mark.parametrize("partitions", [1, 16])
 def test_all_replicas_are_damaged_at_once_in_different_keys(tmp_path, partitions):
-    with closing(Supervised(tmp_path, 1, partitions)) as cluster:
+    with closing(Supervised(tmp_path, 1, partitions, grouped=partitions > 1)) as cluster:
         expected = cluster.read()
         for (name, folder), share in zip(cluster.folders.items(), (0.36, 0.48, 0.6), strict=True):
             cluster.kill(name)
