@@ -6,6 +6,9 @@ import pytest
 from msgspec.structs import replace
 from support.ipc_cluster import ipc_cluster
 
+from zdynamo.cli.commands.placement import show_placement
+from zdynamo.protocol.cluster import Layout
+
 pytestmark = pytest.mark.slow
 
 KEYS = {f"key{number}": number for number in range(100)}
@@ -18,6 +21,17 @@ def make_scattered(cluster):
     saved = directory.load()
     directory.save(replace(saved, layout=replace(saved.layout, placement="scattered")))
     cluster.start("a")
+
+
+@pytest.mark.parametrize(("step", "is_moving"), [("taking", True), ("leaving", True), ("rest", False)])
+def test_a_conversion_does_not_look_complete_while_partitions_move(step, is_moving, capsys):
+    layout = Layout(number=2, digest=0, step=step, members=(), places=(), placement="neighbours")
+
+    show_placement(layout, as_json=False)
+    show_placement(layout, as_json=True)
+
+    text, document = capsys.readouterr().out.split("\n", maxsplit=1)
+    assert ("still rebalancing" in text) == json.loads(document)["rebalancing"] == is_moving
 
 
 def test_a_conversion_needs_consent_moves_what_the_plan_showed_and_keeps_all_keys():

@@ -22,6 +22,7 @@ from zdynamo.cli.rebalancing import PROGRESS_POLL_SECONDS, note_on_interrupt, wa
 from zdynamo.console import WrongUsage, counted, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
 from zdynamo.protocol.client import ConversionStarted, ConvertPlacement, Topology
+from zdynamo.protocol.cluster import Layout
 from zdynamo.protocol.levels import PLACEMENT_LEVEL, level_required
 
 if TYPE_CHECKING:
@@ -61,15 +62,22 @@ def placement(
         if action:
             with note_on_interrupt("the conversion continues in the background: see zdynamo status"):
                 topology = watch_rebalance(client, _has_ended, "converting", timeout_ms)
-    layout = topology.layout
+    show_placement(topology.layout, as_json=as_json)
+    if action and topology.layout.placement != "neighbours":
+        raise Refused("the conversion resumes when all owners are up: see zdynamo status")
+
+
+def show_placement(layout: Layout, *, as_json: bool) -> None:
+    """Print the placement. A layout names its new placement before the partitions have moved."""
     owner_sets = len(set(map(frozenset, layout.owners)))
+    is_rebalancing = layout.step != "rest"
     if as_json:
-        show_json({"placement": layout.placement, "owners": len(layout.voters), "owner_sets": owner_sets})
+        counts = {"owners": len(layout.voters), "owner_sets": owner_sets}
+        show_json({"placement": layout.placement, **counts, "rebalancing": is_rebalancing})
     else:
         extent = f"{counted(owner_sets, 'owner set')} on {counted(len(layout.voters), 'node')}"
-        show_line(f"{DESCRIPTIONS[layout.placement]}: {extent}")
-    if action and layout.placement != "neighbours":
-        raise Refused("the conversion resumes when all owners are up: see zdynamo status")
+        note = " (still rebalancing: see zdynamo status)" if is_rebalancing else ""
+        show_line(f"{DESCRIPTIONS[layout.placement]}: {extent}{note}")
 
 
 def _confirm(client: "Client", timeout_ms: int, *, yes: bool, as_json: bool) -> None:
