@@ -110,3 +110,10 @@ def test_a_conversion_that_would_lose_data_stops_with_one_line(command, data, ca
 
     [line] = converted.stderr.decode().splitlines()
     assert (converted.returncode, cause in line) == (1, True)
+
+
+@pytest.mark.parametrize("script", ["from_etcd.py", "from_consul.py"])
+def test_a_file_argument_is_refused_instead_of_waiting_for_input(script):
+    converted = convert(f"{script} export.json", b"")
+
+    assert converted.returncode == 2 and f"{script} < ".encode() in converted.stderr

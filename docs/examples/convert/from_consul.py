@@ -1,7 +1,10 @@
 """Convert the output of `consul kv export` to lines for `zdynamo load`. See docs/guide/loading.md."""
 
+import argparse
 import json
 import sys
+
+argparse.ArgumentParser(usage="%(prog)s < consul.json > lines.jsonl", description=__doc__).parse_args()
 
 try:
     for entry in json.load(sys.stdin.buffer):

@@ -1,7 +1,10 @@
 """Convert the output of `etcdctl get -w json` to lines for `zdynamo load`. See docs/guide/loading.md."""
 
+import argparse
 import json
 import sys
+
+argparse.ArgumentParser(usage="%(prog)s < etcd.json > lines.jsonl", description=__doc__).parse_args()
 
 try:
     export = json.load(sys.stdin.buffer)
