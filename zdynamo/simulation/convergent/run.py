@@ -10,7 +10,7 @@ from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.values import Value
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.settings import NodeLimits
-from zdynamo.keyspace import partition_of, storage_key
+from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import ClientAnswer, Done
 from zdynamo.protocol.peer import PeerMessage, StoreReplica, StoreReplicas
 from zdynamo.simulation.checks import cluster_invariants
@@ -114,7 +114,9 @@ class ConvergentRun(Run):
         self._cluster = ""
         self._short_counters_end_ms = 0
         self._straggler = "", 0  # A node, and the time until which its frames are held back.
-        simulation.buckets = bucket_sections(limits, is_strict=random.random() < STRICT_RATIO)
+        simulation.buckets = bucket_sections(
+            limits, is_strict=random.random() < STRICT_RATIO, grouped=self._has_groups()
+        )
         simulation.on_answer = self._on_answer
 
     def exercise(self) -> bool:
@@ -235,7 +237,7 @@ class ConvergentRun(Run):
     def _burst(self) -> None:
         """Add many members at once and then remove them, often while the frames of the first owner arrive late."""
         simulation, random = self.simulation, self._random
-        owners = owners_by_partition(simulation)[partition_of(BURST[0].encode(), BURST[1], simulation.partitions)]
+        owners = owners_by_partition(simulation)[partition_of_storage_key(simulation.storage_key(*BURST))]
         if owners and "delay" in self.plan.faults and random.random() < STRAGGLER_RATIO:
             name, end_ms = self._straggler = owners[0], simulation.time_ms + random.randint(*STRAGGLE_MS)
             self.faults.log.append(FaultRecord("delay", f"frames from {name}", simulation.time_ms, end_ms))
@@ -354,8 +356,8 @@ class ConvergentRun(Run):
             self.coverage["updates applied twice"] += sum(len(update.attempts) > 1 for update in history.updates)
 
     def _durable_at_reply(self, history: TypedHistory) -> Iterator[Violation]:
-        (bucket, key), w = history.place, self.simulation.limits.w
-        stored_key = storage_key(bucket.encode(), key, self.simulation.partitions, grouped=())
+        w = self.simulation.limits.w
+        stored_key = self.simulation.storage_key(*history.place)
         for update in history.updates:
             dots = [attempt.dot for attempt in update.attempts]
             if update.outcome != "ok" or update.found_nothing:

@@ -1,6 +1,7 @@
 """The writers of a convergent run. They update counters, sets and maps, and write plain keys for the watches."""
 
 from collections.abc import Callable, Generator
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Any
@@ -37,13 +38,15 @@ LONG_DEADLINE_MS = 2_500
 FIRST_TTL_MS, RENEWED_TTL_MS = 1_200, 3_000
 
 
-def bucket_sections(limits: NodeLimits, *, is_strict: bool) -> tuple[Section, ...]:
+def bucket_sections(limits: NodeLimits, *, is_strict: bool, grouped: bool) -> tuple[Section, ...]:
     """Return the buckets of a run. If `is_strict`, the typed buckets require strict quorums."""
     pr, pw = (limits.r, limits.w) if is_strict else (0, 0)
+    latest = Bucket(LATEST, conflict="lww")
+    created = partial(ClusterBucket, state="creating", grouped=grouped)
     return (
-        Bucket(LATEST, conflict="lww"),
-        ClusterBucket(Bucket(LINEARIZABLE), consistency="linearizable", state="creating"),
-        *(ClusterBucket(Bucket(name, pr=pr, pw=pw, conflict=kind), state="creating") for name, kind in KINDS.items()),
+        created(latest) if grouped else latest,
+        created(Bucket(LINEARIZABLE), consistency="linearizable"),
+        *(created(Bucket(name, pr=pr, pw=pw, conflict=kind)) for name, kind in KINDS.items()),
     )
 
 

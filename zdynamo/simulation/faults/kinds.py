@@ -150,8 +150,7 @@ def _join(faults: FaultSchedule) -> ActiveFault:
 def _leave(faults: FaultSchedule) -> ActiveFault:
     """Decommission a node. It exits once the cluster no longer needs it."""
     simulation = faults.simulation
-    staying = sorted(set(simulation.disks) - faults.leaving)
-    if len(staying) <= simulation.n or simulation.limits.w > simulation.n:
+    if _staying_count(faults) <= simulation.n or simulation.limits.w > simulation.n:
         raise FaultSkipped
     name = faults.victim()
     if name in faults.leaving or not _request_change(faults, name, "leave"):
@@ -163,8 +162,7 @@ def _leave(faults: FaultSchedule) -> ActiveFault:
 def _remove(faults: FaultSchedule) -> ActiveFault:
     """Kill a node permanently, and remove it once the other nodes mark it down."""
     simulation = faults.simulation
-    staying = sorted(set(simulation.disks) - faults.leaving)
-    if len(staying) <= simulation.n or faults.gone:  # A layout change needs a majority of the owners.
+    if _staying_count(faults) <= simulation.n or faults.gone:  # A layout change needs a majority of the owners.
         raise FaultSkipped
     name = faults.victim(losing=True)
     node = _id_of(faults, name)
@@ -209,6 +207,14 @@ def _reweigh(faults: FaultSchedule) -> ActiveFault:
     faults.down.add(name)
     simulation.stop(name)
     return ActiveFault(f"{name}, weight {weight}", faults.span(10, 1_000), partial(faults.up, name))
+
+
+def _staying_count(faults: FaultSchedule) -> int:
+    """Count the nodes that are not leaving. A new node that is down does not count, because layouts omit it."""
+    simulation = faults.simulation
+    placements = [node.node.placement for node in simulation.nodes.values() if node.node.placement]
+    owners = {placement.name_of(member) for placement in placements for member in placement.layout_members}
+    return len(owners.union(simulation.nodes).intersection(simulation.disks) - faults.leaving)
 
 
 def _id_of(faults: FaultSchedule, name: str) -> NodeId:
