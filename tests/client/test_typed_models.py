@@ -1,12 +1,25 @@
 """Typed handles with pydantic models."""
 
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from types import SimpleNamespace
+from typing import Annotated
 from uuid import UUID
 
 import pytest
-from pydantic import BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretStr, computed_field
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    HttpUrl,
+    RootModel,
+    SecretStr,
+    computed_field,
+)
+from pydantic.alias_generators import to_camel
 
 from zdynamo.errors import Malformed
 from zdynamo.testkit import simulate
@@ -36,6 +49,16 @@ class Order(BaseModel):
 class Draft(BaseModel):
     price: Decimal = 0  # pydantic does not validate defaults.
     cached: str | None = Field(None, exclude=True)
+
+
+class Product(BaseModel):
+    model_config = ConfigDict(alias_generator=to_camel)
+
+    stock_code: Annotated[str, BeforeValidator(lambda code: code.upper())]
+    unit_price: float = 1.5
+    sizes: Annotated[list[int], AfterValidator(sorted)] = []
+    tags: set[Annotated[str, AfterValidator(str.lower)]] = set()
+    note: Annotated[str | None, AfterValidator(lambda note: note or None)] = None
 
 
 class Handmade(SimpleNamespace):
@@ -89,7 +112,7 @@ def test_defaults_and_excluded_fields_are_accepted(db):
         ("count", 0),
         ("count", object()),
         ("id", str(ORDER.id)),
-        ("lines", [{"price": "1"}]),
+        ("lines", [{"price": "free"}]),
         ("secret", SecretStr("password")),
     ],
 )
@@ -100,6 +123,72 @@ def test_a_model_with_an_invalid_field_is_refused(db, name, value):
         orders.put_many({"good": ORDER, "bad": ORDER.model_copy(update={name: value})})
 
     assert list(orders.keys(prefix="")) == []
+
+
+@pytest.mark.parametrize(
+    ("name", "assigned", "stored"),
+    [
+        ("stock_code", "b2", "B2"),
+        ("unit_price", 3, 3.0),
+        ("unit_price", "2.5", 2.5),
+        ("sizes", [2, 1], [1, 2]),
+        ("tags", {"New"}, ["new"]),
+        ("note", "", None),
+    ],
+)
+def test_an_assigned_field_is_stored_as_its_validator_normalizes_it(db, name, assigned, stored):
+    products, product = db.bucket("default", type=Product), Product(stockCode="a1")
+    setattr(product, name, assigned)
+
+    products.put("k", product)
+
+    assert (db.get("k").value[name], getattr(product, name)) == (stored, assigned)
+    assert products.get("k").value == Product(**{"stockCode": "a1", to_camel(name): assigned})
+
+
+def test_a_dataclass_and_the_models_in_it_are_normalized(db):
+    @dataclass
+    class Cart:
+        products: list[Product]
+        count: int = 0
+
+        def __post_init__(self):
+            self.count = len(self.products)
+
+    carts, cart = db.bucket("default", type=Cart), Cart([])
+    cart.products.append(Product.model_construct(stock_code="a1"))
+
+    carts.put("k", cart)
+
+    assert carts.get("k").value == Cart([Product(stockCode="A1")])
+
+
+def test_a_field_that_a_read_would_reset_is_refused(db):
+    class Stock(BaseModel):
+        on_hand: int = Field(0, alias="onHand")
+
+        def __init__(self, **fields):
+            super().__init__(onHand=fields.get("onHand", 0))
+
+    with pytest.raises(TypeError, match=r"would change the field .* `\$.on_hand`"):
+        db.bucket("refused", type=Stock).put("k", Stock(onHand=1))
+
+
+def test_a_field_that_would_change_on_every_read_is_refused(db):
+    class Price(BaseModel):
+        cents: Annotated[int, AfterValidator(lambda euros: euros * 100)]
+
+    with pytest.raises(TypeError, match=r"would change the field .* `\$.cents`"):
+        db.bucket("refused", type=Price).put("k", Price(cents=1))
+
+
+def test_a_validator_that_fails_on_one_stored_value_spares_the_other_keys(db):
+    db.put_many({"good": {"stockCode": "a1"}, "bad": {"stockCode": 1}})
+
+    found = db.bucket("default", type=Product).get_many(["good", "bad"])
+
+    assert found["good"].value == Product(stockCode="A1")
+    assert isinstance(found["bad"], Malformed)
 
 
 def test_a_field_that_would_be_read_from_another_field_is_refused(db):

@@ -1,4 +1,4 @@
-"""Finds the field that keeps a value from being stored. Paths have msgspec's notation: `$.lines[0].price`."""
+"""Checks the fields of a value before it is stored. Paths have msgspec's notation: `$.lines[0].price`."""
 
 import dataclasses
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
@@ -9,7 +9,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from zdynamo.client.typed.models import checked_fields, is_model, is_pydantic
+from zdynamo.client.typed.models import checked_fields, is_model, is_pydantic, revalidate_model
 from zdynamo.client.values import BYTES_LIKE, NESTED_MAX
 
 ROOT = "$"
@@ -36,6 +36,16 @@ def check_read_back(given: Any, read: Any, path: str = ROOT) -> None:
                 raise TypeError(locate(f"{key!r:.80} would not be read back", path))
     for step, part, read_part in _pair_parts(given, read):
         check_read_back(part, read_part, path + step)
+
+
+def run_validators(value: Any) -> None:
+    """Run the validators and `__post_init__` methods of a value and its parts, which may change them in place."""
+    for _, part, _ in _pair_parts(value, value):
+        run_validators(part)
+    if is_pydantic(type(value)):
+        revalidate_model(value)
+    elif hasattr(value, "__post_init__"):
+        value.__post_init__()
 
 
 def find_failing_path(value: Any, fails: Callable[[Any], bool]) -> str:

@@ -56,6 +56,14 @@ def checked_fields(model: Any) -> list[str]:
     return [name for name, field in fields.items() if not field.exclude and getattr(model, name) is not field.default]
 
 
+def revalidate_model(model: Any) -> None:
+    """Validate the assignable fields of a pydantic model in place, as its setting `validate_assignment` would."""
+    kind = type(model)
+    for name in checked_fields(model):
+        if not (kind.model_config.get("frozen") or kind.model_fields[name].frozen):
+            kind.__pydantic_validator__.validate_assignment(model, name, getattr(model, name))
+
+
 def _validate(kind: Any, data: Any) -> Any:
     """Validate data as JSON if possible, because only then does a strict model accept a UUID or date as a string."""
     try:

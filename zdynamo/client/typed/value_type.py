@@ -1,6 +1,8 @@
 """The type of a handle's values. A value is decoded again before it is sent, to check that it can be read."""
 
 from collections.abc import Callable
+from contextlib import suppress
+from copy import deepcopy
 from functools import lru_cache, partial
 from typing import Any
 
@@ -10,13 +12,14 @@ from msgspec import Struct
 from zdynamo.client.api.update import BucketResolver
 from zdynamo.client.engine.calls import T
 from zdynamo.client.engine.outcomes import Outcome
-from zdynamo.client.typed.fields import check_read_back, find_failing_path, locate
+from zdynamo.client.typed.fields import check_read_back, find_failing_path, locate, run_validators
 from zdynamo.client.typed.models import dump_model, is_model, load_model
 from zdynamo.client.values import Resolver, Value, decode_value, encode_value, value_of_key
 from zdynamo.errors import Malformed
 
 BINARY = (bytes, bytearray)  # MessagePack stores these without Base64.
-UNFIT = (msgspec.ValidationError, TypeError, ValueError, ArithmeticError, RecursionError)
+VALIDATOR_ERRORS = (TypeError, ValueError, ArithmeticError, AssertionError, AttributeError, LookupError)
+UNFIT = (msgspec.ValidationError, RecursionError, *VALIDATOR_ERRORS)
 
 _to_plain = partial(msgspec.to_builtins, builtin_types=BINARY, enc_hook=dump_model)
 
@@ -38,12 +41,13 @@ class ValueType(Struct, frozen=True):
     def encode_value(self, key: str | bytes, value: object) -> tuple[str, bytes]:
         """Return the content type and encoded bytes. Raises: TypeError if the value does not fit."""
         try:
-            plain = _apply(_to_plain, value)
-            stored = _apply(encode_value, plain)
-            check_read_back(value, self._from_plain(decode_value(*stored)))
+            return self._encode_exactly(value)
         except UNFIT as error:
+            with suppress(*UNFIT):  # A field that was assigned after construction has not been normalized yet.
+                normalized = deepcopy(value)
+                run_validators(normalized)
+                return self._encode_exactly(normalized)
             raise TypeError(self._describe(key, f"this {type(value).__name__}", error)) from None
-        return stored
 
     def value_of(self, key: str | bytes, outcome: Outcome, resolver: Resolver | None) -> Value:
         """Convert the outcome of a get to a Value with typed siblings. Raises: RequestError, Malformed."""
@@ -52,6 +56,12 @@ class ValueType(Struct, frozen=True):
         if isinstance(plain.resolver, BucketResolver):  # Untyped clients share a merge function, so it gets plain data.
             return Value(siblings, plain.context, lambda _: self._load(key, plain.value), plain.expires_ms)
         return Value(siblings, plain.context, plain.resolver, plain.expires_ms)
+
+    def _encode_exactly(self, value: object) -> tuple[str, bytes]:
+        plain = _apply(_to_plain, value)
+        stored = _apply(encode_value, plain)
+        check_read_back(value, self._from_plain(decode_value(*stored)))
+        return stored
 
     def _load(self, key: str | bytes, plain: Any) -> Any:
         try:
