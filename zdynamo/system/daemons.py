@@ -5,7 +5,7 @@ import sys
 import threading
 from collections.abc import Callable
 
-from zdynamo.system.greenlets import NativeThread, is_gevent_active
+from zdynamo.system.greenlets import NativeThread, UnpatchedThread, is_gevent_active
 
 Daemon = threading.Thread | NativeThread
 
@@ -27,7 +27,7 @@ def start_daemon(run: Callable[[], None], name: str) -> Daemon | None:
         )
     if sys.is_finalizing():  # The thread would never run, and `start` would block.
         return None
-    thread = NativeThread(run) if is_gevent_active() else threading.Thread(target=run, name=name, daemon=True)
+    thread = NativeThread(run) if is_gevent_active() else UnpatchedThread(target=run, name=name, daemon=True)
     try:
         thread.start()
     except RuntimeError:

@@ -8,6 +8,7 @@ Patching is detected on each use, because a server may import the application fi
 
 import _thread
 import sys
+import threading
 from _queue import Empty, SimpleQueue  # gevent replaces the class in `queue`.
 from collections.abc import Callable
 from contextlib import suppress
@@ -57,6 +58,15 @@ class GreenletQueue(SimpleQueue[Any]):
         finally:
             self._wake = None
         return self.get_nowait()
+
+
+class UnpatchedThread(threading.Thread):
+    """A thread that ends without an error even if gevent patches the process while it runs."""
+
+    def run(self) -> None:
+        super().run()
+        # Patching changes the thread's ID. This call registers the new ID, which `threading` is about to unregister.
+        threading.current_thread()
 
 
 class NativeThread:

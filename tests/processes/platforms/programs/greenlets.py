@@ -89,3 +89,4 @@ for name, check in list(globals().items()):
     if name.startswith("check_"):
         print(name, flush=True)
         check()
+db.close()
