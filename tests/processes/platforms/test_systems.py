@@ -95,6 +95,14 @@ sys.exit(2)
     ]
 
 
+def test_lock_refuses_to_run_a_command_on_macos(cluster, tmp_path):
+    macos = Computer("macos", cluster.addresses[0], tmp_path)
+
+    [line] = macos.zdynamo("lock", "k", "--", "true", code=1).splitlines()
+
+    assert b"requires Linux" in line
+
+
 def test_binary_values_and_unicode_keys_survive_pipes_and_a_dump(cluster, windows):
     windows.zdynamo("put", TEXT, "-", stdin=BINARY)
     dump = windows.zdynamo("dump", "--prefix", TEXT)

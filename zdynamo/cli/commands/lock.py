@@ -24,7 +24,7 @@ from zdynamo.cli.options import (
 )
 from zdynamo.cli.outcomes import exit_if_unknown
 from zdynamo.console import LOCK_NOT_HELD, NOT_FOUND, WrongUsage, note, refuse_on_windows, show_json
-from zdynamo.errors import LockLost, LockTimeout, RequestError
+from zdynamo.errors import LockLost, LockTimeout, Refused, RequestError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.values import parse_duration_ms
 from zdynamo.system.supervisor.countdown import GRACE_MS, grace_ms_max
@@ -164,7 +164,7 @@ def _check_runnable(program: str) -> None:
     """Fail now if the command cannot run, rather than after waiting for the lock."""
     refuse_on_windows("lock")
     if not can_list_processes():
-        raise WrongUsage("zdynamo lock requires Linux with /proc mounted: on this system, use Client.lock in Python")
+        raise Refused("zdynamo lock requires Linux with /proc mounted: on this system, use Client.lock in Python")
     if shutil.which(program):
         return
     if os.sep in program and os.path.exists(program):

@@ -45,6 +45,11 @@ def refuse_calls(event, arguments):
 def emulate_macos():
     import resource
 
+    def stat(path, *, stat=os.stat, **options):
+        refuse_calls("open", [path])  # `stat` raises no audit event.
+        return stat(path, **options)
+
+    os.stat = stat
     resource.setrlimit(resource.RLIMIT_NOFILE, (MACOS_FILES_DEFAULT, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 
 
