@@ -6,6 +6,10 @@ from typing import Any
 class ZdynamoError(Exception):
     """The base class of all zdynamo errors."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Unpickle without calling `__init__`, whose parameters differ from `args` in many subclasses."""
+        return Exception.__new__, (type(self), *self.args), vars(self)
+
 
 class ConfigError(ZdynamoError):
     """A setting is invalid. The message names the setting and the remedy."""
