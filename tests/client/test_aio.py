@@ -12,6 +12,7 @@ from support.scripted_node import ScriptedCluster, ScriptedNode
 from zdynamo import AsyncClient, Client, Value, errors
 from zdynamo.client.api.operations import K
 from zdynamo.client.engine.flow.window import WINDOW
+from zdynamo.client.values import N, V
 from zdynamo.protocol.client import DescribeCluster, Get, ListKeys, Put, QuorumNotMet, Refused
 
 
@@ -50,8 +51,12 @@ def test_both_clients_have_the_same_calls_with_the_same_parameters():
 def test_every_method_has_a_signature_and_docstring():
     gives = {name: inspect.signature(method).return_annotation for name, method in public(Client).items()}
 
-    assert (gives["get"], gives["put"], gives["delete_many"]) == (Value, bytes, dict[K, bool | errors.ZdynamoError])
-    assert (gives["submit_get"], gives["submit_delete"]) == (Future[Value], Future[bool])
+    assert (gives["get"], gives["put"], gives["delete_many"]) == (
+        Value[V, N],
+        bytes,
+        dict[K, bool | errors.ZdynamoError],
+    )
+    assert (gives["submit_get"], gives["submit_delete"]) == (Future[Value[V, N]], Future[bool])
     assert all(method.__name__ == name and method.__doc__ for name, method in public(AsyncClient).items())
 
 

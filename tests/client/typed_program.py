@@ -53,3 +53,16 @@ def untyped() -> None:
         assert_type(db.bucket("counts").update("7", lambda count: count + 1), Any)
         assert_type(next(db.watch("7")).value, Any)
         db.put_many({"a": 1, "b": "text"})
+
+
+class Subclass(Client):
+    pass
+
+
+class AsyncSubclass(AsyncClient):
+    pass
+
+
+def subclassed(db: Subclass, async_db: AsyncSubclass) -> None:
+    assert_type(db.bucket("carts"), Subclass)
+    assert_type(async_db.bucket("carts"), AsyncSubclass)

@@ -16,7 +16,7 @@ from zdynamo.client.api.operations import P, documented
 from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import Duration
 from zdynamo.client.api.watching import KEYS_MAX, AnyEvent, scope_of
-from zdynamo.client.base import BaseClient
+from zdynamo.client.base import BaseClient, Untyped
 from zdynamo.client.engine.calls import Submission, T
 from zdynamo.client.io.loop_delivery import LoopDelivery
 from zdynamo.client.locks import AsyncLock
@@ -121,6 +121,9 @@ class AsyncClient(BaseClient[V, N]):
 
         @overload  # type: ignore[no-overload-impl]  # It is in `BaseClient`, which cannot name this class.
         def bucket(self, name: str, *, type: type[T]) -> "AsyncClient[T, None]": ...
+
+        @overload
+        def bucket(self: Untyped, name: str) -> Untyped: ...  # type: ignore[overload-overlap]
 
         @overload
         def bucket(self, name: str, *, type: object = None) -> "AsyncClient": ...

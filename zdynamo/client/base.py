@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Generic, Self
+from typing import TYPE_CHECKING, Any, Generic, Never, Self, TypeVar
 
 import zmq
 
@@ -33,6 +33,9 @@ if TYPE_CHECKING:
     from zdynamo.client.tracing import CallSpans
 
 DEADLINE_MS = 5_000
+
+# A client or subclass without a value type. Only the default parameters, `Any`, satisfy this bound.
+Untyped = TypeVar("Untyped", bound="BaseClient[Never, Never]")
 
 
 class BaseClient(Generic[V, N]):
