@@ -392,7 +392,7 @@ PEER: dict[PeerMessage, str] = {
     ),
     FetchReplica(79, 4000, 300, b"\x00\x01\x07defaultkey", 5): "960a4fcd0fa0cd012cc40d00010764656661756c746b657905",
     ReplicaFetched(79, True, 3, b"record"): "970b4fc303c4067265636f7264c2c2",
-    ReplicaRefused(79, "stale layout", 5, 300): "950c4fac7374616c65206c61796f757405cd012c",
+    ReplicaRefused(79, "stale layout", 5, 300): "960c4fac7374616c65206c61796f757405cd012cc2",
     StoreReplicas(
         90, 4000, 300, (BatchedRecord(3, b"\x00\x01\x07defaultkey", b"record"),)
     ): "952f5acd0fa0cd012c919403c40d00010764656661756c746b6579c4067265636f7264c0",

@@ -5,7 +5,7 @@ from support.scenarios import BUCKET, cluster, delete, get, put, request_id, sen
 
 from zdynamo.core.durability.schedule import HUNG_MS
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import DescribeNode, Done, Found, Get, Overloaded, Put
+from zdynamo.protocol.client import DescribeNode, Done, Found, Get, OutcomeUnknown, Overloaded, Put
 
 FOREVER_MS = 10**9
 
@@ -138,3 +138,33 @@ def test_status_names_a_slow_disk_until_it_recovers():
 
     assert notices == [False, False, True, True, True, False]
     assert status(simulation).statistics.syncs.sum_us == 1_200_000
+
+
+@pytest.mark.parametrize(("names", "w", "batch"), [("c", 3, 1), ("bc", 2, 1), ("bc", 2, 4), ("bc", 3, 1)])
+def test_a_write_waits_for_the_saturated_replicas_that_its_quorum_needs(names, w, batch):
+    simulation = small_cluster()
+    hang(simulation, names)
+    simulation.run(HUNG_MS)
+    responses = []
+
+    simulation.request_all("a", [new_put(b"%d" % number, w=w) for number in range(batch)], responses.append)
+    simulation.run(700)
+    for name in names:
+        simulation.disks[name].sync_ms = 0
+    simulation.run(1_300)
+
+    assert simulation.nodes["c"].node.counters["replica.refused"]
+    assert [type(response) for response in responses] == [Done] * batch
+
+
+def test_a_write_to_saturated_replicas_ends_at_its_deadline():
+    simulation = small_cluster()
+    hang(simulation, "bc")
+    simulation.run(HUNG_MS)
+    responses = []
+
+    simulation.request("a", new_put(b"new"), responses.append)
+    simulation.run(2_100)
+
+    assert [type(response) for response in responses] == [OutcomeUnknown]
+    assert simulation.nodes["c"].node.counters["replica.refused"] <= 12

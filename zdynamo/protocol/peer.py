@@ -173,6 +173,7 @@ class ReplicaRefused(Struct, array_like=True, tag=12, frozen=True):
     reason: Literal["stale layout", "stale round", "clock skew", "malformed", "disk", "limit", "recovering"]
     round: int = 0  # The replica's round, if the reason is "stale round".
     layout: int = 0  # The replica's layout number, if the reason is "stale layout".
+    is_saturated: bool = False  # The reason is "disk" because the disk is behind, so a later attempt may succeed.
 
 
 BatchNumber = Annotated[int, Meta(ge=0, le=2**62)]  # The batch's items use the request numbers that follow.

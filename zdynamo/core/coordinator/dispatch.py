@@ -156,6 +156,8 @@ class Dispatcher(Service):
             effects = self._on_peer_round(replica, partition_of_storage_key(operation.key), message.round, placement)
             if isinstance(operation, Write) and message.reason == "stale round":
                 return effects + self._writes.on_stale_round(replica, operation, placement, now)
+            if isinstance(operation, Write) and message.is_saturated and replica in operation.waiting:
+                operation.saturated += (replica,)
         unavailable = message.reason in UNAVAILABLE
         return effects + operation.handler.on_failure(replica, operation, placement, now, unavailable=unavailable)
 

@@ -9,7 +9,7 @@ therefore as durable as configured, and the response to the client, which is mar
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import NamedTuple, get_args
 
 from zdynamo.core.durability.schedule import SyncSchedule
@@ -25,9 +25,11 @@ EFFECT_BYTES = 512  # Approximate memory use of a held effect, excluding its pay
 MEMBERSHIP = (peer.Hello, peer.Refusal, peer.Ping, peer.Pong, peer.Table, peer.IndirectPing, peer.IndirectPong)
 READS = (peer.FetchReplica, peer.FetchReplicas, peer.ReplicaFetched, peer.ListReplica, peer.ReplicaListed)
 CONSENSUS = (*get_args(linearizable.Ballot), linearizable.Ballots, linearizable.RegisterVote, linearizable.BallotVotes)
-OTHERS = (peer.Forward, peer.ReplicaRefused, peer.Inspect, peer.Inspected, linearizable.NotVoting)
+OTHERS = (peer.Forward, peer.Inspect, peer.Inspected, linearizable.NotVoting)
 # Any other peer message waits, which is the safe choice for a new one.
 NEVER_HELD = frozenset((*MEMBERSHIP, *get_args(LayoutMessage), *READS, *CONSENSUS, *OTHERS))
+
+Requests = Collection[tuple[NodeId, int]]  # Each is a coordinator and its request number.
 
 
 class _Held(NamedTuple):
@@ -58,9 +60,15 @@ class HeldEffects:
             for message in frame.messages
             if type(message) is peer.FetchReplicas
         }
+        batch_parts = {
+            (effect.to, effect.message.request + 1 + index)
+            for effect in effects
+            if type(effect) is Send and type(effect.message) is peer.ReplicasAgreed and _must_wait(effect, batch_reads)
+            for index in effect.message.apart
+        }
         immediate = []
         for effect in effects:
-            if isinstance(effect, Send | Reply) and _must_wait(effect, batch_reads):
+            if isinstance(effect, Send | Reply) and _must_wait(effect, batch_reads, batch_parts):
                 self._add(effect)
             else:
                 immediate.append(effect)
@@ -87,10 +95,12 @@ class HeldEffects:
         return self._generation_of(effect.to) if isinstance(effect, Send) else None
 
 
-def _must_wait(effect: Send | Reply, batch_reads: set[tuple[NodeId, int]]) -> bool:
+def _must_wait(effect: Send | Reply, batch_reads: Requests, batch_parts: Requests = ()) -> bool:
     match effect:
         case Reply(answer=response) | Send(message=peer.Forwarded(answer=response)):
             return isinstance(response, Done | Modified) and not effect.is_committed
         case Send(to, peer.ReplicasAgreed(request)):  # This answers batches of reads as well as batches of writes.
             return (to, request) not in batch_reads
+        case Send(to, peer.ReplicaRefused(request)):  # A coordinator ignores it before the response to its batch.
+            return (to, request) in batch_parts
     return type(effect.message) not in NEVER_HELD

@@ -288,7 +288,7 @@ class Replica:
         if merged is not local:
             disk_space = self.store.disk_space
             if disk_space == "none" or self.store.is_saturated:
-                return ReplicaRefused(request, "disk")
+                return ReplicaRefused(request, "disk", is_saturated=disk_space == "enough")
             if disk_space == "little" and not all(sibling.tombstone for sibling in record.siblings):
                 return ReplicaRefused(request, "disk")
             new = encoded if merged is record else encode_record(merged)
