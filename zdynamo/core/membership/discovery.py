@@ -260,6 +260,8 @@ class Discovery:
             return [StopNode(f"the cluster has {levels}: install the cluster's zdynamo release")]
         occupants = self._occupants(topology)
         if self._profile.replaces and len(occupants) != 1:
+            if topology.is_forming and not self._seeds.are_empty(topology.cluster):
+                return []  # A seed may have lost its disk and created this cluster, while the others have the real one.
             if self._unknown_since_ms is None:
                 self._unknown_since_ms = now_ms
             if not occupants and now_ms - self._unknown_since_ms < UNKNOWN_TARGET_MS:
