@@ -60,6 +60,7 @@ class LayoutPaxos:
         self._recalls: set[Recall] = set()  # All were known before the current ballot began.
         self._may_retry = False  # One immediate retry per recall attempt, so that proposers cannot starve it.
         self._has_peer_table = False
+        self._last_promise_ms = 0
 
     @property
     def voters(self) -> set[NodeId]:
@@ -78,6 +79,13 @@ class LayoutPaxos:
     def is_verified(self) -> bool:
         """True once a stale data directory would have been detected."""
         return self._has_peer_table or not self._others
+
+    @property
+    def rival_at_ms(self) -> int | None:
+        """When this node promised its highest ballot, or None unless that ballot is another proposer's."""
+        promised = self._cluster.vote.promised
+        has_rival = promised != NO_BALLOT and promised.process_id != self._cluster.me.process_id
+        return self._last_promise_ms if has_rival else None
 
     def on_peer_table(self) -> None:
         """Record the receipt of a member's table, which would have revealed a stale data directory."""
@@ -225,6 +233,7 @@ class LayoutPaxos:
         cluster = self._cluster
         if message.ballot > cluster.vote.promised:
             cluster.vote = replace(cluster.vote, promised=message.ballot)
+            self._last_promise_ms = self._now_ms
         if message.recalls:
             recall = Recall(sender, message.generation, message.ballot.process_id)
             cluster.vote = replace(cluster.vote, recalls=_add_recalls(cluster.vote.recalls, [recall]))

@@ -151,11 +151,11 @@ class Rebalancer:
             return self._assign_initial_owners(now_ms)
         self._update_plan(now_ms)
         self.is_idle = self._is_balanced()
-        if not self._is_driver(now_ms):
+        if not self._has_turn(self._progress_ms, now_ms):
             return []
         next_layout, pending = self._next_layout(now_ms)
         if next_layout is not None:
-            return self._paxos.propose(next_layout, now_ms)
+            return self._propose(next_layout, now_ms)
         return self._poll(now_ms) + (self._query_progress(pending, now_ms) if pending else [])
 
     def _is_balanced(self) -> bool:
@@ -268,10 +268,18 @@ class Rebalancer:
         blocked = _moves_involving(ring_of(plan), stuck, self._obstacles.stalled)
         return roll_back(blocked, plan, plan.number) if blocked else plan
 
-    def _is_driver(self, now_ms: int) -> bool:
+    def _propose(self, layout: Layout, now_ms: int) -> list[MembershipEffect]:
+        """Propose a layout, but give a rival's ballot time. With slow disks, all owners would otherwise compete."""
+        rival_at_ms = self._paxos.rival_at_ms
+        if rival_at_ms is not None and not self._has_turn(rival_at_ms, now_ms):
+            return []
+        return self._paxos.propose(layout, now_ms)
+
+    def _has_turn(self, since_ms: int, now_ms: int) -> bool:
+        """Return True if each available owner before this node has had `TAKEOVER_MS` to make progress."""
         available = [voter for voter in sorted(self._paxos.voters) if self._state(voter) not in UNAVAILABLE]
         me = self._cluster.me.id
-        return me in available and now_ms >= self._progress_ms + available.index(me) * TAKEOVER_MS
+        return me in available and now_ms >= since_ms + available.index(me) * TAKEOVER_MS
 
     def _next_layout(self, now_ms: int) -> tuple[Layout | None, set[NodeId]]:
         """Return the next layout if it is ready. Otherwise return None and the members to wait for."""
