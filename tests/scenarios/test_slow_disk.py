@@ -168,3 +168,18 @@ def test_a_write_to_saturated_replicas_ends_at_its_deadline():
 
     assert [type(response) for response in responses] == [OutcomeUnknown]
     assert simulation.nodes["c"].node.counters["replica.refused"] <= 12
+
+
+@pytest.mark.slow
+def test_many_owners_with_slow_disks_do_not_compete_for_each_layout():
+    simulation = cluster(names=tuple("abcdefghijkl"), partitions=16)
+    sync_ms = 4_000
+    for disk in simulation.disks.values():
+        disk.sync_ms = sync_ms
+    node = simulation.nodes["a"]
+    first = node.view.layout.number
+
+    simulation.start("z", "a")
+    simulation.run(60 * sync_ms)
+
+    assert node.view.layout.number >= first + 3

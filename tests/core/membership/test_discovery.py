@@ -181,6 +181,13 @@ def test_an_unknown_member_cannot_be_replaced() -> None:
     ]
 
 
+def test_a_seed_that_forms_a_new_cluster_does_not_stop_a_replacement() -> None:
+    node = discovery("b:1", "d:1", replaces="c")
+    forming = replace(topology(("b", "alive"), min_members=2), layout=replace(LAYOUT, number=1))
+
+    assert [node.decide(forming, ms) for ms in (100, 100 + UNKNOWN_TARGET_MS)] == [[], []]
+
+
 def test_a_replacement_node_never_bootstraps() -> None:
     assert not discovery(replaces="c", found=True).may_bootstrap(60_000)
 
