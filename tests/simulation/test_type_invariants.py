@@ -37,10 +37,12 @@ def remove(at_ms: int, *observed: Update, **fields: Any) -> Update:
     return update(at_ms, *observed, removed=("x",), **fields)
 
 
-def checker(kind: DataType, value: Any, *updates: Update, at_ms: int = 10_000, **fields: Any) -> TypeChecker:
+def checker(
+    kind: DataType, value: Any, *updates: Update, at_ms: int = 10_000, was_skewed: bool = False, **fields: Any
+) -> TypeChecker:
     reading = Reading(client="r", value=value, begin_ms=at_ms, end_ms=at_ms + 10, **{"is_final": True} | fields)
     history = TypedHistory(place=("bucket", b"key"), kind=kind, updates=list(updates), readings=[reading])
-    return TypeChecker(history, lambda _: 0, TOLERANCE_MS)
+    return TypeChecker(history, lambda _: 0, TOLERANCE_MS, was_skewed=was_skewed)
 
 
 def violated(kind: DataType, value: Any, *updates: Update, **fields: Any) -> list[str]:
@@ -171,9 +173,11 @@ def test_a_field_shows_the_later_of_two_writes_within_the_clock_tolerance() -> N
     first = update(0, written={"f": 1})
     close, later, successor = (update(*start, written={"f": 2}) for start in [(100,), (1_000,), (100, first)])
 
-    assert violated("map", {"f": 1}, first, close) == violated("map", {"f": 2}, first, close) == []
-    assert violated("map", {"f": 1}, first, later) == ["no-lost-update"]
-    assert violated("map", {"f": 1}, first, successor) == ["removes-hold"]
+    assert violated("map", {"f": 2}, first, close) == []
+    assert violated("map", {"f": 1}, first, close) == ["no-lost-update"]
+    assert violated("map", {"f": 1}, first, close, was_skewed=True) == []
+    assert violated("map", {"f": 1}, first, later, was_skewed=True) == ["no-lost-update"]
+    assert violated("map", {"f": 1}, first, successor, was_skewed=True) == ["removes-hold"]
     assert "one-answer" in violated("map", {"f": 3}, first)
 
 

@@ -40,6 +40,7 @@ class Update(Struct, kw_only=True, eq=False):
     removed: tuple[str, ...] = ()
     is_delete: bool = False
     ttl_ms: int = 0
+    w: int | None = None  # Set if the call lowered the bucket's W.
     strict: bool = False  # The update used pw=W, with R + W > N.
     on_owners: bool = False  # Only intact owners took part, with R + W > N and 2W > N.
     vouched: bool = True  # See `Operation.vouched`.
@@ -187,7 +188,7 @@ class TypeChecker:
         """Return True if a reader that sees `shown` has not lost `write`. In a map, the later timestamp wins."""
         if shown is write or self._history.kind != "map" or _may_replace(shown, write):
             return True
-        return _last_ms(shown) + self._tolerance_ms(reading.end_ms) >= write.begin_ms  # [exemption: map-clocks]
+        return _last_ms(shown) + self._disorder_ms(reading.end_ms) >= write.begin_ms  # [exemption: map-clocks]
 
     def _possibly_ended(self, name: str, writes: list[Update], reading: Reading) -> set[Update]:
         """Return the writes of an element that may have expired or been removed, or replaced by such a write."""

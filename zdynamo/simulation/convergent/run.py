@@ -323,8 +323,10 @@ class ConvergentRun(Run):
         was_skewed = any(fault.name == "skew" for fault in self.faults.log)
         for place, history in self.recorder.histories.items():
             for update in (*history.updates, *history.touches):
+                if update.w and update.outcome == "ok" and self.faults.lost_data_since(update.begin_ms):
+                    update.outcome = "unknown"  # [exemption: lower-w]
                 update.vouched = is_vouched(place, update.begin_ms, update.end_ms)
-                update.on_owners = has_write_majority and self._is_on_owners(place, update)
+                update.on_owners = has_write_majority and not update.w and self._is_on_owners(place, update)
                 update.may_act_late = self._may_act_late(place, update)
             for reading in history.readings:
                 reading.strict |= reading.is_get and self._is_on_owners(place, reading)
@@ -356,9 +358,9 @@ class ConvergentRun(Run):
             self.coverage["updates applied twice"] += sum(len(update.attempts) > 1 for update in history.updates)
 
     def _durable_at_reply(self, history: TypedHistory) -> Iterator[Violation]:
-        w = self.simulation.limits.w
         stored_key = self.simulation.storage_key(*history.place)
         for update in history.updates:
+            w = update.w or self.simulation.limits.w
             dots = [attempt.dot for attempt in update.attempts]
             if update.outcome != "ok" or update.found_nothing:
                 continue

@@ -224,27 +224,26 @@ class Session:
             removed=removed,
             is_delete=is_delete,
             ttl_ms=ttl_ms,
-            strict=self._has_strict_buckets or (self._is_strict and not is_delete),
+            w=w,
+            strict=not w and (self._has_strict_buckets or (self._is_strict and not is_delete)),
             begin_ms=self._simulation.time_ms,
         )
         history.updates.append(update)
-        submitted = self._call(self._request(history, update, has_id, w))
+        submitted = self._call(self._request(history, update, has_id))
         submitted.only_at = via and address_of(via)
         outcome = yield submitted
         update.request, update.attempts = submitted.id, self._recorder.attempts[submitted.id]
         update.end_ms, update.outcome = self._simulation.time_ms, _classify(outcome)
-        if w and update.outcome == "ok":  # A fault may destroy the only replica. [exemption: lower-w]
-            update.outcome = "unknown"
         update.found_nothing = isinstance(outcome, Done) and not outcome.changed
         if isinstance(outcome, Modified) and history.kind == "counter":
             self._record_reading(history, outcome.total, update.begin_ms)
         return update.outcome
 
-    def _request(self, history: TypedHistory, update: Update, has_id: bool, w: int | None) -> DataRequest:
+    def _request(self, history: TypedHistory, update: Update, has_id: bool) -> DataRequest:
         bucket, key = history.place
         if update.is_delete:
             return make_delete(key, bucket)
-        options: dict[str, Any] = {"ttl_ms": update.ttl_ms or None, "w": w, "pw": None if w else self._pw}
+        options: dict[str, Any] = {"ttl_ms": update.ttl_ms or None, "w": update.w, "pw": None if update.w else self._pw}
         if history.kind == "set":
             return make_set_update(key, bucket, add=list(update.written), remove=update.removed, **options)
         if history.kind == "map":

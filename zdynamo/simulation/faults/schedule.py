@@ -22,6 +22,10 @@ LANES = 2  # Concurrent faults.
 POLL_MS = 500  # Interval between checks for nodes that stopped themselves.
 EARLY_RATIO = 0.3  # The share of the bootstrap node's backups that date from the first layout.
 RETRY_MS = 200  # Delay before a lane retries after a skipped fault.
+DATA_LOSSES = {  # The faults that can destroy a committed write on some disk.
+    *("outage", "remove", "replace", "replaced-wakes", "site-loss", "lost-disk", "vote-and-lose-disk", "lost-majority"),
+    *("power-cut", "truncated-log", "unreadable-range", "old-copy", "snapshot"),
+}
 
 End = Callable[[], None]
 
@@ -210,6 +214,10 @@ class FaultSchedule:
     def was_active(self, begin_ms: int, end_ms: int) -> bool:
         """Return True if a fault that has ended overlaps the interval."""
         return any(fault.begin_ms <= end_ms and begin_ms < fault.end_ms for fault in self.log)
+
+    def lost_data_since(self, begin_ms: int) -> bool:
+        """Return True if a fault that destroys data ended at or after the given time."""
+        return any(fault.name in DATA_LOSSES and fault.end_ms >= begin_ms for fault in self.log)
 
     def span(self, low_ms: int, high_ms: int) -> int:
         return int(self.random.randint(low_ms, high_ms) * self._pace)

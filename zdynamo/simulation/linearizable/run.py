@@ -21,7 +21,13 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import RegisterObserver, all_vote, no_registers
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.checks.trace import Line, format_trace
-from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS, MINORITY_MS, expiry_tolerance_ms, minority_clocks
+from zdynamo.simulation.faults.clocks import (
+    MINORITY_CLOCKS,
+    MINORITY_MS,
+    expiry_tolerance_ms,
+    minority_clocks,
+    undetectable_errors,
+)
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS
 from zdynamo.simulation.faults.schedule import FaultSchedule, FaultSkipped
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
@@ -237,9 +243,10 @@ class LinearizableRun(Run):
         return self.workload.recorder.history(expiry_tolerance_ms(self.faults))
 
     def _overlapping_leases(self) -> Iterator[Violation]:
+        errors = undetectable_errors(self.faults)  # [exemption: wrong-clocks]
         for at_ms, held, acquired in self.workload.overlaps:
-            # [exemption: wrong-clocks]
-            if expiry_tolerance_ms(self.faults)(at_ms) <= self.simulation.limits.clock_skew_ms:
+            shift_ms = sum(abs(error.offset_ms) for error in errors if error.begin_ms <= at_ms)
+            if shift_ms <= self.simulation.limits.clock_skew_ms:
                 yield Violation("one-lease", f"at {at_ms} ms, the leases {held} and {acquired} were both valid")
 
     def _count(self) -> None:
