@@ -28,6 +28,7 @@ from zdynamo.core.congestion import Congestion
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.dispatch import Dispatcher
+from zdynamo.core.coordinator.forwarding import remaining_ms_of
 from zdynamo.core.events import (
     Effect,
     Event,
@@ -367,7 +368,8 @@ class Node:
             return answer(origin, Refused(request.request, STOPPING, retry=True))
         if self.clock_monitor.refusal and not self.clock_monitor.is_last_resort(request, placement):
             return answer(origin, self._clock_refusal(request))
-        due_ms = self._admission.due_ms(request, placement, now, deadline_ms=message.deadline_ms)
+        remaining_ms = remaining_ms_of(message, self._clock)
+        due_ms = self._admission.due_ms(request, placement, now, deadline_ms=remaining_ms)
         if not isinstance(due_ms, int):
             return answer(origin, due_ms)
         return self._dispatcher.route(origin, request, due_ms, placement, now, hops=message.hops)

@@ -86,6 +86,7 @@ class Forward(Struct, array_like=True, tag=6, frozen=True):
     deadline_ms: int
     hops: int  # forwards so far; bounded
     message: DataRequest
+    expires_ms: int = 0  # The deadline as a Unix time, or 0 if the sender has no trusted clock.
 
 
 DataAnswer = (

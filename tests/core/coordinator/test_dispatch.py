@@ -205,6 +205,32 @@ def test_a_late_forwarded_request_is_rejected_as_retryable() -> None:
     assert not node.store.has_records()
 
 
+@pytest.mark.parametrize(
+    ("confirmed", "late_ms", "expected"),
+    [
+        ({"sender", "receiver"}, 2 * LIMITS.clock_skew_ms + 10, Refused),
+        ({"sender", "receiver"}, 2 * LIMITS.clock_skew_ms - 10, Done),
+        ({"sender"}, 3_600_000, Done),
+        ({"receiver"}, 3_600_000, Done),
+    ],
+)
+def test_a_forward_that_a_link_has_held_past_its_deadline_is_refused_if_both_clocks_are_confirmed(
+    confirmed, late_ms, expected
+) -> None:
+    sender, key = one_of_five()
+    receiver = LoneNode()
+    request = put(key=key, w=1)
+    receiver.wall_ms += request.deadline_ms + late_ms
+    for role in confirmed:
+        {"sender": sender, "receiver": receiver}[role].confirm_clock()
+    ((_, forward),) = forwards(sender.submit(request))
+
+    ((_, forwarded),) = sent(receiver.receive("b", forward), Forwarded)
+
+    assert type(forwarded.answer) is expected
+    assert receiver.store.has_records() == (expected is Done)
+
+
 def test_a_duplicated_forward_is_executed_once() -> None:
     """Otherwise the client could receive the duplicate's rejection while the original is written."""
     node = LoneNode()
