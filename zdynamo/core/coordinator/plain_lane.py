@@ -5,7 +5,7 @@ the *leader* of those options. A later request with the same options would pass 
 leader's settings and joins the open batch for its own key.
 
 The lane changes nothing until it has decided to take a request, which then is an ordinary entry of a batch, staged
-by `Writes` like any other. Every other request, such as a put to a key that has siblings, takes the general path.
+by `Writes` like any other. Every other request, such as a put with an outdated context, takes the general path.
 """
 
 from operator import attrgetter
@@ -82,20 +82,19 @@ class PlainLane(Service):
         return True
 
     def _stage(self, entry: WriteEntry, put: Put, expires_ms: int) -> bytes | None:
-        """Stage a put that has seen the key's only version, or has no context. Return its record, or else None."""
+        """Stage a put that has seen all versions of its key, or has no context. Return its record, or else None."""
         key, request, local = entry.key, entry.request, self._replica.load(entry.key)
-        seen, latest = local.record.clock, 0
+        seen = local.record.clock
         if len(put.value) > self._value_bytes_max:
             return None
         whole_bytes = self._limits.whole_context_bytes
         if put.context and put.context != encode_context(seen, key, local.record.siblings, whole_bytes):
             return None
         for old in local.record.siblings:
-            if latest or not old.time or request in old.gone:  # The key has siblings, or the put may be a duplicate.
+            if request in old.gone:  # The put is a duplicate.
                 return None
             if old.request >= request and old.request[: records.CLIENT_BYTES] == request[: records.CLIENT_BYTES]:
                 return None
-            latest = old.time
         entry.draft = Sibling(NO_DOT, 0, expires_ms, False, put.content_type, put.value, request)
         entry.seen = seen if put.context else None
         entry.on_reported = self._on_reported
