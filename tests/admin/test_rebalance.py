@@ -115,3 +115,12 @@ def test_a_live_receiver_that_is_stuck_is_named_with_the_reason():
     nodes = all_of(JOINING, partitions__taking_over=5, rebalance__lacks_space=1)
 
     assert progress_text(snapshot_under(JOINING, *nodes)).endswith("waiting for d (disk full)")
+
+
+def test_a_conversion_that_waits_for_a_full_disk_names_the_owner_and_the_remedy():
+    pending = replace(layout_of("abcd"), placement="pending")
+    nodes = [*all_of(pending)[:3], all_of(pending, rebalance__lacks_space=1)[3]]
+
+    rebalance = current_rebalance(snapshot_under(pending, *nodes))
+
+    assert rebalance.remedies == ["waiting for d (disk full): free space or enlarge its disk"]

@@ -16,6 +16,11 @@ OBSTACLES = {
     "rebalance.lacks_space": "disk full",
     "rebalance.stalled": "no progress",
 }
+REMEDIES = {  # For each value of `OBSTACLES`.
+    "needed to keep N replicas": "see zdynamo status",
+    "disk full": "free space or enlarge its disk",
+    "no progress": "check its log and its links",
+}
 
 
 class Blocker(Struct):
@@ -117,6 +122,12 @@ class Rebalance(Struct):
     left_over: int  # Partitions that still have data on leaving nodes.
     hints: int  # Hints that remain on leaving nodes.
     waits_for: list[Blocker]
+
+    @property
+    def remedies(self) -> list[str]:
+        """The cause and the remedy for each blocker that reports an obstacle."""
+        stuck = [each for each in self.waits_for if each.state in REMEDIES]
+        return [f"waiting for {each.name} ({each.state}): {REMEDIES[each.state]}" for each in stuck]
 
 
 def current_rebalance(snapshot: ClusterSnapshot) -> Rebalance | None:

@@ -41,6 +41,7 @@ def watch_rebalance(client: "Client", is_done: Callable[[Topology], bool], label
     """
     seen_s = time.monotonic()  # When a rebalance was last observed.
     note_due_s = seen_s + NOTE_SECONDS
+    noted: set[str] = set()  # Each remedy is printed once.
     with progress_bar(label) as update:
         while not is_done(topology := client.topology(deadline_ms=timeout_ms)):
             snapshot = take_snapshot(client, timeout_ms, STATUS_TIMEOUT_MS)
@@ -49,6 +50,9 @@ def watch_rebalance(client: "Client", is_done: Callable[[Topology], bool], label
                 raise Refused(f"{label}: the change was cancelled by another membership request; see zdynamo status")
             if change is not None:
                 seen_s = time.monotonic()
+                for remedy in sorted(set(change.remedies) - noted):
+                    note(remedy)
+                    noted.add(remedy)
                 update(
                     total=change.copies or None,
                     completed=change.moved,
