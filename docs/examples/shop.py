@@ -14,7 +14,7 @@ from urllib.parse import quote
 from uuid import UUID, uuid4
 
 from zdynamo import Client, KeyEvent, StatusEvent
-from zdynamo.errors import ConditionFailed, LockTimeout, Refused, RequestError
+from zdynamo.errors import ConditionFailed, LockTimeout, NotAllowed, Refused, RequestError, ZdynamoError
 
 SESSION_TTL = timedelta(minutes=30)
 CART_TTL = timedelta(days=7)
@@ -166,6 +166,8 @@ class Shop:
         except Refused as error:
             if error.retry:
                 raise
+            remedy = "run `shop.py setup`, and use a token that includes orders"
+            print(f"this order will not be recorded ({error}): {remedy}", file=sys.stderr)
             return False
         return True
 
@@ -184,7 +186,7 @@ class Shop:
                 self._stock.increment(item)
 
 
-def main() -> None:
+def run() -> None:
     with Client() as db:
         create_buckets(db)
         if sys.argv[1:] == ["setup"]:
@@ -199,6 +201,15 @@ def main() -> None:
             latest, _ = shop.orders(user, limit=3)
             print("latest orders:", [order.items for order in latest])
         print("report written:", shop.write_stock_report("worker-1"))
+
+
+def main() -> None:
+    try:
+        run()
+    except NotAllowed as error:
+        sys.exit(f"{error}; run `shop.py setup` with a token for all buckets, then use a token for the shop's buckets")
+    except ZdynamoError as error:
+        sys.exit(str(error))
 
 
 if __name__ == "__main__":

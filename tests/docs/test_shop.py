@@ -61,7 +61,7 @@ def buy(shop, user, item):
 
 @pytest.mark.slow
 @pytest.mark.zdynamo(nodes=1, partitions=4)
-def test_a_shop_with_untyped_data_sells_without_a_history_and_can_add_one(zdynamo_simulation):
+def test_a_shop_with_untyped_data_sells_without_a_history_and_can_add_one(zdynamo_simulation, capsys):
     db = zdynamo_simulation.client()
     db.create_bucket("sessions", conflict="lww", expiry_ms=example.SESSION_TTL)
     db.create_bucket("carts", conflict="set", expiry_ms=example.CART_TTL)
@@ -73,6 +73,7 @@ def test_a_shop_with_untyped_data_sells_without_a_history_and_can_add_one(zdynam
     shop = example.Shop(db)
 
     assert buy(shop, shop.user_of("session"), "rice") == ["rice"] and shop.write_stock_report("a")
+    assert "this order will not be recorded" in capsys.readouterr().err
     with pytest.raises(Refused):
         shop.orders("ada")
 
@@ -95,3 +96,13 @@ def test_a_token_without_the_orders_bucket_can_still_sell(tmp_path):
         example.create_buckets(db)
 
         assert buy(example.Shop(db), "ada", "tea") == ["tea"]
+
+
+@pytest.mark.slow
+def test_a_shop_that_starts_before_its_setup_exits_with_the_remedy(tmp_path, monkeypatch):
+    with secured.secured_node(tmp_path) as address:
+        monkeypatch.setenv("ZDYNAMO_NODES", address)
+        monkeypatch.setenv("ZDYNAMO_TOKEN", secured.token(writes=("sessions",)))
+
+        with pytest.raises(SystemExit, match=r"run `shop\.py setup`"):
+            example.main()
