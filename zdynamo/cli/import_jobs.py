@@ -13,7 +13,7 @@ from msgspec import Struct
 from zdynamo.admin.json_values import json_value
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.console import counted, discard_output, note, progress_bar, show_json, show_line
-from zdynamo.errors import Refused, ZdynamoError
+from zdynamo.errors import NotAllowed, Refused, ZdynamoError
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.migration.check import check_keys, find_omissions, find_warnings, unsupported_commands
 from zdynamo.redis.migration.copier import Copier
@@ -23,6 +23,7 @@ from zdynamo.redis.migration.url import SourceUrl
 
 CONNECT_MS = 5_000  # For the first request to the cluster.
 REPORT_S = 1.0  # The interval between progress lines in JSON.
+NEEDS_TOKEN = "set ZDYNAMO_TOKEN to a token that may write to bucket {}"
 INCOMPLETE = "bucket {} is incomplete, so import again with --replace"
 
 
@@ -139,13 +140,14 @@ async def _empty_bucket(job: Job, client: LoopClient) -> None:
 
 
 async def _copy(job: Job, copier: Copier, total: int) -> None:
-    """Run the import. If it ends early, report that the bucket is incomplete."""
+    """Run the import. If it ends early, explain how to repeat it."""
     try:
         with _stop_request(job) as stop:
             await _scan(job, copier, total)
             await _follow(job, copier, stop)
     except ZdynamoError as error:
-        raise ZdynamoError(f"{error}; {INCOMPLETE.format(job.bucket)}") from None
+        advice = NEEDS_TOKEN if isinstance(error, NotAllowed) and not copier.written else INCOMPLETE
+        raise ZdynamoError(f"{error}; {advice.format(job.bucket)}") from None
     except (KeyboardInterrupt, asyncio.CancelledError):
         note(f"interrupted; {INCOMPLETE.format(job.bucket)}")
         raise

@@ -283,3 +283,4 @@ def test_an_import_uses_tls_with_a_client_certificate_and_a_token(tmp_path):
             assert (done.returncode, contents(db)) == (0, {b"key": b"value"}), done.stderr
     for cause, each in refused.items():
         assert each.returncode == 1 and cause in each.stderr, each.stderr
+    assert refused["may not write"].stderr.endswith("set ZDYNAMO_TOKEN to a token that may write to bucket redis0\n")
