@@ -119,7 +119,7 @@ def test_defaults_and_excluded_fields_are_accepted(db):
 def test_a_model_with_an_invalid_field_is_refused(db, name, value):
     orders = db.bucket("refused", type=Order)
 
-    with pytest.raises(TypeError, match=rf"^key 'bad': this Order does not fit Order: .*\b{name}\b.*$"):
+    with pytest.raises(TypeError, match=rf"^key 'bad': the value does not fit Order: .*\b{name}\b.*$"):
         orders.put_many({"good": ORDER, "bad": ORDER.model_copy(update={name: value})})
 
     assert list(orders.keys(prefix="")) == []

@@ -47,7 +47,8 @@ class ValueType(Struct, frozen=True):
                 normalized = deepcopy(value)
                 run_validators(normalized)
                 return self._encode_exactly(normalized)
-            raise TypeError(self._describe(key, f"this {type(value).__name__}", error)) from None
+            subject = "the value" if type(value) is self.annotation else f"this {type(value).__name__}"
+            raise TypeError(self._describe(key, subject, error)) from None
 
     def value_of(self, key: str | bytes, outcome: Outcome, resolver: Resolver | None) -> Value:
         """Convert the outcome of a get to a Value with typed siblings. Raises: RequestError, Malformed."""
