@@ -194,6 +194,20 @@ def test_a_range_converts_its_values_and_names_one_that_does_not_fit(db):
         orders.range("ada/", limit=1, after=page.cursor)
 
 
+def test_a_range_finds_a_key_as_text_or_bytes(db):
+    db.create_bucket("names", grouped=True)
+    db.put("zoë/1", 1, bucket="names")
+
+    page = db.range("zoë/", bucket="names", limit=1)
+
+    for key in ("zoë/1", *page):
+        assert key in page and page[key].value == page.get(key).value == 1
+    for key in ("zoë/2", "\ud800", 1):
+        assert key not in page and page.get(key, "absent") == "absent"
+        with pytest.raises(KeyError):
+            page[key]
+
+
 def test_a_resolver_receives_instances(db):
     orders = db.bucket("conflicts", type=Order)
     write_siblings(orders, "k", PAID, ORDER)

@@ -1,7 +1,7 @@
 """Ordered reads of the keys and values of one group."""
 
 from functools import partial
-from typing import Generic, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar, overload
 
 from msgspec.structs import replace
 
@@ -18,11 +18,32 @@ from zdynamo.protocol.client import GROUP, NO_GROUP, Found, KeysListed, ListKeys
 
 RANGE_BYTES = 16 * 2**20  # A range requests no further page once its values exceed this size.
 
+D = TypeVar("D")
+
 
 class Range(dict[bytes, Value[V, N]], Generic[V, N]):
     """The result of `range`: a dict of keys in the requested order, each with the `Value` that a get returns."""
 
     cursor: bytes | None = None  # The last key, which `after` accepts. None at the end of the range.
+
+    def __getitem__(self, key: str | bytes) -> Value[V, N]:
+        return super().__getitem__(_as_stored(key))
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(_as_stored(key))
+
+    @overload
+    def get(self, key: str | bytes, default: None = None, /) -> Value[V, N] | None: ...
+    @overload
+    def get(self, key: str | bytes, default: D, /) -> Value[V, N] | D: ...
+    def get(self, key: str | bytes, default: Any = None, /) -> Any:
+        """Return the `Value` of a key, or `default`. Like `[]` and `in`, this accepts the key as text or bytes."""
+        return super().get(_as_stored(key), default)
+
+
+def _as_stored(key: Any) -> Any:
+    """Encode a text key. Unlike `check_key`, accept an invalid key, which a lookup reports as absent."""
+    return key.encode(errors="surrogatepass") if isinstance(key, str) else key
 
 
 class EncodedRange(NamedTuple):
