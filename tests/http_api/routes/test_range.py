@@ -32,7 +32,7 @@ def test_exact_distinguishes_bytes_members_from_text(http):
 @pytest.mark.parametrize(
     ("path", "word"),
     [
-        ("/v1/buckets/orders/range", "prefix"),
+        ("/v1/buckets/orders/range", "prefix is missing. Send a group"),
         ("/v1/buckets/other/range?prefix=u/", "grouped"),
         (f"{RANGE}&end=v", "group"),
     ],

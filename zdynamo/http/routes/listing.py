@@ -25,7 +25,9 @@ LIMIT_MAX = 1_000_000_000
 PREFIX = Query("prefix", "Only keys that begin with these bytes.", "octets")
 AFTER = Query("after", "Resume after this cursor.", "text")
 LIMIT = Query("limit", "The maximum number of keys to return.", least=1, most=LIMIT_MAX)
-GROUP_PREFIX = Query("prefix", "A group with its slash, or a longer prefix.", "octets", is_required=True)
+GROUP_PREFIX = Query(
+    "prefix", "Send a group with its slash, such as user:7/, or a longer prefix.", "octets", is_required=True
+)
 RANGE_KEYS = 100
 
 

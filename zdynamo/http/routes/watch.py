@@ -30,7 +30,7 @@ from zdynamo.http.routes.events import EVENTS, EVENTS_MAX, HEADERS
 from zdynamo.protocol.client import Found
 
 KEEP_ALIVE = b": keep-alive\n\n"
-PREFIX = Query("prefix", "Watch the keys that begin with these bytes. It may be empty.", "octets", is_required=True)
+PREFIX = Query("prefix", "Send the prefix of the keys to watch. It may be empty.", "octets", is_required=True)
 LIMIT = Query("limit", "Close the stream after this many events of any type.", least=1, most=EVENTS_MAX)
 LAST_EVENT_ID = Header("Last-Event-ID", "The last `id` received. If the state is unchanged, it is not sent again.")
 ANSWERS = {
