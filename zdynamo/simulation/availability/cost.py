@@ -51,9 +51,7 @@ class Burst:
         self.unserved = len(requests)
         self._name = name
         self._messages = 0
-        # Puts also go to incoming owners, because a rebalance can still be waiting for `bucket recover`.
-        tables = placement.writers, placement.readers
-        self._messages_max = sum(len(table[number]) - 1 for table in tables for number in partitions)
+        self._messages_max = sum(_messages_max(placement, number) for number in partitions)
         if requests:
             simulation.request_all(name, requests, self._on_response)
 
@@ -72,6 +70,19 @@ class Burst:
 
     def _on_response(self, response: ClientAnswer) -> None:
         self.unserved -= isinstance(response, Done | Absent)
+
+
+def _messages_max(placement: Placement, partition: int) -> int:
+    """Return the cost of a partition's requests.
+
+    A rebalance can still be waiting for `bucket recover`, so the partition may have incoming or removed owners.
+    """
+    writers = placement.writers[partition]
+    messages = len(writers) - 1 + len(placement.readers[partition]) - 1
+    has_removed_owner = any(owner not in placement.members for owner in writers)
+    if has_removed_owner and not placement.ring.shares_fallbacks:  # [exemption: scattered-fallback]
+        return BURST * messages
+    return messages
 
 
 def _requests(simulation: Simulation, name: str, partition: int) -> Iterator[ClientRequest]:
