@@ -73,6 +73,21 @@ def test_a_retry_keeps_a_later_value_if_its_start_is_uncertain(started_at_ms, el
     assert values(node) == {b"retried", b"later"}
 
 
+@pytest.mark.parametrize(
+    ("ahead_ms", "is_confirmed", "kept"),
+    [(HOUR_MS, True, set()), (HOUR_MS, False, {b"other"}), (900, True, {b"other"})],
+)
+def test_a_retry_replaces_a_value_from_a_clock_that_is_known_to_have_been_wrong(ahead_ms, is_confirmed, kept):
+    a, b = pair()
+    advance(ahead_ms, b)
+    b.submit(put(OTHER_CLIENT, value=b"other", w=1))
+    if is_confirmed:
+        a.confirm_clock()
+
+    assert replicate(a.submit(retry()), a, b) is Done
+    assert values(a) == {b"retried", *kept}
+
+
 @pytest.mark.parametrize(("after_ms", "kept"), [(0, set()), (100, {b"other"})], ids=["earlier", "later"])
 def test_a_retry_that_keeps_the_ttl_replaces_only_earlier_values(after_ms, kept):
     node = LoneNode(replace(view(), level=NEWEST), limits=NodeLimits(r=1, w=1))

@@ -6,7 +6,6 @@ Receipts alone decide whether an attempt is late. Timestamps only decide whether
 value or keeps it as a sibling: a value that is later than the call may have replaced an earlier attempt of that put.
 """
 
-from collections.abc import Iterable
 from functools import partial
 
 from msgspec.structs import replace
@@ -169,7 +168,7 @@ def _replaced_by(entry: WriteEntry, record: Record, clock: HybridClock) -> Versi
             return records.join(record.clock, entry.seen or NOTHING_SEEN)
     replaced = [] if entry.is_retry else [each for each in record.siblings if each.request == entry.request]
     if entry.seen is None and entry.started_at_ms:
-        replaced += predecessors(record.siblings, entry.request, entry.started_at_ms)
+        replaced += [each for each in record.siblings if _precedes(each, entry, clock)]
     seen = entry.seen or NOTHING_SEEN
     return with_dots(seen, [sibling.dot for sibling in replaced]) if replaced else seen
 
@@ -202,11 +201,12 @@ def call_start_ms(put: Put, clock: HybridClock) -> int:
     return min(put.started_at_ms, clock.fastest_wall_ms - put.elapsed_ms) + ROUNDING_MS
 
 
-def predecessors(versions: Iterable[Sibling], request: bytes, started_at_ms: int) -> list[Sibling]:
-    """Return the versions written before the request's call started. Request IDs order the calls of one client."""
-    client = request[:CLIENT_BYTES]
-    return [
-        each
-        for each in versions
-        if (each.request < request if each.request.startswith(client) else wall_ms_of(each.time) <= started_at_ms)
-    ]
+def _precedes(version: Sibling, entry: WriteEntry, clock: HybridClock) -> bool:
+    """Return True if a version was written before the entry's call started. Request IDs order the calls of one client.
+
+    A trusted clock also recognizes a version that was dated in the future before the clocks were corrected.
+    """
+    if version.request.startswith(entry.request[:CLIENT_BYTES]):
+        return version.request < entry.request
+    written_ms = wall_ms_of(version.time)
+    return written_ms <= entry.started_at_ms or (clock.is_trusted and clock.is_misdated(written_ms))

@@ -59,12 +59,13 @@ class HybridClock:
         """Return True if a hybrid time is ahead of the wall time by more than the allowed skew."""
         return time >= self._future_from
 
-    def is_since(self, cutoff_ms: int, written_ms: int) -> bool:
-        """Return True if a cutoff is set, and a write was made after it.
+    def is_misdated(self, written_ms: int) -> bool:
+        """Return True if a write's time stems from a wrong clock. Two coordinators differ by at most twice the skew."""
+        return written_ms > self.latest_wall_ms + 2 * self.skew_ms
 
-        Two coordinators differ by at most twice the skew. A time beyond that stems from a clock that was wrong.
-        """
-        return 0 < cutoff_ms < written_ms <= self.latest_wall_ms + 2 * self.skew_ms
+    def is_since(self, cutoff_ms: int, written_ms: int) -> bool:
+        """Return True if a cutoff is set, and a write was made after it."""
+        return 0 < cutoff_ms < written_ms and not self.is_misdated(written_ms)
 
     def follow(self, epochs_ms: tuple[int, int] | None, now: Now) -> None:
         """Set the bounds on the offset from monotonic time to wall time. With None, follow the system clock."""
