@@ -60,6 +60,12 @@ class CommitLog:
                 disks.update(node for dot in dots if covers(self._decode(stored).clock, dot))
         return len(disks)
 
+    def nodes_that_stored(self, key: bytes, request: bytes) -> set[str]:
+        """Return the nodes that have ever committed a request's version, or one that supersedes it."""
+        commits = [(node, self._decode(stored)) for _, node, stored in self._commits[key]]
+        dots = {each.dot for _, record in commits for each in record.siblings if each.request == request}
+        return {node for node, record in commits if any(covers(record.clock, dot) for dot in dots)}
+
     def _decode(self, stored: bytes) -> Record:
         if stored not in self._records:
             self._records[stored] = decode_record(stored[BIRTH_BYTES:])

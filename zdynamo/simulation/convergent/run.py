@@ -323,7 +323,7 @@ class ConvergentRun(Run):
         was_skewed = any(fault.name == "skew" for fault in self.faults.log)
         for place, history in self.recorder.histories.items():
             for update in (*history.updates, *history.touches):
-                if update.w and update.outcome == "ok" and self.faults.lost_data_since(update.begin_ms):
+                if update.w and update.outcome == "ok" and self.faults.data_losses_since(update.begin_ms):
                     update.outcome = "unknown"  # [exemption: lower-w]
                 update.vouched = is_vouched(place, update.begin_ms, update.end_ms)
                 update.on_owners = has_write_majority and not update.w and self._is_on_owners(place, update)

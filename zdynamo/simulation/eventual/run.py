@@ -91,6 +91,7 @@ class RandomRun(Run):
     def check(self) -> Iterator[Violation]:
         history, w = self.history(), self.simulation.limits.w
         grouped = [name.encode() for name in self.workload.plan.grouped]
+        self._excuse_lost_hints(history)
         yield from self.dots.violations
         yield from check(history)
         yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions, grouped=grouped)
@@ -181,6 +182,21 @@ class RandomRun(Run):
         operation.strict |= roles <= {"legacy"}  # All `QUORUMS` have R + W > N.
         operation.degraded = "recovering" in roles or 2 * simulation.limits.w <= simulation.n
         operation.legacy = "legacy" in roles
+
+    def _excuse_lost_hints(self, history: History) -> None:
+        """Treat a write that a fallback took part in as unknown if faults destroyed all its copies, W or more."""
+        for write in history.operations:
+            if not write.is_write or write.outcome != "ok" or write.strict:
+                continue
+            victims = {name for fault in self.faults.data_losses_since(write.begin_ms) for name in fault.claims}
+            if not victims or "fallback" not in self._participants.roles(write.place, write.begin_ms, write.end_ms):
+                continue
+            nodes = self._commits.nodes_that_stored(self.simulation.storage_key(*write.place), write.request)
+            owners = set(history.final[write.place])
+            has_no_intact_copy = bool(owners - nodes) and victims.issuperset(owners & nodes)
+            if has_no_intact_copy and len(nodes & victims) >= self.simulation.limits.w:  # [exemption: lost-hints]
+                write.outcome = "unknown"
+                self.coverage["sloppy writes lost with W disks"] += 1
 
     def _count_intersections(self) -> None:
         """Count the successful calls, and those to which the strongest checks apply."""

@@ -37,6 +37,7 @@ class FaultRecord(Struct):
     what: str
     begin_ms: int
     end_ms: int = -1  # -1 while the fault is active.
+    claims: list[str] = []  # The nodes and other resources that it reserved.
 
 
 class ActiveFault(Struct):
@@ -215,9 +216,9 @@ class FaultSchedule:
         """Return True if a fault that has ended overlaps the interval."""
         return any(fault.begin_ms <= end_ms and begin_ms < fault.end_ms for fault in self.log)
 
-    def lost_data_since(self, begin_ms: int) -> bool:
-        """Return True if a fault that destroys data ended at or after the given time."""
-        return any(fault.name in DATA_LOSSES and fault.end_ms >= begin_ms for fault in self.log)
+    def data_losses_since(self, begin_ms: int) -> list[FaultRecord]:
+        """Return the faults that can destroy data, and that ended at or after the given time."""
+        return [fault for fault in self.log if fault.name in DATA_LOSSES and fault.end_ms >= begin_ms]
 
     def span(self, low_ms: int, high_ms: int) -> int:
         return int(self.random.randint(low_ms, high_ms) * self._pace)
@@ -231,7 +232,7 @@ class FaultSchedule:
         except FaultSkipped:
             self._claimed.difference_update(claims)
             raise
-        record = FaultRecord(name, active.what, self.simulation.time_ms)
+        record = FaultRecord(name, active.what, self.simulation.time_ms, claims=claims)
         self.log.append(record)
 
         def end() -> None:
