@@ -13,13 +13,14 @@ from zdynamo import __version__
 from zdynamo.backup.jsonl import BucketLine, KeyLine, LineSettings, LineSibling
 from zdynamo.backup.manifest import BackedUpFile, Manifest
 from zdynamo.cli.watch_state import SavedState
+from zdynamo.core.integrity import scrub
 from zdynamo.core.linearizable.commands import Status
 from zdynamo.core.membership.events import SavedMembership, SavedVote
 from zdynamo.core.membership.restored import BackedUpCluster
-from zdynamo.core.records import convergent, dots, lifetimes, markers
+from zdynamo.core.records import convergent, dots, lifetimes, markers, receipts
 from zdynamo.core.records.record import Record, Sibling, VersionVector
 from zdynamo.core.records.register import Register
-from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones, votes
+from zdynamo.core.replica import damage, hints, partitions, quarantine, startup_check, tombstones, votes
 from zdynamo.core.replica.time_queue import TimeQueue
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.core.tombstone_gc import relocation
@@ -75,6 +76,8 @@ STORED_FIELDS = {
     Register: "stamp version written_ms expires_ms horizon_ms kept_until_ms receipts content_type value revision",
     votes.PartitionVote: "promised horizon_ms majority",
     votes._Voter: "voter_id layout",
+    votes._Salvage: "voter former_ids gaps majorities",
+    damage.Damage: "gaps place is_confined",
     KeyLine: "key bucket siblings context value type element_expires_ms ttl_ms",
     LineSibling: "value type written_ms expires_ms",
     BucketLine: "bucket settings",
@@ -114,6 +117,8 @@ def test_internal_keys_and_stored_enums_keep_their_values():
     names = b"counter,layout,hint,partition,quarantine,session,dead,incarnation,promise,lost writes,garbage"
     keys += [tombstones.DELETED, tombstones.EXPIRING, tombstones.COUNT_KEY]
     names += b",deleted,expiring,queued"
+    keys += [relocation.KEY, scrub.KEY, votes.SALVAGE_KEY]
+    names += b",regrouped,scrub,salvaged votes"
     statuses = ["APPLIED", "CONDITION_FAILED", "NOT_AN_INTEGER", "OVERFLOW", "NOT_APPENDABLE", "TOO_LARGE"]
 
     assert keys == [b"\xff\xff" + name for name in names.split(b",")]
@@ -125,6 +130,12 @@ def test_internal_keys_and_stored_enums_keep_their_values():
     assert " ".join(get_args(MemberStatus)) == "waiting member leaving removed"
     assert " ".join(get_args(LayoutStep)) == "rest taking leaving"
     assert " ".join(get_args(PlacementMode)) == "scattered pending neighbours"
+
+
+def test_a_receipt_is_stored_after_its_date():
+    request = bytes(range(16))
+
+    assert receipts.new_receipt(request, wall_ms=1_000) == (bytes.fromhex("0000000003e8"), request)
 
 
 def test_tables_are_written_in_the_rocksdb_format_of_earlier_releases(directory):
