@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from generate.golden_data import GOLDEN
-from harness.sample_data import DELETED, NAMES, REAPED, address, read_all, read_created_buckets, wait_until
+from harness.sample_data import DELETED, NAMES, REAPED, address, read_all, read_created_buckets, read_groups, wait_until
 
 from zdynamo import Client
 from zdynamo.compat.membership_file import decode_membership
@@ -98,3 +98,5 @@ def assert_data_is_intact(client):
     assert client.get("conflict").siblings == ["resolved"]
     if "created" in expected:
         assert read_created_buckets(client) == expected["created"]
+    if "groups" in expected:
+        assert read_groups(client) == expected["groups"]

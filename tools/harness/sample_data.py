@@ -26,6 +26,7 @@ DELETED = [f"deleted-{number}" for number in range(8)]
 REAPED = [f"reaped-{number}" for number in range(8)]
 DATA_TYPES = {"views": "counter", "tags": "set", "users": "map"}
 CREATED_BUCKETS = ("exact", *DATA_TYPES, "redis0", "redis15", "redis-meta")  # From release 0.3 on.
+GROUPED_BUCKETS = ("orders", "exact-orders")  # From release 0.5 on.
 SCRIPT = "return redis.call('get', KEYS[1])"
 WATCHED = "key-1"  # A prefix of eleven keys.
 CONFIG = """
@@ -53,6 +54,10 @@ def main(version: str) -> None:
         wait_until(lambda: len({node for owners in client.topology().owners for node in owners}) == len(NAMES))
         write_values(client)
         extras = write_created_buckets(client) if can_create_buckets else {}
+        if version not in ("0.1", "0.2", "0.3", "0.4"):
+            write_groups(client)
+            write_retried_value(client)
+            extras["groups"] = read_groups(client)
         nodes["e"].kill()
         wait_until(lambda: any(member.state == "down" for member in client.topology().members))
         write_during_outage(client)
@@ -117,6 +122,34 @@ def write_created_buckets(client: Client) -> dict[str, Any]:
 
     ask(address("a"), increment, Mutated, 20_000)
     return {"receipt": receipt}
+
+
+def write_groups(client: Client) -> None:
+    """Write a group to an ordinary and a linearizable grouped bucket."""
+    ordinary, linearizable = GROUPED_BUCKETS
+    client.create_bucket(ordinary, grouped=True)
+    client.create_bucket(linearizable, consistency="linearizable", grouped=True)
+    for number in range(4):
+        client.put(f"ann/{number}", number, bucket=ordinary, w=3)
+        client.put(f"ann/{number}", number, bucket=linearizable)
+
+
+def read_groups(client: Client) -> dict[str, Any]:
+    """Return the values of the group in each grouped bucket, in the order of their keys."""
+    ranges = {bucket: client.range("ann/", limit=10, bucket=bucket) for bucket in GROUPED_BUCKETS}
+    return {bucket: [each.value for each in found.values()] for bucket, found in ranges.items()}
+
+
+def write_retried_value(client: Client) -> None:
+    """Write a value that inherits the dated receipt of a retry."""
+    from zdynamo.admin.rpc import ask
+    from zdynamo.protocol.client import Done, Put
+
+    def retry(request: bytes) -> Put:
+        return Put(request, "", 20_000, "default", b"retried", b"paid", "", attempt=2, w=3, confirms_retries=True)
+
+    ask(address("a"), retry, Done, 20_000)
+    client.put("retried", "shipped", w=3)
 
 
 def write_redis_values(client: Client) -> None:
