@@ -142,7 +142,9 @@ class Participants:
         node = self._simulation.nodes[name].node
         assert node.placement is not None
         up = node.placement.readers_up[partition_of_storage_key(key)]
-        return sum(not node.is_disconnected_from(owner) for owner in up) < self._simulation.limits.r
+        connected = [node.placement.name_of(owner) for owner in up if not node.is_disconnected_from(owner)]
+        reached = [owner for owner in connected if self._simulation.network.connects(name, owner)]
+        return len(reached) < self._simulation.limits.r
 
     def _record_node(self, name: str, keys: Iterable[bytes]) -> None:
         for key in keys:
