@@ -62,16 +62,17 @@ def test_every_table_has_a_place_on_the_page():
     assert set(TABLES) <= set(report.SECTIONS)
 
 
-def test_measuring_one_table_keeps_the_release_of_the_others(tmp_path):
-    saved = report.Report({"reclaim": report.Section("zdynamo 0.3.0", 1, 0, {"Seconds": {"Result": 14}})})
+def test_measuring_one_table_keeps_the_release_of_the_others_and_ignores_their_errors(tmp_path):
+    saved = report.Report({"reclaim": report.Section("zdynamo 0.3.0", 1, 0, {"Seconds": {"Result": 0}})})
     (tmp_path / "generated").mkdir()
     (tmp_path / "generated" / "benchmarks.json").write_bytes(msgspec.json.encode(saved))
 
-    report.run(report.Options(only=["large-counters"], rounds=2, seconds=9, folder=tmp_path))
+    result = report.run(report.Options(only=["large-counters"], rounds=2, seconds=9, folder=tmp_path))
 
     _, old, new = (tmp_path / "benchmarks.md").read_text().split("\n### ")
     assert "Measured with zdynamo 0.3.0: one run." in old and "--only reclaim" in old
     assert f"Measured with zdynamo {__version__}," in new and "medians of 2 rounds." in new
+    assert result.holds
 
 
 def test_rendering_without_saved_results_writes_no_page(tmp_path):

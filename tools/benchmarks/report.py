@@ -83,8 +83,9 @@ class Options(Struct):
     folder: Annotated[Path, "output directory"] = Path(__file__).parents[2] / "docs" / "reference"
 
 
-class Report(Struct):
+class Report(Struct, omit_defaults=True):
     sections: dict[str, Section] = {}
+    measured: Sequence[str] = ()  # If set, only these sections decide the exit status. It is not saved.
 
     def add(self, name: str, section: Section) -> None:
         """Save a run. In a cumulative section, keep the earlier runs in the same environment."""
@@ -95,7 +96,7 @@ class Report(Struct):
 
     @property
     def problems(self) -> list[str]:
-        invalid = [name for name, section in self.sections.items() if not section.is_valid]
+        invalid = [name for name in self.measured or self.sections if not self.sections[name].is_valid]
         return [f"section {name} has errors or zero figures: find their cause before you repeat it" for name in invalid]
 
     @property
@@ -124,7 +125,7 @@ def run(options: Options) -> Report:
             path.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
             write_page(report.sections, options.folder)
     note(f"wrote {write_page(report.sections, options.folder)}")
-    return report
+    return replace(report, measured=names)
 
 
 def show(report: Report) -> None:
