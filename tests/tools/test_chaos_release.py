@@ -285,9 +285,9 @@ def test_cyclic_resource_use_passes_and_steady_growth_fails(resource: str, per_m
     assert broken(*soak(resource, per_minute)) == {"levels-off"}
 
 
-def test_disk_use_separates_the_logs_from_the_data(tmp_path: Path) -> None:
+def test_disk_use_separates_the_logs_from_the_data_and_omits_saved_trees(tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()
-    for quarters, name in enumerate(["LOG", "LOG.old.1", "000001.log", "000002.sst", "MANIFEST-000003"], 1):
+    for quarters, name in enumerate(["LOG", "LOG.old.1", "000001.log", "000002.sst", "MANIFEST-000003", "SUMMARY"], 1):
         (tmp_path / "store" / name).write_bytes(bytes(quarters * 2**18))
 
     assert disk_use(tmp_path) == pytest.approx({INFO_LOG: 0.75, WAL: 0.75, DISK: 2.25}, abs=0.02)

@@ -21,6 +21,7 @@ from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.faults.disks import DAMAGED_STORE
 from zdynamo.devtools.local_cluster import Child
 from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.storage import summary
 from zdynamo.storage.rocksdb_directory import LOG_FILE_BYTES_MAX, WRITE_BUFFER_BYTES
 
 GUARANTEE = "levels-off"
@@ -95,6 +96,8 @@ def disk_use(data: Path) -> dict[str, float]:
     sizes = {DISK: 0, WAL: 0, INFO_LOG: 0}
     for path in data.rglob("*"):
         if DAMAGED_STORE in path.parts:  # The fault that causes this copy also waits for its removal.
+            continue
+        if path.stem == summary.FILE:  # The saved Merkle trees exist only from a clean stop to the next start.
             continue
         part = WAL if path.suffix == ".log" else INFO_LOG if path.name.startswith("LOG") else DISK
         with suppress(FileNotFoundError):  # RocksDB deletes files concurrently.
