@@ -78,7 +78,7 @@ def test_a_cluster_serves_the_receipts_redis_values_and_watch_state_of_a_release
 
     with running() as client:
         wait_until(lambda: is_settled(client))
-        assert repeat_increment(**expected["receipt"]).result == 7
+        assert repeat_increment(client, **expected["receipt"]).result == 7
         assert_data_is_intact(client)
         assert_redis_values_are_intact(expected["token"])
         with client.watch(prefix=WATCHED, known=known) as watch:
@@ -89,8 +89,14 @@ def test_a_cluster_serves_the_receipts_redis_values_and_watch_state_of_a_release
         assert client.topology().level == level
 
 
-def repeat_increment(request, issued_ms):
-    """Send the sample's increment again. It is too old to be applied, so only its receipt can answer it."""
+def repeat_increment(client, request, issued_ms):
+    """Send the sample's increment again. It is too old to be applied, so only its receipt can answer it.
+
+    The first proposal evicts so old a receipt. The request therefore goes to the first owner, because another node
+    may forward it to two proposers.
+    """
+    first_owner = client.explain("count", bucket="exact").owners[0]
+    (name,) = (member.record.name for member in client.members() if member.record.id == first_owner)
     (credential,) = own_credentials()
     increment = Mutate(
         bytes.fromhex(request), "", SETUP_MS, "exact", b"count", "increment", issued_ms, by=1000, token=credential.token
@@ -98,7 +104,7 @@ def repeat_increment(request, issued_ms):
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.linger = 0
         set_curve_client(dealer, credential.port_key)
-        dealer.connect(address("a"))
+        dealer.connect(address(name))
         dealer.send(encode([increment]))
         return decode_answers(dealer.recv())[0]
 

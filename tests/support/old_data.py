@@ -10,6 +10,7 @@ from generate.golden_data import GOLDEN
 from harness.sample_data import DELETED, NAMES, REAPED, address, read_all, read_created_buckets, read_groups, wait_until
 
 from zdynamo import Client
+from zdynamo.client.api import operations
 from zdynamo.compat.membership_file import decode_membership
 from zdynamo.config.loading import load
 from zdynamo.core.replica.startup_check import trust
@@ -74,8 +75,14 @@ def running(names=NAMES):
         with ThreadPoolExecutor(len(names)) as pool:  # Before migrating, each node waits for responses from 0.1.
             list(pool.map(start, names))
         client = stack.enter_context(Client(address("a"), token=expectations()["token"], deadline_ms=20_000))
-        wait_until(lambda: sum(member.state == "alive" for member in client.topology().members) == len(names))
+        wait_until(lambda: all(count_alive(client, seen_by=name) == len(names) for name in names))
         yield client
+
+
+def count_alive(client, *, seen_by):
+    call = operations.members(client)
+    call.only_at = address(seen_by)
+    return sum(member.state == "alive" for member in client._wait(call))
 
 
 def is_settled(client):
