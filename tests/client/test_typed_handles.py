@@ -4,6 +4,7 @@ import asyncio
 import pickle
 import re
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -16,7 +17,9 @@ from msgspec import Struct
 
 from zdynamo import DELETE, Client
 from zdynamo.client.typed.value_type import ValueType
+from zdynamo.client.values import encode_value
 from zdynamo.errors import Malformed, SiblingsFound
+from zdynamo.protocol.client import Found, SiblingValue
 from zdynamo.testkit import simulate
 
 
@@ -258,3 +261,34 @@ def test_the_asyncio_client_has_typed_handles(zdynamo_cluster):
                 return (await orders.get("k")).value, (await anext(watch)).value
 
     assert asyncio.run(run()) == (PAID, PAID)
+
+
+def test_a_thread_can_read_a_type_while_another_thread_is_first_using_it():
+    """msgspec 0.22 caches a type before it has analyzed the fields, which crashes the second thread."""
+    interruptions, results = [], []
+
+    class Interrupting(type):
+        def __getattribute__(cls, name):
+            if name == "__dataclass_fields__" and interruptions:
+                interruptions.pop()()
+            return super().__getattribute__(name)
+
+    @dataclass
+    class Inner(metaclass=Interrupting):
+        number: int
+
+    @dataclass
+    class Outer:
+        inner: Inner
+
+    def read():
+        results.append(ValueType(Outer).value_of("k", found, resolver=None).value)
+
+    content_type, value = encode_value({"inner": {"number": 1}})
+    found = Found(b"", context=b"", siblings=(SiblingValue(content_type, value, written_ms=0),))
+
+    with ThreadPoolExecutor(1) as pool:
+        interruptions.append(lambda: pool.submit(read).result())
+        read()
+
+    assert results == [Outer(Inner(1))] * 2

@@ -99,7 +99,7 @@ def test_ping_is_answered_with_pong(http: Http) -> None:
         (b"{}", "needs a text key and a value"),
         (b'{"Key":"bad"}', "needs a text key and a value"),
         (b'{"Key":7,"Value":1}', "Expected `str`"),
-        (b'{"Key":"bad","Value":"\xff"}', "utf-8"),
+        (b'{"Key":"bad","Value":"\xff"}', "UTF-8"),
         (b'{"Key":"bad","Value":NaN}', "invalid character"),
         (b'{"Key":"bad","Value":1} x', "trailing"),
         (b'{"Key":"bad","Value":123456789012345678901234567890}', "64 bits"),
