@@ -221,18 +221,24 @@ class AsyncClient(BaseClient[V, N]):
         return stop
 
     async def _wait(self, submission: Submission[T]) -> T:
+        """Return the result of a call.
+
+        The future holds the raw outcome, because an exception would form a reference cycle with this frame. Collecting
+        the cycles of refused calls would keep an overloaded client overloaded.
+        """
         driver, delivery = self._begin(submission), self._delivery()
-        future = delivery.future_of(submission)
+        future: asyncio.Future[Any] = delivery.future_of(submission)
         delivery.submit_soon(driver, submission)
         try:
-            return await future
+            outcome = await future
         except asyncio.CancelledError:
             self._cancel(submission, driver)
             raise
+        return submission.read(outcome)
 
     def _submit(self, submission: Submission[T]) -> "asyncio.Future[T]":
         driver, delivery = self._begin(submission), self._delivery()
-        future = delivery.future_of(submission)
+        future = delivery.future_of(submission, read=submission.read)
         delivery.flush()  # Calls are sent in the order of their start.
         driver.submit(submission)  # Unlike a caller that awaits, this one may keep the event loop busy.
         future.add_done_callback(lambda future: self._cancel(submission, driver) if future.cancelled() else None)

@@ -12,6 +12,10 @@ from zdynamo.client.engine.outcomes import DriverEnded
 from zdynamo.client.io.completions import complete
 
 
+def _unchanged(outcome: Any) -> Any:
+    return outcome
+
+
 class LoopDelivery:
     """The calls queued by one event loop, and the outcomes queued for it."""
 
@@ -21,10 +25,10 @@ class LoopDelivery:
         self._unsent: defaultdict[Driver, list[Submission[Any]]] = defaultdict(list)
         self._flush_due_ms: int | None = None  # The deadline of the last call for which a flush was scheduled.
 
-    def future_of(self, submission: Submission[T]) -> "asyncio.Future[T]":
-        """Return a future that the submission's outcome will resolve."""
+    def future_of(self, submission: Submission[Any], read: Callable[[Any], T] = _unchanged) -> "asyncio.Future[T]":
+        """Return a future for `read(outcome)` of the submission."""
         future: asyncio.Future[T] = self.loop.create_future()
-        submission.completion = partial(self.add, future, submission.read)
+        submission.completion = partial(self.add, future, read)
         return future
 
     def submit_soon(self, driver: Driver, submission: Submission[Any]) -> None:
