@@ -105,6 +105,21 @@ def test_at_three_times_the_capacity_the_excess_is_refused_at_once_and_unsent(pe
     assert not cluster.received & {put.id for put in refused}
 
 
+def test_an_overload_ends_although_its_backlog_slows_the_client():
+    cluster = Cluster(2_200)
+    puts = cluster.offer(2_000, for_ms=1_100, deadline_ms=2_000)
+    cluster.per_s = 1_000
+    puts += cluster.offer(2_000, for_ms=1_500, deadline_ms=2_000)
+
+    for _ in range(160):
+        backlog = len(puts) - len(cluster.results)
+        cluster.per_s = 1_400 if backlog > 1_000 else 2_200
+        puts += cluster.offer(2_000, for_ms=100, deadline_ms=2_000)
+
+    assert NOT_STARTED in cluster.outcomes(puts)
+    assert cluster.successes(puts[-4_000:]) == 4_000
+
+
 @slow
 def test_an_overloaded_client_recovers_from_a_long_stall():
     cluster = Cluster(1_000)

@@ -7,6 +7,8 @@ from zdynamo.client.engine.calls import Batch, Call
 
 RECENT_MS = 1_000  # A queue remembers its rate and its last refusal for about this long.
 MARGIN_LATENCIES = 2  # A call with this many times the current latency left may always start.
+OVERLOADED_SHARE = 1 / 2  # An overloaded queue admits a submission that it would start in this share of its time.
+DRAINING_SHARE = 1 / 16
 
 Waiter = Call[Any] | Batch[Any]
 
@@ -16,6 +18,9 @@ class Queue:
 
     A queue is *overloaded* if it has recently refused a submission. Until then it predicts nothing, because the window
     may still be growing, or a node may only have paused.
+
+    After a submission has expired in it, a queue *drains*: it admits nothing until it is short. A backlog could
+    otherwise outlast its cause, because Python's garbage collector keeps scanning the waiting callers.
     """
 
     def __init__(self, name: str, now_ms: int) -> None:
@@ -27,10 +32,12 @@ class Queue:
         self._measured_since_ms = now_ms
         self._created_at_ms = now_ms
         self._overloaded_until_ms = now_ms
+        self._is_draining = False
 
     def add(self, waiter: Waiter, now_ms: int) -> None:
         self.waiters[waiter] = now_ms
         self.length += waiter.unstarted
+        self._is_draining = False
         if now_ms - self._measured_since_ms > RECENT_MS:
             self.started *= RECENT_MS / (now_ms - self._measured_since_ms)
             self._measured_since_ms = now_ms - RECENT_MS
@@ -41,6 +48,10 @@ class Queue:
 
     def on_refusal(self, now_ms: int) -> None:
         self._overloaded_until_ms = now_ms + RECENT_MS
+
+    def on_expiry(self, now_ms: int) -> None:
+        self.on_refusal(now_ms)
+        self._is_draining = True
 
     def wait_left_ms(self, waiter: Waiter, latency_ms: float, now_ms: int) -> float:
         """Return how much longer a submission may wait before it risks a timeout, whose outcome is unknown.
@@ -53,10 +64,11 @@ class Queue:
         return waiter.due_ms - now_ms - min(1.25 * latency_ms, waiter.deadline_ms / 2)
 
     def is_too_long_for(self, waiter: Waiter, latency_ms: float, now_ms: int) -> bool:
-        """Return True if the queue is overloaded, and would take over half the time that a new submission may wait."""
+        """Return True if the queue is overloaded, and would not start a new submission well in time."""
         if now_ms >= self._overloaded_until_ms or not self.waiters:
             return False
-        wait_ms = self.wait_left_ms(waiter, latency_ms, now_ms) / 2
-        if now_ms - self._created_at_ms < wait_ms:  # Only a much shorter deadline has been missed.
+        wait_ms = self.wait_left_ms(waiter, latency_ms, now_ms)
+        if now_ms - self._created_at_ms < OVERLOADED_SHARE * wait_ms:  # Only a much shorter deadline has been missed.
             return False
-        return self.length * (now_ms - self._measured_since_ms) > self.started * wait_ms
+        share = DRAINING_SHARE if self._is_draining else OVERLOADED_SHARE
+        return self.length * (now_ms - self._measured_since_ms) > self.started * share * wait_ms
