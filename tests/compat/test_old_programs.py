@@ -11,6 +11,8 @@ import pytest
 from harness.releases import COMMITS, ROOT, build_release
 from server.test_docs_examples import run as run_python_example
 from support.cli import ENVIRONMENT
+from support.deadlines import SETUP_MS
+from support.ipc_cluster import ipc_cluster
 from support.local import local
 
 from zdynamo import Client
@@ -176,6 +178,25 @@ def test_the_installed_clients_and_commands_work_against_current_nodes(release, 
     nodes = command("status") + command("top --once --interval 0.1")["nodes"] + command("repair")
     assert [node["name"] for node in nodes if not node.get("error")] == list("abc" * 3)
     assert command("delete only --bucket old")["deleted"]
+
+
+def test_a_dump_of_all_buckets_by_0_4_loads_into_an_empty_cluster(cluster, tmp_path):
+    node, file, hour_ms = cluster.addresses[0], tmp_path / "dump", 3_600_000
+    with Client(node, deadline_ms=SETUP_MS) as db:
+        db.create_bucket("exact", consistency="linearizable", expiry_ms=hour_ms)
+        db.create_bucket("carts", conflict="set")
+        db.put(b"\xff", b"\xfe", bucket="exact")
+        db.put("ann", {"age": 1}, bucket="users")
+        db.set_update("ann", add=["milk", 5], bucket="carts", ttl_ms=hour_ms)
+    flags = ["--full-speed", f"--timeout-ms={SETUP_MS}"]
+    file.write_text(run(build_release("0.4").command, "dump", "--all", "--node", node, *flags).stdout)
+
+    with ipc_cluster(1, partitions=4) as target, target.client(deadline_ms=SETUP_MS) as db:
+        assert target.run("load", str(file), *flags).stdout == "2 buckets created, 3 keys written\n"
+        exact, cart = db.get(b"\xff", bucket="exact"), db.get("ann", bucket="carts")
+        assert (exact.value, set(cart.value)) == (b"\xfe", {"milk", 5})
+        assert exact.version and exact.expires_ms and cart.expires_ms
+        assert db.get("ann", bucket="users").value == {"age": 1}
 
 
 def test_the_dump_example_of_0_1_saves_a_file_that_the_current_one_loads(cluster, tmp_path):
