@@ -23,30 +23,30 @@ CALLS = {
 
 
 @pytest.fixture
-def address():
+def address(request):
     """The address of a node that refuses gets and puts. The garbage collector is disabled."""
     cluster = ScriptedCluster()
 
     def refuse(request):
         return Refused(request.request, "no") if isinstance(request, Get | Put) else cluster.answer(request)
 
+    request.addfinalizer(gc.enable)
     gc.disable()
     with ScriptedNode(cluster, refuse) as node:
         yield node.address
-    gc.enable()
-
-
-def error_in(result):
-    return result["k"] if isinstance(result, dict) else result.exception()
 
 
 @pytest.mark.parametrize("name", CALLS)
 def test_reference_counting_frees_the_error_of_a_blocking_call(address, name):
-    with Client(address) as client:
-        try:
-            reference = weakref.ref(error_in(CALLS[name](client)))
-        except errors.Refused as error:
-            reference = weakref.ref(error)
+    def main():
+        with Client(address) as client:
+            try:
+                results = CALLS[name](client).result() if name == "submit_get" else CALLS[name](client)
+            except errors.Refused as error:
+                return weakref.ref(error)
+            return weakref.ref(results["k"])
+
+    reference = main()
 
     assert reference() is None
 
@@ -57,9 +57,10 @@ def test_reference_counting_frees_the_error_of_an_awaited_call(address, kind, na
     async def main():
         async with kind(address) as client:
             try:
-                return weakref.ref(error_in(await CALLS[name](client)))
+                results = await CALLS[name](client)
             except errors.Refused as error:
                 return weakref.ref(error)
+            return weakref.ref(results["k"])
 
     reference = asyncio.run(main())
 

@@ -22,7 +22,8 @@ def batch_of(
 ) -> Batch[dict[K, T | ZdynamoError]]:
     """Build a batch whose result maps each key to `read(outcome)`, or to the error for that key.
 
-    If `passes_key`, the call is `read(key, outcome)`.
+    If `passes_key`, the call is `read(key, outcome)`. The errors have no tracebacks, which would form reference cycles
+    with the caller's frame.
 
     Raises: TypeError if a key or value has the wrong type. Nothing is sent in that case.
     """
@@ -34,14 +35,14 @@ def batch_of(
             try:
                 requests[key] = make(key)
             except Refused as refused:  # An invalid request is not sent.
-                requests[key] = refused
+                requests[key] = refused.with_traceback(None)
     sent = [request for request in requests.values() if not isinstance(request, ZdynamoError)]
 
     def answer(key: K, outcome: Outcome) -> T | ZdynamoError:
         try:
             return read(key, outcome) if passes_key else read(outcome)
         except ZdynamoError as error:
-            return error
+            return error.with_traceback(None)
 
     def answers(outcomes: list[Outcome]) -> dict[K, T | ZdynamoError]:
         following = iter(outcomes)

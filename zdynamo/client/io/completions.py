@@ -4,7 +4,7 @@ from _queue import Empty, SimpleQueue  # not from `queue`, where gevent puts its
 from collections.abc import Callable
 from typing import Any
 
-from zdynamo.errors import DeadlineExceeded, RequestError
+from zdynamo.errors import DeadlineExceeded, ZdynamoError
 
 GRACE_MS = 1_000  # A call fails this long after its deadline even if the I/O thread is stalled.
 
@@ -15,7 +15,7 @@ def complete(future: Any, read: Callable[[Any], Any], outcome: Any) -> None:
         return
     try:
         value = read(outcome)
-    except RequestError as error:
+    except ZdynamoError as error:
         future.set_exception(error.with_traceback(None))  # Its frames would form a reference cycle with the future.
     except Exception as error:
         future.set_exception(error)

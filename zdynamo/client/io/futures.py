@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from sys import is_finalizing
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any
 
 from zdynamo.client.io.completions import GRACE_MS, complete, overdue, wait_for_outcome
 from zdynamo.errors import DeadlineExceeded
@@ -23,8 +23,6 @@ from zdynamo.system.greenlets import is_gevent_active, new_queue, spawn_greenlet
 BLOCKED_AFTER_S = 0.02  # How long one future may delay others before a new worker starts.
 IDLE = float("inf")
 THREADS_MAX = 256  # With this many workers blocked, other futures wait for a free worker or their deadline.
-
-T = TypeVar("T")
 
 
 class CallFuture(Future[Any]):
@@ -53,21 +51,26 @@ class CallFuture(Future[Any]):
 
     def result(self, timeout: float | None = None) -> Any:
         """Return the result like `Future.result`. Raise DeadlineExceeded if the call is overdue."""
-        return self._waited(super().result, timeout)
+        self._wait(timeout)
+        try:
+            return super().result()
+        finally:
+            del self  # The traceback of an error refers to this frame, which would form a reference cycle.
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         """Return the exception like `Future.exception`, or DeadlineExceeded if the call is overdue."""
         try:
-            return self._waited(super().exception, timeout)
+            return self._wait(timeout)
         except DeadlineExceeded as error:
             return error
 
-    def _waited(self, wait: Callable[[float], T], timeout: float | None) -> T:
+    def _wait(self, timeout: float | None) -> BaseException | None:
+        """Wait for the call, and return its error if it has failed."""
         left_s = max(0.0, self._end_s - monotonic())
         if timeout is not None and timeout < left_s:
-            return wait(timeout)
+            return super().exception(timeout)
         try:
-            return wait(left_s)
+            return super().exception(left_s)
         except TimeoutError:
             raise overdue(self.within_ms) from None
 
