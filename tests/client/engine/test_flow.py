@@ -105,6 +105,20 @@ def test_at_three_times_the_capacity_the_excess_is_refused_at_once_and_unsent(pe
     assert not cluster.received & {put.id for put in refused}
 
 
+def test_the_expiry_of_a_short_deadline_does_not_affect_longer_ones():
+    cluster = Cluster(1_000)
+    puts = [cluster.put(deadline_ms=5_000, key=b"k") for _ in range(1_500)]
+
+    for _ in range(40):
+        if cluster.now_ms == 3_000:
+            hurried = cluster.put(deadline_ms=100, key=b"k")
+        puts += [cluster.put(deadline_ms=5_000, key=b"k") for _ in range(100)]
+        cluster.run(100)
+
+    assert cluster.outcomes([hurried]) == [NOT_STARTED]
+    assert cluster.successes(puts) == len(puts)
+
+
 def test_an_overload_ends_although_its_backlog_slows_the_client():
     cluster = Cluster(2_200)
     puts = cluster.offer(2_000, for_ms=1_100, deadline_ms=2_000)

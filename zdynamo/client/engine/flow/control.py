@@ -134,7 +134,7 @@ class FlowControl:
     def expire(self, waiter: Waiter) -> list[Effect]:
         """Refuse a submission that has waited too long."""
         assert waiter.queue is not None
-        self._queues[waiter.queue].on_expiry(self.now_ms)
+        self._queues[waiter.queue].on_expiry(waiter, self.now_ms)
         self.withdraw(waiter)
         return self._refuse(waiter)
 

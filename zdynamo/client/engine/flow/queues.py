@@ -19,8 +19,8 @@ class Queue:
     A queue is *overloaded* if it has recently refused a submission. Until then it predicts nothing, because the window
     may still be growing, or a node may only have paused.
 
-    After a submission has expired in it, a queue *drains*: it admits nothing until it is short. A backlog could
-    otherwise outlast its cause, because Python's garbage collector keeps scanning the waiting callers.
+    After a submission has expired in it, a queue *drains*: until it is short, it admits only those with longer
+    deadlines. Otherwise, the garbage collector's scans of the waiting callers could sustain the overload.
     """
 
     def __init__(self, name: str, now_ms: int) -> None:
@@ -32,12 +32,13 @@ class Queue:
         self._measured_since_ms = now_ms
         self._created_at_ms = now_ms
         self._overloaded_until_ms = now_ms
-        self._is_draining = False
+        self._expired_deadline_ms = 0  # The longest deadline that has expired, or 0 unless the queue is draining.
 
     def add(self, waiter: Waiter, now_ms: int) -> None:
         self.waiters[waiter] = now_ms
         self.length += waiter.unstarted
-        self._is_draining = False
+        if waiter.deadline_ms <= self._expired_deadline_ms:
+            self._expired_deadline_ms = 0
         if now_ms - self._measured_since_ms > RECENT_MS:
             self.started *= RECENT_MS / (now_ms - self._measured_since_ms)
             self._measured_since_ms = now_ms - RECENT_MS
@@ -49,9 +50,9 @@ class Queue:
     def on_refusal(self, now_ms: int) -> None:
         self._overloaded_until_ms = now_ms + RECENT_MS
 
-    def on_expiry(self, now_ms: int) -> None:
+    def on_expiry(self, waiter: Waiter, now_ms: int) -> None:
         self.on_refusal(now_ms)
-        self._is_draining = True
+        self._expired_deadline_ms = max(self._expired_deadline_ms, waiter.deadline_ms)
 
     def wait_left_ms(self, waiter: Waiter, latency_ms: float, now_ms: int) -> float:
         """Return how much longer a submission may wait before it risks a timeout, whose outcome is unknown.
@@ -70,5 +71,5 @@ class Queue:
         wait_ms = self.wait_left_ms(waiter, latency_ms, now_ms)
         if now_ms - self._created_at_ms < OVERLOADED_SHARE * wait_ms:  # Only a much shorter deadline has been missed.
             return False
-        share = DRAINING_SHARE if self._is_draining else OVERLOADED_SHARE
+        share = DRAINING_SHARE if waiter.deadline_ms <= self._expired_deadline_ms else OVERLOADED_SHARE
         return self.length * (now_ms - self._measured_since_ms) > self.started * share * wait_ms
