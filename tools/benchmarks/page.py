@@ -81,8 +81,9 @@ gets and puts of random keys at half of its maximum rate, regardless of the resp
 count from the intended send time. The undisturbed figures are measured before the work."""
 THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recovery to its end. A wave lasts from the
 expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
-removed. On two cores, the client and the nodes use nearly all CPU time even when undisturbed, because a steady
-rate forms smaller batches than the maximum does. Further work can then overload them."""
+removed. On two cores, the client and the nodes use nearly all CPU time even when undisturbed. The worst
+latencies follow RocksDB compactions, which take CPU time from the client. Its calls then queue, and its garbage
+collector [prolongs the backlog](../guide/python.md#asyncio)."""
 THROTTLE_ROWS = {
     "ops_s": "Requests per second",
     "idle_s": "Seconds when idle",
