@@ -12,7 +12,7 @@ from msgspec import Struct
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.markers import MARKER
 from zdynamo.core.records.record import covers, decode_record
-from zdynamo.protocol.client import Done, Modified
+from zdynamo.protocol.client import Delete, Done, Modified, Modify, Put
 from zdynamo.protocol.cluster import Dot
 from zdynamo.protocol.peer import (
     BatchedRecord,
@@ -53,10 +53,13 @@ class ZoneObserver:
         self._coverage = coverage
         self._replications: dict[tuple[str, bytes], Replication] = {}  # By sender and request.
         self._refused_ms: dict[tuple[str, str], int] = {}  # The latest refusal, by replica and coordinator.
+        self._requested_w: dict[bytes, int] = {}  # By request, if it overrides the default.
         faults.simulation.on_send = self._on_send
 
     def _on_send(self, sender: str, target: str, message: object) -> None:
         match message:
+            case Put() | Delete() | Modify() if message.w:
+                self._requested_w[message.request] = message.w
             case StoreReplica() | StoreHint():
                 self._on_records(sender, target, [message])
             case StoreReplicas() | StoreHints():
@@ -90,7 +93,8 @@ class ZoneObserver:
         if name in simulation.nodes and simulation.nodes[name].node.counters.get("writes.single_zone"):
             self._faults.wrote_alone.add(zone)
         replication = self._replications.pop((name, request), None)
-        if replication is None or not self._must_span_zones(name, replication.key):
+        w = self._requested_w.get(request, simulation.limits.w)
+        if replication is None or not self._must_span_zones(name, replication.key, w):
             return
         if any(simulation.zone_of(other) != zone and self._has(other, replication) for other in simulation.disks):
             self._coverage["writes acknowledged in two zones"] += 1
@@ -108,7 +112,7 @@ class ZoneObserver:
             )
             self.violations.append(Violation("two-zones", description, place_of(replication.key)))
 
-    def _must_span_zones(self, name: str, key: bytes) -> bool:
+    def _must_span_zones(self, name: str, key: bytes, w: int) -> bool:
         """Return True if the node's zone has fewer owners of the key than the write quorum."""
         simulation, node = self._simulation, self._simulation.nodes.get(name)
         if node is None or node.node.placement is None:
@@ -116,7 +120,7 @@ class ZoneObserver:
         zone_of = {each.id: each.zone for each in node.node.placement.view.layout.members}  # Includes removed owners.
         zone_of |= {member: simulation.zone_of(other) for member, other in node.members.items()}
         zones = [zone_of[owner] for owner in node.node.placement.readers_of(key)]
-        return max(1, zones.count(simulation.zone_of(name))) < min(simulation.limits.w, len(zones))
+        return max(1, zones.count(simulation.zone_of(name))) < min(w, len(zones))
 
     def _has(self, name: str, replication: Replication) -> bool:
         stored = self._simulation.disks[name].store.get(replication.key)
