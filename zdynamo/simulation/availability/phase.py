@@ -131,6 +131,7 @@ class AvailabilityPhase:
             second = random.choice(others)
             with suppress(FaultSkipped):
                 ends.append(self._faults.inject(second, LASTING_KINDS[second])[1])
+        sync_ms = max(disk.sync_ms for disk in simulation.disks.values())  # A node that has left may exit later.
         after_ms = POWER_RETURNS_MS + RESTARTED_MS if kind == POWER_CUT_ALL else NOTICED_MS
         if kind == POWER_CUT_ALL:
             self._restarting_until_ms = simulation.time_ms + after_ms
@@ -140,7 +141,7 @@ class AvailabilityPhase:
         simulation.run(after_ms + SPREAD_MS)
         has_passed = self._until([self._required.finished], PREPARED_MS)
         if has_passed and kind == SLOW_SYNC:
-            has_passed = self._change_cluster()
+            has_passed = self._change_cluster(at_most_ms=CHANGE_SYNCS_MAX * sync_ms)
         for end in ends:
             end()
         return has_passed and not self.violations
@@ -186,10 +187,9 @@ class AvailabilityPhase:
                 description = f"{what} failed although {', '.join(coordinators)} could serve it: {error}"
                 self.violations.append(Violation("availability", description, place))
 
-    def _change_cluster(self) -> bool:
+    def _change_cluster(self, at_most_ms: int) -> bool:
         """Return True if a join, a leave or a bucket change finishes, although every vote takes seconds."""
         simulation, kind = self._simulation, self._random.choice(("join", "leave", "bucket", "bucket"))
-        at_most_ms = CHANGE_SYNCS_MAX * max(disk.sync_ms for disk in simulation.disks.values())
         if kind in KINDS:
             with suppress(FaultSkipped):
                 _, end = self._faults.inject(kind, KINDS[kind])
