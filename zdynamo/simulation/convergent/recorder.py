@@ -2,9 +2,12 @@
 
 from collections import defaultdict
 
+from msgspec import msgpack
+
+from zdynamo.core.records.convergent import SLOT
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.markers import REQUEST_BYTES
-from zdynamo.core.records.record import Record, decode_stored
+from zdynamo.core.records.record import Record, Sibling, decode_stored
 from zdynamo.protocol.cluster import DataType, Dot
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, place_of
 from zdynamo.simulation.checks.history import Key
@@ -30,6 +33,7 @@ class TypeRecorder:
         self._simulation = simulation
         self._dots: set[Dot] = set()
         self._arrived_ms: dict[tuple[SimulatedStore, bytes], dict[Dot, int]] = {}  # For the siblings of each copy.
+        self._slot_versions: defaultdict[Dot, dict[Dot, Sibling]] = defaultdict(dict)  # By slot ID.
 
     def is_typed(self, key: bytes) -> bool:
         """Return True if a key of a store belongs to a counter, set or map."""
@@ -52,9 +56,19 @@ class TypeRecorder:
         """Date the new siblings of a copy. Return the latest arrival of its other siblings, by request."""
         known = self._arrived_ms.get((store, key), {})
         now_ms = self._simulation.time_ms
-        self._arrived_ms[store, key] = {each.dot: known.get(each.dot, now_ms) for each in record.siblings}
-        kept = sorted((known[each.dot], each.request) for each in record.siblings if each.dot in known)
+        siblings = [each for sibling in record.siblings for each in self._contained_in(sibling)]
+        self._arrived_ms[store, key] = {each.dot: known.get(each.dot, now_ms) for each in siblings}
+        kept = sorted((known[each.dot], each.request) for each in siblings if each.dot in known)
         return {request[:REQUEST_BYTES]: at_ms for at_ms, request in kept}
+
+    def _contained_in(self, sibling: Sibling) -> list[Sibling]:
+        """Return a sibling and, for a counter's slot, the earlier versions whose increments its total contains."""
+        if sibling.content_type != SLOT:
+            return [sibling]
+        slot, _ = msgpack.decode(sibling.value, type=tuple[Dot, int])
+        versions = self._slot_versions[slot]
+        versions[sibling.dot] = sibling
+        return [each for dot, each in versions.items() if dot <= sibling.dot]
 
     def rewind(self, began_ms: int, ended_ms: int) -> None:
         """Keep only the updates that a backup made in this interval may contain, and forget all readings.
