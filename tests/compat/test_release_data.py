@@ -9,24 +9,29 @@ from pathlib import Path
 
 import pytest
 from generate.golden_data import write_sample_data
+from harness.disks import invert_byte
 from harness.releases import ROOT, build_release
 from harness.sample_data import NAMES, address, start, wait_until
 from support.cli import zdynamo
 from support.old_data import (
     assert_data_is_intact,
+    contents,
     expectations,
     files_in,
     membership_in,
     open_node,
     open_store,
     running,
+    unpack_in_place,
 )
 
 from zdynamo import __version__
 from zdynamo.compat.directory_v1 import ROLLBACK
 from zdynamo.compat.ring_v1 import assign_owners
+from zdynamo.core.replica.damage import load_damage
 from zdynamo.core.replica.time_queue import first_entries
 from zdynamo.core.replica.tombstones import BY_KEY
+from zdynamo.core.store import OWN_KEYS
 from zdynamo.errors import ConfigError
 from zdynamo.protocol.cluster import LayoutMember
 from zdynamo.protocol.levels import NEWEST
@@ -40,6 +45,16 @@ from harness.sample_data import read_all, wait_until
 expected = json.load(sys.stdin)
 with zdynamo.Client({address("a")!r}) as client:
     wait_until(lambda: read_all(client) == expected)
+"""
+SALVAGE = """
+import contextlib, json, pathlib, sys
+from zdynamo.config.options import StorageSettings
+from zdynamo.errors import StoreDamaged
+from zdynamo.storage import open_store
+folder = pathlib.Path(json.load(sys.stdin))
+with contextlib.suppress(StoreDamaged), contextlib.closing(open_store(StorageSettings(), folder)) as store:
+    list(store.scan(b"", bytes([255])))
+open_store(StorageSettings(), folder, is_replicated=True).close()
 """
 ASSIGN_OWNERS = """
 import json, sys
@@ -117,11 +132,12 @@ def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finaliz
 @pytest.mark.parametrize(
     ("version", "refusal", "refusal_of_the_store"),
     [
-        ("0.2", "this folder needs zdynamo 0.5 or later", "membership.json is missing"),
-        ("0.3", f"use zdynamo {__version__} or later", "has format 5, and zdynamo 0.3.0 reads formats up to 3"),
-        ("0.4", f"use zdynamo {__version__} or later", "has format 5, and zdynamo 0.4.0 reads formats up to 4"),
+        ("0.2", "this folder needs zdynamo 0.6 or later", "membership.json is missing"),
+        ("0.3", f"use zdynamo {__version__} or later", "has format 6, and zdynamo 0.3.0 reads formats up to 3"),
+        ("0.4", f"use zdynamo {__version__} or later", "has format 6, and zdynamo 0.4.0 reads formats up to 4"),
+        ("0.5", f"use zdynamo {__version__} or later", "has format 6, and zdynamo 0.5.0 reads formats up to 5"),
     ],
-    ids=["0.2", "0.3", "0.4"],
+    ids=["0.2", "0.3", "0.4", "0.5"],
 )
 def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_them_afterwards(
     version, refusal, refusal_of_the_store, monkeypatch
@@ -144,7 +160,7 @@ def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_th
         wait_until(lambda: not client.node_status(address("a")).counters.get("tombstones.migrating"))
         backup = json.loads(run_current("backup", "finalized", "--full-speed", "--json").stdout)["backup"]
     assert not has_index_in_key_order("a")
-    assert "has format 4" in run_release(version, "restore", backup, "--check").stderr
+    assert "has format 5" in run_release(version, "restore", backup, "--check").stderr
     assert run_current("restore", backup, "--data=restored").returncode == 0
     assert membership_in(Path("restored/a")).level == NEWEST
     before = files_in(Path("a"))
@@ -152,6 +168,28 @@ def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_th
     assert files_in(Path("a")) == before
     Path("a/membership.json").unlink()
     assert refusal_of_the_store in run_release(version, "start", "--config=a.toml").stderr
+
+
+def sample_keys_in(name):
+    with open_store(Path(name)) as store:
+        return {key for key in contents(store) if key < OWN_KEYS and b"key-" in key}
+
+
+def test_a_store_that_0_5_has_salvaged_opens_and_recovers_its_lost_keys():
+    unpack_in_place("0.5")
+    keys = sample_keys_in("a")
+    invert_byte(max(Path("a/store").glob("*.sst"), key=lambda table: table.stat().st_size), 100)
+
+    run_program("0.5", SALVAGE, "a/store")
+
+    with open_store(Path("a")) as store:
+        assert load_damage(store).gaps
+    assert sample_keys_in("a") < keys
+    with running() as client:
+        wait_until(lambda: not Path("a/store.damaged").exists())
+        assert client.node_status(address("a")).counters["store.salvages"] == 1
+        assert_data_is_intact(client)
+    assert sample_keys_in("a") == keys
 
 
 def test_the_frozen_ring_assigns_the_same_owners_as_0_1():

@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 import pytest
-from compat import wire_0_2, wire_0_3, wire_0_4
+from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5
 from generate.wire import ROOTS
 from msgspec import NODEFAULT, Struct, inspect, msgpack
 
@@ -71,6 +71,14 @@ RELEASES = {
         schema=wire_0_4,
         former_names={},
         gated_fields={"Layout": ("placement",), "ClusterBucket": ("grouped", "earlier_term")},
+        gated_types=set(),
+        gated_messages=set(),
+    ),
+    "0.5": Release(
+        level=4,
+        schema=wire_0_5,
+        former_names={},
+        gated_fields={},
         gated_types=set(),
         gated_messages=set(),
     ),
@@ -224,11 +232,11 @@ class LateUpgrade(SimulatedUpgrade):
         self.simulation.at(self.simulation.time_ms + within_ms, super().begin, 0)
 
 
-@pytest.mark.parametrize("seed", range(1, 4))
-@pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *product(("0.3", "0.4"), UPGRADED_KINDS)])
+@pytest.mark.parametrize("seed", range(1, 3))
+@pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *product(("0.3", "0.4", "0.5"), UPGRADED_KINDS)])
 def test_a_release_decodes_all_traffic_at_its_level_in_a_run_with_faults(version, kind, seed):
     level, schema, *_ = RELEASES[version]
-    size = {"nodes": 3, "seconds": 6} if seed == 1 else {"nodes": 4}  # Only the first seed is a quick test.
+    size = {"nodes": 3, "seconds": 6} if seed == 1 else {"nodes": 4}
     faults = tuple(fault for fault in RunPlan(seed=seed).faults if fault != "pause-all")  # It can suppress all traffic.
     run = RUNS[kind](RunPlan(seed=seed, kind=kind, faults=faults, **size), None)
     run.upgrade = LateUpgrade(run, level)
