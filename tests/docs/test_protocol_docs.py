@@ -92,7 +92,7 @@ def test_types_are_as_strict_as_documented(place: int, wrong: object) -> None:
 
 
 def test_optional_fields_may_be_omitted_and_unknown_fields_are_ignored() -> None:
-    read = codec.decode_requests(msgpack.packb([GET[:6], GET, [*GET, 0, False, {"of": "later"}]]))
+    read = codec.decode_requests(msgpack.packb([GET[:6], GET, [*GET, 0, False, False, {"of": "later"}]]))
 
     assert read[0] == read[1] == read[2]
     with pytest.raises(Malformed):

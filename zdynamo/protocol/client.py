@@ -55,6 +55,7 @@ class Get(Struct, array_like=True, tag=0, frozen=True):
     token: bytes = b""  # the decoded access token without its first 32 bytes
     layout: int = 0  # in a direct read, the client's layout number; the response may then be a `Vote`
     follows_vote: bool = False  # true in the fallback of a direct read, which the node has already counted
+    owners_only: bool = False  # count fallbacks only in addition to a majority of the owners (feature level 5)
 
 
 class GetDigest(Struct, array_like=True, tag=14, frozen=True):
@@ -90,6 +91,7 @@ class Put(Struct, array_like=True, tag=1, frozen=True):
     elapsed_ms: int = 0  # on a retry, the time since the call started
     issued_ms: int = 0  # as in `Mutate`; required in a linearizable bucket
     confirms_retries: bool = False  # if sent twice, the call succeeds only through a retry; set from feature level 4
+    owners_only: bool = False  # as in `Get`
 
 
 class Delete(Struct, array_like=True, tag=2, frozen=True):
@@ -109,6 +111,7 @@ class Delete(Struct, array_like=True, tag=2, frozen=True):
     issued_ms: int = 0  # as in `Put`
     confirms_retries: bool = False  # as in `Put`
     cutoff_ms: int = 0  # if not 0, keep a key that has a value written after this Unix time (feature level 4)
+    owners_only: bool = False  # as in `Get`
 
 
 class Touch(Struct, array_like=True, tag=11, frozen=True):
@@ -131,6 +134,7 @@ class Touch(Struct, array_like=True, tag=11, frozen=True):
     token: bytes = b""
     issued_ms: int = 0  # as in `Put`
     confirms_retries: bool = False  # as in `Put`
+    owners_only: bool = False  # as in `Get`
 
 
 @final
@@ -190,6 +194,7 @@ class Modify(Struct, array_like=True, tag=19, frozen=True):
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
     confirms_retries: bool = False  # as in `Put`
+    owners_only: bool = False  # as in `Get`
 
     @property
     def is_repeatable(self) -> bool:

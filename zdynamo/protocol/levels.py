@@ -42,6 +42,7 @@ ABSENT_ANCHOR_LEVEL = 4  # A Redis cursor may point at a key without a value, wh
 TRAFFIC_LEVEL = 4  # Nodes report their busiest keys and clients; see `core/admin/traffic.py`.
 GROUPS_LEVEL = 4  # Buckets may be grouped; see `keyspace.py`.
 LARGE_PASSES_LEVEL = 4  # A reaping pass may have more than 256 keys.
+OWNERS_FIRST_LEVEL = 5  # Nodes honour `owners_only`; see `client/engine/owners_first.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
 # The levels of client requests are in `protocol/request_types.py`.

@@ -57,6 +57,7 @@ class PinnedRoutes(Routes):
     def __init__(self, bootstrap: Iterable[str], *, name: str) -> None:
         super().__init__(bootstrap)
         self._name, self._address = name, address_of(name)
+        self.can_exclude_fallbacks = False  # There is no other owner to ask.
 
     @property
     def unreached(self) -> NoNodeReached | None:

@@ -136,7 +136,7 @@ def test_the_first_call_connects_to_every_seed_and_uses_the_first_that_is_up():
     assert at_first == [Connect(A), Connect(B)]
     assert connected == [
         Send(B, DescribeCluster(question(1), "")),
-        Send(B, replace(PUT, request=put.id, deadline_ms=930, confirms_retries=True)),
+        Send(B, replace(PUT, request=put.id, deadline_ms=930, confirms_retries=True, owners_only=True)),
     ]
 
 

@@ -248,7 +248,8 @@ def test_a_large_request_waits_for_the_cluster_limits(limits):
     assert connected == [Send(A, DescribeCluster(question(1), ""))]
     assert ids_in(again) == [question(2)]
     refused = Refused(get.id, "the key has 5000 bytes: use 1 to 4096")
-    assert ended == ([sent(A, get, left_ms=840)] if limits else [Complete(get, refused)])
+    attempt = replace(sent(A, get, left_ms=840).message, owners_only=True)  # The call began without a topology.
+    assert ended == ([Send(A, attempt)] if limits else [Complete(get, refused)])
 
 
 def test_a_call_that_waits_for_the_limits_asks_for_them_again_and_ends_at_its_deadline():

@@ -161,7 +161,7 @@ def test_each_call_ends_exactly_once_by_its_deadline_unless_cancelled(script):
 class CoreWithoutShortcut(ClientCore):
     def __init__(self, *arguments, **options):
         super().__init__(*arguments, **options)
-        self._attempts._send_first = self._attempts._route
+        self._attempts._send_first = lambda call, owners, now_ms: self._attempts._route(call, now_ms)
 
 
 def test_the_shortcut_for_first_attempts_has_the_effects_of_the_general_path():

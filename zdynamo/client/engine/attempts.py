@@ -1,9 +1,10 @@
 """The attempts of a started call, from its first request to its outcome.
 
 `Overloaded` and retryable `Refused` responses are retried on another node after a delay, until the deadline. `Failover`
-decides what follows a late response, `QuorumNotMet` or `OutcomeUnknown`. `ConditionFailed` is not retried. A write with
-an unanswered earlier attempt is never reported as a definite failure. An increment without an ID is sent again only if
-every earlier attempt is known to have stored nothing.
+decides what follows a late response, `QuorumNotMet` or `OutcomeUnknown`, except that `OwnersFirst` continues a call
+that has missed a quorum of owners. `ConditionFailed` is not retried. A write with an unanswered earlier attempt is
+never reported as a definite failure. An increment without an ID is sent again only if every earlier attempt is known to
+have stored nothing.
 
 A write that was sent twice succeeds only through a retry, whose receipt makes the other attempts harmless. If the first
 attempt succeeds instead, the client *confirms* it with another retry (`core/records/receipts.py`).
@@ -29,9 +30,11 @@ from zdynamo.client.engine.flow.control import FlowControl
 from zdynamo.client.engine.health import NEVER_MS, HealthMonitor
 from zdynamo.client.engine.limits import Limits
 from zdynamo.client.engine.outcomes import NoNodeReached, Outcome
+from zdynamo.client.engine.owners_first import OwnersFirst
 from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, Link, Routes
 from zdynamo.client.engine.timers import Timers
 from zdynamo.protocol.client import (
+    DISK_FULL,
     Absent,
     ClientAnswer,
     ConditionFailed,
@@ -79,6 +82,7 @@ class Attempts:
         self._routes = routes
         self._health = health
         self._failover = failover
+        self._owners_first = OwnersFirst(routes, health)
         self._discovery = discovery
         self._limits = limits
         self.timers = timers
@@ -95,17 +99,19 @@ class Attempts:
         if len(self.calls) >= PIPELINING_CALLS_MIN:
             self._pipelining_until_ms = now_ms + PIPELINING_MS
         self._routes.is_pipelining = now_ms < self._pipelining_until_ms
+        owners = self._routes.owners(call.request)
+        call.owners_only = self._owners_first.applies_to(call, owners, now_ms)
         if now_ms < call.due_ms and not (call.bound_to or self._limits.violation(call.request, call.value_bytes)):
-            return self._send_first(call, now_ms)
+            return self._send_first(call, owners, now_ms)
         if self._limits.known and self._limits.level_error(call.request):
             self._limits.known = False  # The upgrade may have been finalized since the last topology.
             return self._discovery.refresh(now_ms) + self._route(call, now_ms)
         return self._route(call, now_ms)
 
-    def _send_first(self, call: Call[Any], now_ms: int) -> list[Effect]:
+    def _send_first(self, call: Call[Any], owners: tuple[Link, ...], now_ms: int) -> list[Effect]:
         """Send the first attempt of a valid call. This shortcut omits the steps of `_route` that concern retries."""
         request = call.request
-        link = self._routes.pick(request, ())
+        link = self._routes.pick(request, (), owners)
         if link is None or not link.up:
             return self._park(call, link, now_ms)
         call.state = "sent"
@@ -218,6 +224,8 @@ class Attempts:
             if call.link:  # With short deadlines, only a probe can find that the node is unresponsive or far.
                 self._health.ping(call.link, now_ms)
             return self._finish(call)
+        if call.missed_at:
+            return self._ask_owners(call, now_ms)
         match call.state:
             case "parked":
                 return self._on_still_parked(call, now_ms)
@@ -345,6 +353,9 @@ class Attempts:
         if isinstance(answer, QuorumNotMet | OutcomeUnknown):
             call.stall_at(link)
             self._health.request_view(link, now_ms)  # The node may be isolated.
+        if call.owners_only and _lacks_owners(call, answer) and not self._routes.is_linearizable(call.request):
+            call.miss_at(link, now_ms)
+            return self._discovery.refresh_soon(now_ms) + self._ask_owners(call, now_ms)
         if call.link is not link or (type(answer) is Stale and call.await_other_attempt()):
             return []  # Another attempt decides the outcome. A write is reissued only if all of them are stale.
         return self._retry_or_finish(call, link, answer, now_ms)
@@ -386,6 +397,25 @@ class Attempts:
         call.link, call.tried = None, []
         return self._retry_promptly(call, now_ms)
 
+    def _ask_owners(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Continue a call that has missed a quorum of owners: on another owner, or else with fallbacks."""
+        self._parked.pop(call.id, None)
+        if not (self._routes.can_exclude_fallbacks and call.can_resend and self._failover.has_time(call, now_ms)):
+            call.owners_only = False
+            call.missed_at = ()
+            call.detach()
+            return self._retry_elsewhere(call, now_ms)
+        decision = self._owners_first.next_owner(call, now_ms)
+        if isinstance(decision, int):
+            if call.direct or (call.link and call.id not in call.link.outstanding):
+                call.detach()
+                call.state = "delayed"
+            self.timers.wake(call, min(call.due_ms, decision))
+            return []
+        call.detach()
+        link = decision or call.allow_fallbacks()
+        return [self._send(call, link, now_ms)] if link else self._route(call, now_ms)
+
     def _retry_elsewhere(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Continue a call whose node has missed the quorum on another node, or wait for an attempt in progress."""
         may_retry = call.can_resend and self._failover.has_time(call, now_ms)
@@ -419,3 +449,10 @@ class Attempts:
                 link.outstanding.pop(call.id, None)
         outcome = outcome or call.isolated_view or call.failure_outcome(self._routes.unreached)
         return self._flow.finish(call, outcome)
+
+
+def _lacks_owners(call: Call[Any], failure: Failure) -> bool:
+    """Return True for a missed quorum, and for the refusal of a full disk that follows one."""
+    if isinstance(failure, Refused):
+        return bool(call.missed_at) and DISK_FULL in failure.reason
+    return isinstance(failure, QuorumNotMet | OutcomeUnknown)

@@ -17,8 +17,8 @@ from typing import Any
 
 from msgspec import DecodeError, Raw, msgpack
 
-from zdynamo.client.engine.budget import Budget
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
+from zdynamo.client.engine.flow.budget import Budget
 from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, QUEUED_PER_MS, SILENCE_MS_MIN, HealthMonitor
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
 from zdynamo.protocol.client import Get, ListKeys, Modify, Put
@@ -109,7 +109,7 @@ class Failover:
         elif link.progressed_at_ms >= sent_at_ms or (type(call.request) is Get and self._routes.reads_large_values):
             at_ms = timeout_at_ms
         elif not self._should_leave(link, other, waited_ms, late_ms, now_ms):
-            at_ms = _recheck_at_ms(waited_ms, now_ms)
+            at_ms = recheck_at_ms(waited_ms, now_ms)
         elif self._is_safe_to_hedge(call):
             call.stall_at(link)
             return other
@@ -181,7 +181,7 @@ class Failover:
                     self._health.ping(link, now_ms)
                 waited_ms = now_ms - call.failed_at_ms
                 is_pending = self._routes.topology is None or any(_is_pending(link, now_ms) for link in untried)
-                return _recheck_at_ms(waited_ms, now_ms) if is_pending and waited_ms < PENDING_MS else None
+                return recheck_at_ms(waited_ms, now_ms) if is_pending and waited_ms < PENDING_MS else None
         is_free = len(call.tried) == 1 or not call.tried[-1].is_healthy
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
@@ -250,5 +250,6 @@ def _is_pending(link: Link, now_ms: int) -> bool:
     return link.opened and not link.failed
 
 
-def _recheck_at_ms(waited_ms: int, now_ms: int) -> int:
+def recheck_at_ms(waited_ms: int, now_ms: int) -> int:
+    """Return when to repeat a decision that has been postponed for `waited_ms`."""
     return now_ms + max(RECHECK_MS_MIN, waited_ms // 8)

@@ -16,7 +16,7 @@ from zdynamo.client.engine.health import NEAR_MS, NEVER_MS, NodeHealth, Rank, ne
 from zdynamo.client.engine.outcomes import NoNodeReached
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import GROUP, ClientRequest, DataRequest, Get, ListKeys, Modify, Mutate, Put, Topology
-from zdynamo.protocol.levels import RECEIPTS_LEVEL
+from zdynamo.protocol.levels import OWNERS_FIRST_LEVEL, RECEIPTS_LEVEL
 from zdynamo.system.addresses import endpoint
 
 # At either limit, a new run starts at the least busy owner, so a slow node cannot attract all requests.
@@ -39,6 +39,10 @@ class Link(NodeHealth, eq=False):
     run_requests_left: int = 0
     run_bytes_left: int = 0
 
+    def is_lost(self, now_ms: int) -> bool:
+        """Return True if this client cannot reach the node, whatever other nodes report about it."""
+        return self.failed or self.has_ignored_probe(now_ms)
+
     def extend_run(self, size: int) -> "Link":
         self.run_requests_left -= 1
         self.run_bytes_left -= size
@@ -59,6 +63,7 @@ class Routes:
         self.grouped: frozenset[bytes] = frozenset()  # From the newest layout. If outdated, requests need another hop.
         self.has_zones = False  # The members are in several zones, which may be distant.
         self.has_receipts = True  # False if the feature level is too low for records to keep all receipts.
+        self.can_exclude_fallbacks = True  # False if the cluster has none, or if its feature level is too low.
         self.is_pipelining = False
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
         self.suspended_gets = 0  # The number of gets before direct reads resume.
@@ -222,6 +227,8 @@ class Routes:
         self.partitions = tuple(tuple(by_id[id] for id in owners if id in by_id) for owners in topology.owners)
         self.topology, self.has_zones = topology, len({member.record.zone for member in topology.members}) > 1
         self.has_receipts = topology.level.active >= RECEIPTS_LEVEL
+        has_fallbacks = len(topology.members) > topology.constants.n
+        self.can_exclude_fallbacks = has_fallbacks and topology.level.active >= OWNERS_FIRST_LEVEL
         self._learn_buckets(topology)
         links = self.links.values()
         gone = [link for link in links if not (link.member or link.bootstrap or link.outstanding)]

@@ -92,7 +92,8 @@ class ConvergentWrites(Service):
     ) -> list[Effect]:
         """Coordinate a request that its bucket accepts. `may_be_stored` refers to an earlier, forwarded attempt."""
         bucket = self._buckets.of(message.bucket)
-        quorum = quorum_of(message.w or bucket.w, (type(message) is Modify and message.pw) or bucket.pw)
+        pw = (type(message) is Modify and message.pw) or bucket.pw
+        quorum = quorum_of(message.w or bucket.w, pw, message.owners_only, placement.level)
         entry = WriteEntry(origin, message.request, key, partition, due_ms, quorum, type_of(bucket), may_be_stored)
         entry.is_retry = message.attempt > 1
         if isinstance(message, Delete):
@@ -109,6 +110,7 @@ class ConvergentWrites(Service):
             return entry.reject(Refused(message.request, str(error)))
         if len(change.names) > self._limits.entries_max:
             return entry.reject(self._too_many(message, len(change.names)))
+        entry.is_repeatable = message.is_repeatable
         change.expires_ms = expiry_of(message, bucket, self._clock)
         if entry.is_retry or not is_blind:
             return self._read_first(change, bucket.r, placement, now)
@@ -151,7 +153,8 @@ class ConvergentWrites(Service):
         write = change.entry
         is_strict = bool(write.quorum.primary or self._buckets.of(change.message.bucket).pr)
         is_strict &= not is_optional or write.quorum.primary >= r
-        read = read_before(write, Quorum(r, r if is_strict else 0), partial(self._on_read, change))
+        quorum = Quorum(r, r if is_strict else 0, write.quorum.owners_only)
+        read = read_before(write, quorum, partial(self._on_read, change))
         read.needed_min = 0 if is_strict else min(r, write.quorum.needed)
         return self._reads.begin(read, placement, now)
 

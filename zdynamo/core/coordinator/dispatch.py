@@ -156,8 +156,10 @@ class Dispatcher(Service):
             effects = self._on_peer_round(replica, partition_of_storage_key(operation.key), message.round, placement)
             if isinstance(operation, Write) and message.reason == "stale round":
                 return effects + self._writes.on_stale_round(replica, operation, placement, now)
-            if isinstance(operation, Write) and message.is_saturated and replica in operation.waiting:
-                operation.saturated += (replica,)
+            if isinstance(operation, Write) and message.reason == "disk" and replica in operation.waiting:
+                operation.unwritable += (replica,)
+                if message.is_saturated:
+                    operation.saturated += (replica,)
         unavailable = message.reason in UNAVAILABLE
         return effects + operation.handler.on_failure(replica, operation, placement, now, unavailable=unavailable)
 
@@ -176,7 +178,7 @@ class Dispatcher(Service):
         self, origin: Origin, get: Get, key: bytes, partition: int, due_ms: int, placement: Placement, now: Now
     ) -> list[Effect]:
         bucket = self._buckets.of(get.bucket)
-        quorum = quorum_of(get.r or bucket.r, get.pr or bucket.pr)
+        quorum = quorum_of(get.r or bucket.r, get.pr or bucket.pr, get.owners_only, placement.level)
         entry = ReadEntry(origin, get.request, key, partition, due_ms, quorum, type_of(bucket))
         if origin in self._pending.congestion.clients.exhausted:
             return self._reads.shed(entry)

@@ -353,7 +353,10 @@ class Reads(Service):
         if read.answered:
             return [] if read.waiting else self._finish(read, now)
         if read.quorum.votes(read.waiting) >= read.quorum.needed:
-            return self._respond(read, placement, now)
+            if not (read.quorum.responses and read.entry.quorum.owners_only and read.quorum.lacks_owners()):
+                return self._respond(read, placement, now)
+            has_failed = read.quorum.has_timed_out or read.quorum.lacks_owners(assuming=read.waiting)
+            return self._fail(read) if has_failed else []
         if read.quorum.is_reachable(read.waiting):
             return []
         if 0 < read.entry.needed_min < read.quorum.needed:
@@ -370,7 +373,7 @@ class Reads(Service):
 
     def _end_at_deadline(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
         """Fail a read, unless this node completes its quorum in place of an owner that has stayed silent."""
-        if self._has_become_last_fallback(read, placement):
+        if self._has_become_last_fallback(read, placement) and not read.entry.quorum.owners_only:
             self._count_self(read, placement)
             if read.quorum.votes(read.waiting) >= read.quorum.needed:
                 return self._respond(read, placement, now)
@@ -420,7 +423,8 @@ class Reads(Service):
         entry, quorum = read.entry, read.quorum
         unsettled = sum(not response.settled for response in quorum.responses.values())
         reason = f"{unsettled} replicas are fallbacks or recovering, and may lack the key" if unsettled else ""
-        return entry.reject(QuorumNotMet(entry.request, quorum.needed, quorum.votes(read.waiting), reason))
+        got = min(quorum.votes(read.waiting), quorum.needed - 1)
+        return entry.reject(QuorumNotMet(entry.request, quorum.needed, got, reason))
 
     def _drop(self, read: Read) -> None:
         if read.is_repair_only:
@@ -468,7 +472,7 @@ class Reads(Service):
         if 0 < read.entry.needed_min < read.quorum.needed:
             read.quorum.needed = read.entry.needed_min
         if read.quorum.votes(read.waiting) >= read.quorum.needed:
-            return effects + self._respond(read, placement, now)
+            return effects + self._advance(read, placement, now)
         for owner in unresponsive if not read.quorum.is_strict else ():
             if self._peer_timeouts.may_replace(suspect=owner in placement.suspects):
                 effects += self._query_fallback(read, placement, now)

@@ -9,6 +9,7 @@ from typing import Protocol
 from msgspec import Struct
 
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.levels import OWNERS_FIRST_LEVEL
 from zdynamo.protocol.peer import ReplicaFetched
 
 Nodes = tuple[NodeId, ...]
@@ -19,11 +20,16 @@ class Quorum(Struct, frozen=True):
 
     needed: int
     primary: int = 0  # How many must come from owners. If nonzero for a read, all must come from settled owners.
+    owners_only: bool = False  # A quorum that `lacks_owners` fails, so that the client can ask another owner.
 
 
-def quorum_of(needed: int, primary: int) -> Quorum:
-    """Return a quorum in which `needed` is at least `primary`."""
-    return Quorum(needed if needed > primary else primary, primary)
+def quorum_of(needed: int, primary: int, owners_only: bool, level: int) -> Quorum:
+    """Return the quorum of a request at a feature level. Its `needed` is at least `primary`."""
+    return Quorum(needed if needed > primary else primary, primary, owners_only and level >= OWNERS_FIRST_LEVEL)
+
+
+def _lacks_owners(nodes: set[NodeId], owners: Nodes, needed: int) -> bool:
+    return len(nodes.intersection(owners)) < min(needed, len(owners) // 2 + 1)
 
 
 class WriteQuorum(Struct):
@@ -50,6 +56,11 @@ class WriteQuorum(Struct):
             if copies < min(self.needed, len(owners)) or on_owners < min(self.primary, len(owners)):
                 return False
         return True
+
+    def lacks_owners(self, *, assuming: Iterable[NodeId] = ()) -> bool:
+        """Return True if the owners with a copy, and those in `assuming`, are neither W nor a majority."""
+        nodes = {*self.stored, *assuming}
+        return any(_lacks_owners(nodes, owners, self.needed) for owners in self.replica_sets)
 
     def is_confined(self, zones: Mapping[NodeId, str]) -> bool:
         """Return True if all copies so far are in one zone, whose owners are too few for the quorum."""
@@ -119,6 +130,10 @@ class ReadQuorum(Struct):
         if self.has_timed_out or waiting.issubset(self.fallbacks):
             return len(self.responses)
         return sum(response.settled or bool(response.record) for response in self.responses.values())
+
+    def lacks_owners(self, *, assuming: Iterable[NodeId] = ()) -> bool:
+        """Return True if the owners that have responded, and those in `assuming`, are neither R nor a majority."""
+        return _lacks_owners({*self.agreed, *self.responses, *assuming}, self.owners, self.needed)
 
     def is_reachable(self, waiting: set[NodeId]) -> bool:
         """Return True if the quorum can still be reached with responses from the replicas in `waiting`."""

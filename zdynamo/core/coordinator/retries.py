@@ -74,7 +74,8 @@ class Retries(Service):
         needed = entry.quorum.needed
         if 2 * entry.quorum.primary > len(placement.readers[entry.partition]):
             return self.read_owners(entry, entry.quorum.primary, continuation, placement, now)
-        read = read_before(entry, Quorum(needed), partial(self._on_read, entry, continuation))
+        quorum = Quorum(needed, owners_only=entry.quorum.owners_only)
+        read = read_before(entry, quorum, partial(self._on_read, entry, continuation))
         read.needed_min = needed
         return self._reads.begin(read, placement, now)
 

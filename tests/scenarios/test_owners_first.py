@@ -1,0 +1,192 @@
+"""A fallback counts towards a quorum only if the client cannot reach a connected majority of the key's owners."""
+
+import pytest
+
+from zdynamo.protocol.client import DataRequest
+from zdynamo.simulation.simulator import CLIENT
+from zdynamo.testkit import simulate
+
+DETECTED_MS = 5_000
+
+
+class Scene:
+    """Five nodes, the three owners and two fallbacks of the key "k", and the attempts that clients have sent."""
+
+    def __init__(self, conflict="siblings", nodes=5, **options):
+        self.cluster = simulate(nodes=nodes, partitions=4, **options)
+        self.db = self.cluster.client()
+        self.db.create_bucket("b", conflict=conflict)
+        self.cluster.wait_until_ready()
+        self.owners = self.cluster.owners("k", bucket="b")
+        self.fallbacks = [name for name in self.cluster.names if name not in self.owners]
+        self.attempts = []
+        self.cluster.simulation.on_send = self._on_send
+
+    def _on_send(self, sender, target, message):
+        if sender == CLIENT and isinstance(message, DataRequest):
+            self.attempts.append((target, message.owners_only))
+
+    def cut_off_first_owner(self, for_ms):
+        self.cluster.split([self.owners[0], *self.fallbacks], self.owners[1:])
+        self.cluster.run(for_ms)
+
+    def healed_value(self):
+        self.cluster.heal()
+        self.cluster.wait_until_ready()
+        return self.db.get("k", bucket="b", pr=len(self.owners)).value
+
+    def duration_ms(self, call, *arguments, **options):
+        began_ms = self.cluster.time_ms
+        call(*arguments, bucket="b", **options)
+        return self.cluster.time_ms - began_ms
+
+
+def slow(*values):
+    return pytest.param(*values, marks=pytest.mark.slow)
+
+
+WRITES = {
+    "put": ("siblings", lambda db: db.put("k", 1, bucket="b")),
+    "put that is not hedged": ("siblings", lambda db: db.put("k", b"x" * 20_000, bucket="b")),
+    "put with a short deadline": ("lww", lambda db: db.put("k", 1, bucket="b", deadline_ms=200)),
+    "set": ("set", lambda db: db.set_update("k", add=["x"], bucket="b")),
+    "map": ("map", lambda db: db.map_update("k", {"x": 1}, bucket="b")),
+    "increment with an ID": ("counter", lambda db: db.counter_add("k", id="x", bucket="b")),
+}
+
+
+@pytest.mark.parametrize("age_ms", [0, DETECTED_MS])
+@pytest.mark.parametrize("write", [each if "hedged" in each else slow(each) for each in WRITES])
+def test_a_delete_during_a_partition_removes_the_preceding_write(write, age_ms):
+    conflict, perform = WRITES[write]
+    scene = Scene(conflict)
+    scene.cut_off_first_owner(age_ms)
+
+    perform(scene.db)
+
+    assert scene.cluster.client().delete("k", bucket="b")
+    assert scene.healed_value() is None
+
+
+@pytest.mark.parametrize("age_ms", [0, slow(DETECTED_MS)])
+def test_a_get_does_not_return_the_stale_value_of_an_owner_that_is_cut_off(age_ms):
+    scene = Scene()
+    scene.db.put("k", b"old" * 10_000, bucket="b", w=3)
+    scene.db.get("k", bucket="b")  # Gets of large values are not hedged.
+    scene.cut_off_first_owner(age_ms)
+
+    scene.cluster.client(via=scene.owners[1]).put("k", "new", bucket="b")
+
+    assert scene.db.get("k", bucket="b").value == "new"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lone", range(3))
+def test_the_first_call_of_a_new_client_reaches_the_majority(lone):
+    scene = Scene()
+    majority = [name for name in scene.owners if name != scene.owners[lone]]
+    scene.cluster.split([scene.owners[lone], *scene.fallbacks], majority)
+    scene.cluster.run(DETECTED_MS)
+
+    scene.cluster.client().put("k", 1, bucket="b")
+
+    assert scene.db.get("k", bucket="b", pr=2).value == 1
+
+
+@pytest.mark.parametrize(("age_ms", "seen_by_majority"), [(0, 1), slow(DETECTED_MS, 2)])
+def test_an_increment_without_an_id_counts_once_and_avoids_a_known_minority(age_ms, seen_by_majority):
+    scene = Scene("counter")
+    scene.db.counter_add("k", bucket="b", w=3)
+    scene.cut_off_first_owner(age_ms)
+
+    scene.db.counter_add("k", bucket="b")
+
+    assert scene.db.get("k", bucket="b", pr=2).value == seen_by_majority
+    assert scene.healed_value() == 2
+
+
+def test_a_confined_client_uses_fallbacks_and_soon_needs_only_one_attempt():
+    scene = Scene()
+    confined = scene.cluster.client(beside=scene.owners[0])
+    confined.put("k", 0, bucket="b")
+    scene.cut_off_first_owner(0)
+
+    assert scene.duration_ms(confined.put, "k", 1) < 1_000
+    scene.cluster.run(DETECTED_MS)
+    scene.attempts.clear()
+    confined.put("k", 2, bucket="b")
+
+    assert scene.attempts == [(scene.owners[0], False)]
+    assert confined.get("k", bucket="b").value == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("age_ms", [0, DETECTED_MS])
+def test_fallbacks_count_if_the_client_reaches_owners_that_do_not_reach_each_other(age_ms):
+    scene = Scene()
+    first, second, third = scene.owners
+    scene.cluster.split([first], [second], [third, *scene.fallbacks])
+    scene.cluster.run(age_ms)
+
+    scene.db.put("k", 1, bucket="b")
+
+    assert scene.db.get("k", bucket="b").value == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["kill", "pause", "cut_power"])
+def test_puts_and_gets_tolerate_two_failed_owners(fault):
+    scene = Scene()
+    for name in scene.owners[:2]:
+        getattr(scene.cluster, fault)(name)
+
+    assert scene.duration_ms(scene.db.put, "k", 1) < 2_000
+    assert scene.db.get("k", bucket="b").value == 1
+
+
+def test_two_full_disks_cost_no_further_attempt():
+    scene = Scene()
+    for name in scene.owners[1:]:
+        scene.cluster.simulation.disks[name].store.disk_space = "none"
+
+    scene.db.put("k", 1, bucket="b")
+
+    assert scene.attempts == [(scene.owners[0], True)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sync_ms", [300, 3_000, 60_000])
+def test_puts_tolerate_two_owners_with_slow_disks(sync_ms):
+    scene = Scene()
+    for name in scene.owners[1:]:
+        scene.cluster.simulation.disks[name].sync_ms = sync_ms
+
+    for value in range(40):
+        scene.db.put("k", value, bucket="b")
+        scene.cluster.run(200)
+
+    assert scene.db.get("k", bucket="b", pr=3).value == 39
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("copies", [1, 3])
+def test_other_quorums_need_one_attempt_while_an_owner_is_down(copies):
+    scene = Scene()
+    scene.cluster.kill(scene.owners[2])
+    scene.cluster.run(DETECTED_MS)
+
+    scene.db.put("k", 1, bucket="b", w=copies)
+
+    assert scene.db.get("k", bucket="b", r=copies).value == 1
+    assert [owners_only for _, owners_only in scene.attempts] == [True, True]
+
+
+@pytest.mark.slow
+def test_a_write_of_three_copies_prefers_the_side_with_two_owners():
+    scene = Scene(nodes=6)
+    scene.cluster.split([scene.owners[0], *scene.fallbacks[:2]], [*scene.owners[1:], scene.fallbacks[2]])
+    scene.cluster.run(DETECTED_MS)
+
+    scene.db.put("k", 1, bucket="b", w=3)
+
+    assert scene.db.get("k", bucket="b", pr=2).value == 1
