@@ -219,3 +219,13 @@ def test_a_touch_with_a_receipt_must_not_act_late(may_act_late: bool, violations
     history.readings.append(Reading(client="r", value=["x"], begin_ms=3_000, end_ms=3_010))
 
     assert len(list(TypeChecker(history, lambda _: 0, TOLERANCE_MS).violations())) == violations
+
+
+def test_a_touch_that_overlooks_an_earlier_write_does_not_excuse_its_expiry() -> None:
+    history = TypedHistory(place=("bucket", b"key"), kind="set", updates=[add(0, ttl_ms=1_000, strict=True)])
+    history.touches.append(update(100, ttl_ms=9_000, strict=True, found_nothing=True))
+    history.readings.append(Reading(client="r", value=None, begin_ms=3_000, end_ms=3_010, strict=True))
+
+    violations = TypeChecker(history, lambda _: 0, TOLERANCE_MS).violations()
+
+    assert [each.promise for each in violations] == ["no-lost-update"]

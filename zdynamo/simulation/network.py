@@ -10,7 +10,7 @@ messages use a separate connection, which delivers in order unless the link is s
 Machines in different zones may be distant. Half of the zones' round trip is then added to every delay between them.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from random import Random
 from typing import Any
@@ -46,6 +46,7 @@ class Network:
         self.cut: set[OneWayLink] = set()
         self.slow: dict[OneWayLink, Span] = {}  # Per-link overrides of `delay_ms`.
         self.bytes_per_ms: dict[OneWayLink, int] = {}  # Bandwidth of each connection on these links.
+        self._late_until_ms: dict[OneWayLink, int] = {}  # Until when each link holds back a frame.
         self._busy_until_ms: dict[tuple[OneWayLink, bool], float] = {}  # By link, for the bulk and main connections.
         # The messages buffered on stalled links, with their send times.
         self._held: dict[OneWayLink, list[tuple[int, Callable[..., None], tuple[Any, ...]]]] = {}
@@ -95,9 +96,22 @@ class Network:
         elif link not in self.cut and not (self.loss and self._random.random() < self.loss):
             deliver()
 
+    def hold_back(self, link: OneWayLink, for_ms: int, send: Callable[[], None]) -> None:
+        """Delay the sending of one frame, which later frames may overtake."""
+        until_ms = self._events.time_ms + for_ms
+        self._late_until_ms[link] = max(until_ms, self._late_until_ms.get(link, 0))
+        self._events.at(until_ms, send)
+
     def connects(self, one: str, other: str) -> bool:
         """Return True if the links between two machines are neither cut nor stalled, in either direction."""
         return not any(link in self.cut or link in self._held for link in ((one, other), (other, one)))
+
+    def impaired_links(self, names: Collection[str], *, since_ms: int) -> set[OneWayLink]:
+        """Return the links among these machines that lose or delay messages, or held back a frame after `since_ms`."""
+        if self.loss or self.delay_ms != DEFAULT_DELAY_MS:
+            return between(names, names)
+        late = (link for link, until_ms in self._late_until_ms.items() if until_ms > since_ms)
+        return {*self.cut, *self._held, *self.slow, *self.bytes_per_ms, *late}
 
     def isolate(self, name: str, others: Iterable[str]) -> None:
         """Cut all links between one machine and others."""

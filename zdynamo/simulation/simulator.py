@@ -248,7 +248,7 @@ class Simulation:
         if not frame:
             return
         if self.frame_filters and (delay_ms := max(each(sender, list(messages)) for each in self.frame_filters)):
-            self.at(self.time_ms + delay_ms, self._send_frame, sender, target, frame)
+            self.network.hold_back((sender, target), delay_ms, partial(self._send_frame, sender, target, frame))
         else:
             self._send_frame(sender, target, frame)
 

@@ -67,10 +67,12 @@ class VirtualDriver(Driver):
         self.may_send_pieces = False  # Ignored: simulated client connections have unlimited bandwidth.
         self.poll_ms = POLL_MS
         self.unreachable: set[str] = set()  # Nodes that only this client cannot reach.
-        self._beside = beside
+        self.beside = beside
         self._up: dict[str, SimulatedNode | None] = {}  # The connected process by name, or None.
         self._unreachable_since_ms: dict[str, int] = {}  # Since when each node has been unreachable.
         self._broken: Counter[str] = Counter()  # Injected connection resets, by node.
+        self.resets: list[tuple[int, str]] = []  # The time and the node of each.
+        self.on_call: Callable[[Call[Any]], None] | None = None  # Receives each submitted call.
         self._closed = False
         self._wakes_at_ms = -1
 
@@ -82,6 +84,8 @@ class VirtualDriver(Driver):
         for event in events:
             if isinstance(event, Submission):
                 event.due_ms = self.simulation.time_ms + event.deadline_ms
+            if self.on_call and isinstance(event, Call):
+                self.on_call(event)
         self._poll()
         self._inbox.extend(events)
         self._step()
@@ -100,14 +104,14 @@ class VirtualDriver(Driver):
 
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         name = name_of(address)
-        if (self._beside, name) not in self.simulation.network.cut and name not in self.unreachable:
+        if (self.beside, name) not in self.simulation.network.cut and name not in self.unreachable:
             if self.on_send:
                 for message in messages:
                     self.on_send(self.host, name, message)
             receive = self._over_link(name, self.host, self._answered)
-            then = partial(self._travel, name, self._beside, receive, name, self._broken[name])
+            then = partial(self._travel, name, self.beside, receive, name, self._broken[name])
             deliver = self._over_link(self.host, name, self.simulation.request_all)
-            self._travel(self._beside, name, deliver, name, messages, then)
+            self._travel(self.beside, name, deliver, name, messages, then)
 
     def _over_link(self, sender: str, target: str, arrive: Callable[..., None]) -> Callable[..., Any]:
         """Return a function that calls `arrive`, through this client's own link if connections are ordered."""
@@ -116,7 +120,7 @@ class VirtualDriver(Driver):
 
     def _travel(self, sender: str, target: str, arrive: Callable[..., None], *arguments: object) -> None:
         """Call `arrive` after the delay between the zones of two machines."""
-        if self._beside and (distance_ms := self.simulation.network.distance_ms(sender, target)):
+        if self.beside and (distance_ms := self.simulation.network.distance_ms(sender, target)):
             self.simulation.at(self.simulation.time_ms + distance_ms, arrive, *arguments)
         else:
             arrive(*arguments)
@@ -164,7 +168,7 @@ class VirtualDriver(Driver):
             self._step(Disconnected(address_of(name)))
 
     def _answered(self, name: str, broken: int, answer: ClientAnswer) -> None:
-        is_cut = (name, self._beside) in self.simulation.network.cut or name in self.unreachable
+        is_cut = (name, self.beside) in self.simulation.network.cut or name in self.unreachable
         if broken == self._broken[name] and not is_cut:
             self._step(Answered(address_of(name), answer))
 
@@ -172,12 +176,13 @@ class VirtualDriver(Driver):
         """Reset the connection to a running node. Responses in flight are lost."""
         if self._up.get(name) is not None:
             self._broken[name] += 1
+            self.resets.append((self.simulation.time_ms, name))
             self._lose(name, 0)
 
     def reaches(self, name: str) -> bool:
         """Return True if the links between this client and a machine work in both directions."""
         cut = self.simulation.network.cut
-        return (self._beside, name) not in cut and (name, self._beside) not in cut and name not in self.unreachable
+        return (self.beside, name) not in cut and (name, self.beside) not in cut and name not in self.unreachable
 
 
 def address_of(name: str) -> str:

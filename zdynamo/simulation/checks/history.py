@@ -30,7 +30,7 @@ class Operation(Struct, kw_only=True):
     context_ms: int = -1  # When the observation that produced the context began. If -1, `begin_ms` applies.
     ttl_ms: int = 0  # The TTL of a put or touch. If zero, the value never expires.
     ttl_from: "Operation | None" = None  # The put whose expiry this one keeps. Without a context, it may miss that put.
-    strict: bool = False  # R + W > N, and the quorum consisted of owners, because of `pr` and `pw` or as observed.
+    strict: bool = False  # R + W > N, and only owners were allowed to count towards the quorum, or took part.
     degraded: bool = False  # The write's quorum may lack earlier strict writes: an owner was recovering, or 2W <= N.
     has_stale_context: bool = False  # Its context came from a read that was not strict.
     legacy: bool = False  # Its client or one of its nodes did not follow the rule for receipts of feature level 4.

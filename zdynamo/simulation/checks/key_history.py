@@ -172,7 +172,7 @@ class KeyHistory:
             for put in self.puts:
                 if put.begin_ms >= write.begin_ms:
                     break
-                if put.strict and put.outcome == "ok" and put.end_ms < write.begin_ms:
+                if put.strict and put.outcome == "ok" and put.end_ms < write.begin_ms:  # [exemption: sloppy-remove]
                     yield put.value
 
     def _record_observations(self, write: Operation) -> None:

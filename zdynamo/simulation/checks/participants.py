@@ -1,6 +1,7 @@
 """Observes which nodes took part in the reads and writes of each key, so that exemptions rest on facts of the run.
 
 A node takes part when it sends a request to a replica, responds to one, or responds to a client from its own copy.
+A fallback's part is no excuse by itself: `faults/reachability.py` decides whether the call had a need for one.
 """
 
 from collections import Counter, defaultdict
@@ -63,6 +64,8 @@ class Participants:
         asked = (count for (at_ms, _), count in self._outside_reads[key].items() if begin_ms <= at_ms <= end_ms)
         if any(count < self._simulation.limits.r for count in asked):  # The coordinator may have counted itself.
             roles.add("fallback")
+        if self._simulation.bootstrap_level.active >= RECEIPTS_LEVEL:  # No node or client has a reason to be legacy.
+            roles.discard("legacy")
         return roles
 
     def has_open_attempt(self, request: bytes, at_ms: int) -> bool:

@@ -42,7 +42,7 @@ class Update(Struct, kw_only=True, eq=False):
     ttl_ms: int = 0
     w: int | None = None  # Set if the call lowered the bucket's W.
     strict: bool = False  # The update used pw=W, with R + W > N.
-    on_owners: bool = False  # Only intact owners took part, with R + W > N and 2W > N.
+    on_owners: bool = False  # Only intact owners took part or were allowed to count, with R + W > N and 2W > N.
     vouched: bool = True  # See `Operation.vouched`.
     # An attempt was open when the call returned, and may not meet a receipt.
     may_act_late: bool = False  # [exemption: unknown-outcome] [exemption: disjoint-quorums] [exemption: legacy]
@@ -92,6 +92,7 @@ class Reading(Struct, kw_only=True):
     begin_ms: int
     end_ms: int
     strict: bool = False  # The get read R intact owners, with R + W > N, and is vouched.
+    request: bytes = b""  # Set for a get during the workload.
     is_get: bool = False
     is_final: bool = False  # All updates had ended, and the replicas had converged.
 
@@ -216,9 +217,10 @@ class TypeChecker:
         for touch in self._history.touches:
             # [exemption: hidden-touch]
             is_strict = all(each.strict and each.vouched for each in (touch, *self._updates))
-            is_earlier = self._history.kind == "counter" or (write.outcome == "ok" and write.end_ms < touch.begin_ms)
-            is_in_time = touch.end_ms + margin_ms < expires_ms and not touch.found_nothing
-            if is_strict and is_earlier and is_in_time and reading.must_reflect(touch):
+            is_earlier = write.outcome == "ok" and write.end_ms < touch.begin_ms
+            must_renew = is_earlier or (self._history.kind == "counter" and not touch.found_nothing)
+            is_in_time = touch.end_ms + margin_ms < expires_ms
+            if is_strict and must_renew and is_in_time and reading.must_reflect(touch):
                 expires_ms = max(expires_ms, touch.begin_ms + touch.ttl_ms)
         return expires_ms
 

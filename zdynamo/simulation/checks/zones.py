@@ -131,7 +131,7 @@ class ZoneObserver:
         """Return the unimpaired nodes in other zones that this node considers alive and able to store a copy."""
         simulation, network, node = self._simulation, self._simulation.network, self._simulation.nodes.get(name)
         is_disturbed = network.loss or network.delay_ms != DEFAULT_DELAY_MS or simulation.frame_filters
-        if is_disturbed or node is None or node.view is None or _is_impaired(node):
+        if is_disturbed or node is None or node.view is None or is_impaired(node):
             return set()
         layout, slow = node.view.layout, network.slow.keys() | network.bytes_per_ms.keys()
         ids = {member.id for member in layout.members}
@@ -142,12 +142,13 @@ class ZoneObserver:
             for other in simulation.nodes.values()
             if other.name in alive
             and simulation.zone_of(other.name) != simulation.zone_of(name)
-            and (other.view and other.view.layout.number == layout.number and not _is_impaired(other))
+            and (other.view and other.view.layout.number == layout.number and not is_impaired(other))
             and network.connects(name, other.name)
             and slow.isdisjoint({(name, other.name), (other.name, name)})
         }
 
 
-def _is_impaired(node: SimulatedNode) -> bool:
+def is_impaired(node: SimulatedNode) -> bool:
+    """Return True if a node is paused, or its disk is slow or full."""
     disk = node.disk
     return node.paused or bool(disk.sync_ms or disk.slow_ms[1]) or disk.store.disk_space != "enough"

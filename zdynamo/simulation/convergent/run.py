@@ -37,6 +37,7 @@ from zdynamo.simulation.convergent.workload import (
 )
 from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
+from zdynamo.simulation.faults.reachability import Reachability
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.run_base import (
@@ -106,6 +107,7 @@ class ConvergentRun(Run):
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=w - 1, lanes=LANES, pace=FAULT_PACE)
         super().__init__(plan, random, simulation, faults, count)
         self._participants = Participants(faults)
+        self._reachability = Reachability(faults)
         self.recorder = TypeRecorder(simulation)
         self.consumers: list[Consumer] = []
         self._scripts, self._dots, self._commits = Scripts(simulation), DotRegistry(), CommitLog()
@@ -141,6 +143,7 @@ class ConvergentRun(Run):
         end_ms = simulation.time_ms + for_ms
         for number, bucket in enumerate((*PLAIN_BUCKETS, random.choice(list(KINDS)))):
             simulation.at(simulation.time_ms + random.choice((0, 0, for_ms // 2)), self._watch, number, bucket, end_ms)
+        self._reachability.record([self._driver, *self._writers], for_ms)
         self._begin_faults(for_ms)
         simulation.at(simulation.time_ms + random.randrange(for_ms), self._burst)
         for place in SHORT_COUNTERS:
@@ -334,7 +337,9 @@ class ConvergentRun(Run):
             yield TypeChecker(history, clock_errors_ms, self.simulation.limits.clock_skew_ms, was_skewed=was_skewed)
 
     def _is_on_owners(self, place: Key, call: Update | Reading) -> bool:
-        return self._participants.roles(place, call.begin_ms, call.end_ms) <= {"legacy"}
+        """Return True if only intact owners took part in a call, apart from fallbacks that were not to count."""
+        roles = self._participants.roles(place, call.begin_ms, call.end_ms) - {"legacy"}
+        return not roles or (roles == {"fallback"} and self._reachability.had_majority(call.request, call.end_ms))
 
     def _may_act_late(self, place: Key, update: Update) -> bool:
         if not self._participants.has_open_attempt(update.request, update.end_ms):

@@ -190,10 +190,13 @@ class Session:
 
     def _read(self, history: TypedHistory) -> Steps:
         begin_ms = self._simulation.time_ms
-        outcome = yield self._call(make_get(history.place[1], history.place[0], pr=self._pr))
+        get = self._call(make_get(history.place[1], history.place[0], pr=self._pr))
+        outcome = yield get
         if isinstance(outcome, Found | Absent):
             is_strict = self._has_strict_buckets or self._is_strict
-            self._record_reading(history, value_of(outcome).value, begin_ms, strict=is_strict, is_get=True)
+            self._record_reading(
+                history, value_of(outcome).value, begin_ms, strict=is_strict, is_get=True, request=get.id
+            )
 
     def _put_plain(self) -> Steps:
         bucket, key = self._random.choice(PLAIN_PLACES)
@@ -251,9 +254,9 @@ class Session:
         ((name, amount),) = update.written.items()
         return make_counter_add(key, bucket, amount=amount, id=name if has_id else None, **options)
 
-    def _record_reading(self, history: TypedHistory, value: Any, begin_ms: int, **flags: bool) -> None:
+    def _record_reading(self, history: TypedHistory, value: Any, begin_ms: int, **fields: Any) -> None:
         end_ms = self._simulation.time_ms
-        history.readings.append(Reading(client=self._name, value=value, begin_ms=begin_ms, end_ms=end_ms, **flags))
+        history.readings.append(Reading(client=self._name, value=value, begin_ms=begin_ms, end_ms=end_ms, **fields))
 
     def _typed_key(self, *buckets: str) -> TypedHistory:
         key = self._random.choice((HOT, HOT, KEPT, KEPT, BRIEF))

@@ -34,6 +34,7 @@ from zdynamo.simulation.drops.workload import (
     Access,
     DropWorkload,
 )
+from zdynamo.simulation.faults.reachability import Reachability
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.run_base import CONVERGENCE_MS, SHORT_KINDS, Run, RunPlan, enough_partitions
@@ -74,6 +75,7 @@ class DropRun(Run):
             faults.add_kinds({name: SHORT_KINDS[name] for name in allowed})
         super().__init__(plan, random, simulation, faults, count)
         self._participants = Participants(faults)
+        self._reachability = Reachability(faults)
         self.workload = DropWorkload(simulation, self._fork())
         self._scripts = Scripts(simulation)
         self._ended_ms: dict[BucketDrop, int] = {}  # When a node first adopted a layout without each drop, or 0.
@@ -94,8 +96,10 @@ class DropRun(Run):
         workload.until_ms = self.simulation.time_ms + for_ms
         for bucket in DROPPED:
             self._scripts.start(workload.operate(bucket), client(is_faulty=True))
-        for buckets in (DROPPED, DROPPED, DROPPED, (KEPT, KEPT_EXACT)):
-            self._scripts.start(workload.use(buckets), client(is_faulty=True))
+        users = {client(is_faulty=True): buckets for buckets in (DROPPED, DROPPED, DROPPED, (KEPT, KEPT_EXACT))}
+        self._reachability.record(users, for_ms)
+        for user, buckets in users.items():
+            self._scripts.start(workload.use(buckets), user)
         if "delay" in self.plan.faults:
             self.simulation.frame_filters.append(partial(self._straggle_ms, self._fork()))
         self._begin_faults(for_ms)
@@ -195,9 +199,12 @@ class DropRun(Run):
         dropped_ms = max((at_ms for at_ms in self._drops_of(bucket) if at_ms <= omission.end_ms), default=0)
         for write in self.workload.writes:
             is_earlier = dropped_ms < write.begin_ms and write.end_ms < omission.begin_ms
-            if write.place == omission.place and key != SHARED_KEY and is_earlier and not write.is_sloppy:
+            if write.place == omission.place and key != SHARED_KEY and is_earlier and self._is_strict(write):
                 description = f"a range at {omission.begin_ms} ms missed the write acknowledged at {write.end_ms} ms"
                 yield Violation("regular-reads", description, write.place)
+
+    def _is_strict(self, write: Access) -> bool:
+        return not write.is_sloppy or self._reachability.had_majority(write.request, write.end_ms)
 
     def _lost_writes(self) -> Iterator[Violation]:
         """Check the keys that were written once, in a kept bucket or after the last drop."""
@@ -218,7 +225,7 @@ class DropRun(Run):
         """Return True if a fallback took part in a write, and W of its disks are gone. [exemption: lost-hints]"""
         has_fallback = "fallback" in self._participants.roles(write.place, write.begin_ms, write.end_ms)
         destroyed = self._stores[write.place] - {disk.store for disk in self.simulation.disks.values()}
-        return write.is_sloppy and has_fallback and len(destroyed) >= self.simulation.limits.w
+        return not self._is_strict(write) and has_fallback and len(destroyed) >= self.simulation.limits.w
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         """Note the drops that have ended, and the writes that have been executed."""

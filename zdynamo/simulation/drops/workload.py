@@ -45,7 +45,7 @@ class Access(NamedTuple):
     end_ms: int
     labels: tuple[bytes, ...]
     version: int = 0  # Of a write to a linearizable bucket.
-    is_sloppy: bool = False  # Fallbacks could count towards the write's quorum.
+    is_sloppy: bool = False  # The write did not set `pw`, and was not linearizable.
     request: bytes = b""  # The ID of a write.
 
 

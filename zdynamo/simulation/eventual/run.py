@@ -23,6 +23,7 @@ from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.eventual.workload import BURST, LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
 from zdynamo.simulation.faults.clocks import undetectable_errors
 from zdynamo.simulation.faults.kinds import KINDS
+from zdynamo.simulation.faults.reachability import Reachability
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.run_base import CONVERGENCE_MS, FORMING_MS, POLL_MS, REAPED_MS, Run, RunPlan
 from zdynamo.simulation.simulator import Simulation
@@ -72,6 +73,7 @@ class RandomRun(Run):
         faults = FaultSchedule(simulation, Random(random.getrandbits(64)), kinds, losses=w - 1)
         super().__init__(plan, random, simulation, faults, count)
         self._participants = Participants(faults)
+        self._reachability = Reachability(faults)
         if random.random() < BOUNDED_MONITORING:
             simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
         self.versions = Versions(versions_of) if versions_of else None
@@ -110,6 +112,7 @@ class RandomRun(Run):
         """Run the workload under faults, then heal them. Return True if all sessions finish without a violation."""
         for_ms = int(self.plan.seconds * 1_000)
         self.workload.begin(for_ms)
+        self._reachability.record(self.workload.clients, for_ms)
         self._begin_faults(for_ms)
         self._run_for(for_ms)
         self.faults.end_all()
@@ -180,6 +183,8 @@ class RandomRun(Run):
         operation.doubled |= self._participants.has_open_attempt(operation.request, operation.end_ms)
         roles = self._participants.roles(operation.place, operation.begin_ms, operation.decided_ms)
         operation.strict |= roles <= {"legacy"}  # All `QUORUMS` have R + W > N.
+        if operation.outcome == "ok" and not operation.strict and "recovering" not in roles:
+            operation.strict = self._reachability.had_majority(operation.request, operation.end_ms)
         operation.degraded = "recovering" in roles or 2 * simulation.limits.w <= simulation.n
         operation.legacy = "legacy" in roles
 

@@ -71,6 +71,7 @@ class Workload:
         self.simulation = simulation
         self.plan = plan
         self.operations: list[Operation] = []
+        self.clients: list[SimulatedClient] = []
         self.running = 0  # Sessions that have not finished.
         self.until_ms = 0
         self.ranges = RangeReader()
@@ -86,6 +87,7 @@ class Workload:
             client = SimulatedClient(  # Random routes would scatter a burst.
                 simulation, f"c{number}", known, Random(random.getrandbits(64)), routes_randomly=not self.plan.bursts
             )
+            self.clients.append(client)
             for _ in range(self.plan.sessions):
                 self.running += 1
                 Session(self, client, Random(random.getrandbits(64))).pause()
