@@ -94,6 +94,15 @@ def member(node: str, generation: int = 1, version: int = 1, **fields: object) -
     return replace(result, **fields)
 
 
+def on_hosts(members: Iterable[MemberView], hosts: Iterable[str]) -> tuple[MemberView, ...]:
+    """Return the members with their peer addresses on these hosts."""
+    moved = []
+    for port, (each, host) in enumerate(zip(members, hosts, strict=True), start=7401):
+        addresses = replace(each.record.addresses, peer=f"{host}:{port}")
+        moved.append(replace(each, record=replace(each.record, addresses=addresses)))
+    return tuple(moved)
+
+
 def layout_of(nodes: Iterable[str], partitions: int = PARTITIONS, n: int = 3) -> Layout:
     """Return the first layout of these nodes, without zones."""
     return first_layout([LayoutMember(node, "", 1) for node in nodes], Constants(partitions, n, HASH_VERSION, 1))

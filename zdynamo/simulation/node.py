@@ -331,7 +331,7 @@ class SimulatedNode:
             world.note(name, event)
         for addressed in outgoing.to_addresses:
             frame = codec.encode(self.node.frame("", (addressed.message,)))
-            world.send(name, addressed.address.removesuffix(":peer"), frame)
+            world.send(name, addressed.address.removesuffix(":peer").rpartition(":")[2], frame)
         for peer, batch in outgoing.to_peers.items():
             target = self.members.get(peer)
             messages = [each for each in batch if type(each) not in world.withheld] if world.withheld else batch

@@ -65,6 +65,7 @@ class Simulation:
         self._replaces: dict[str, str] = {}  # The `cluster.replace` setting of each node.
         self.weights: dict[str, int] = {}  # Applied when a node starts. The default is 1.
         self.zones: dict[str, str] = {}  # Applied when a node starts.
+        self.machines: dict[str, str] = {}  # Applied when a node starts. By default, each node has its own.
         self.priorities: dict[str, int] = {}  # Applied when a node starts. The default is 0.
         self.buckets: tuple[Section, ...] = ()  # Bucket settings, applied when a node starts.
         self.other_buckets: dict[str, tuple[Section, ...]] = {}  # Overrides of `buckets`, by node name.
@@ -142,8 +143,13 @@ class Simulation:
     def zone_of(self, name: str) -> str:
         return self.zones.get(name, "")
 
+    def machine_of(self, name: str) -> str:
+        return self.machines.get(name, name)
+
     def inherit_site(self, name: str, other: str) -> None:
-        """Give a new node the zone and priority of another."""
+        """Give a new node the zone and priority of another, and its machine if that is shared."""
+        if other in self.machines:
+            self.machines[name] = self.machines[other]
         self.zones[name], self.priorities[name] = self.zone_of(other), self.priorities.get(other, 0)
 
     def kill(self, name: str) -> None:
@@ -330,7 +336,9 @@ class Simulation:
 
 
 def _profile(name: str, seeds: tuple[str, ...], simulation: Simulation, found: bool, replaces: str) -> Profile:
-    addresses = Addresses(f"{name}:client", f"{name}:peer", f"{name}:gossip", "")
+    # On a shared machine, the node's name takes the place of the port.
+    peer = f"{simulation.machines[name]}:{name}" if name in simulation.machines else f"{name}:peer"
+    addresses = Addresses(f"{name}:client", peer, f"{name}:gossip", "")
     return Profile(
         name=name,
         addresses=addresses,

@@ -2,20 +2,21 @@
 
 from collections import defaultdict
 from collections.abc import Iterable
-from itertools import product
+from itertools import combinations, product
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 from support.fallbacks import NodeOfFive
-from support.nodes import PARTITIONS, view
+from support.nodes import PARTITIONS, on_hosts, view
 
 from zdynamo.core.coordinator.preference_list import PreferenceList, WriteTargets
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.ring.ring import Ring
 from zdynamo.keyspace import partition_of_storage_key, storage_key
+from zdynamo.protocol.levels import NEWEST
 
 BYTES_MAX = 1_000  # Backlog limit per peer.
 States = dict[str, str]  # of each other member: "up", "down", "lost", or "full"
@@ -163,7 +164,7 @@ def test_a_read_uses_one_available_fallback_per_missing_owner(
     names, states, partition = drawn
     preference_list, placement, key = build_case(names, states, partition)
 
-    asked, standing = preference_list.read_targets(key, placement)
+    asked, standing = preference_list.read_targets(key, placement, has_copy=False)
 
     owners = [owner for owner in placement.readers_of(key) if owner != "a"]
     able = [other for other in placement.fallbacks_of(key) if states[other] in ("up", "full")]
@@ -178,8 +179,26 @@ def test_the_next_fallback_is_reachable_and_not_yet_used() -> None:
     first, second = node.fallbacks
 
     def next_of(preference_list: PreferenceList, *asked: str) -> str | None:
-        return preference_list.next_fallback(node.key, Placement(node.view), asked)
+        return preference_list.next_fallback(node.key, Placement(node.view), asked, occupants=())
 
     assert [next_of(list_of()), next_of(list_of(), first), next_of(list_of(), first, second)] == [first, second, None]
     assert next_of(list_of(full=[first])) == second
     assert next_of(list_of(lost=[first])) == second
+
+
+@pytest.mark.parametrize("hosts", ["xyzxyzx", "wxyzwxy", "xxxyyzz"])
+def test_a_fallback_is_alone_on_its_machine_and_replaces_an_owner_there_first(hosts: str) -> None:
+    names = "abcdefg"
+    host = dict(zip(names, hosts, strict=True))
+    seen = view(others=names[1:], layout=names)
+    placement = Placement(replace(seen, members=on_hosts(seen.members, hosts), level=NEWEST))
+
+    for lost, partition in product(combinations(names[1:], 3), range(PARTITIONS)):
+        owners = placement.writers[partition]
+        targets = list_of(lost).write_targets(partition.to_bytes(2, "big"), placement)
+
+        machines = [host[node] for node in ("a", *targets.owners, *targets.hints)]
+        hints = targets.hints if "a" in owners else targets.hints | {"a": targets.own_hints}
+        for node, replaced in hints.items():
+            assert machines.count(host[node]) == 1
+            assert host[node] == host[replaced[0]] or host[node] not in map(host.get, owners)

@@ -226,9 +226,10 @@ class Reads(Service):
         fallbacks: Nodes = ()
         reaches_all = len(others) + is_owner == len(owners) and self._peer_timeouts.lost.isdisjoint(others)
         if not is_strict and not reaches_all:
-            others, fallbacks = self._preference_list.read_targets(entry.key, placement)
+            others, fallbacks = self._preference_list.read_targets(entry.key, placement, has_copy=has_copy)
         available = len(others) + (is_owner if is_strict else len(fallbacks) + has_copy)
-        if others and available + 1 == needed and not (has_copy or is_strict):  # This node is the last fallback.
+        is_last_fallback = others and available + 1 == needed and not (has_copy or is_strict)
+        if is_last_fallback and not placement.machines.is_colocated(placement.me, others + fallbacks):
             entry.local, available = self._empty_copy(entry), needed
         if 0 < entry.needed_min <= available < needed:
             needed = available
@@ -386,7 +387,8 @@ class Reads(Service):
         reachable = set(placement.readers_up[read.entry.partition]) - self._peer_timeouts.lost
         if read.quorum.has_timed_out:
             reachable -= read.waiting
-        return 0 < len(reachable) < read.quorum.needed
+        is_counted = placement.machines.is_colocated(placement.me, (*reachable, *read.quorum.responses))
+        return 0 < len(reachable) < read.quorum.needed and not is_counted
 
     def _respond(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
         self._pending.mark_succeeded(read)
@@ -487,7 +489,9 @@ class Reads(Service):
 
     def _query_fallback(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
         """Query the next fallback in place of an unresponsive owner, unless only owners count (PR > 0)."""
-        node = self._preference_list.next_fallback(read.key, placement, read.quorum.fallbacks)
+        expected = read.waiting.intersection(read.quorum.fallbacks) if read.quorum.has_timed_out else read.waiting
+        occupants = (*read.quorum.agreed, *read.quorum.responses, *expected)
+        node = self._preference_list.next_fallback(read.key, placement, read.quorum.fallbacks, occupants)
         if node is None or read.quorum.is_strict:
             return []
         read.quorum.fallbacks += (node,)

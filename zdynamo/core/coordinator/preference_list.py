@@ -4,6 +4,9 @@ A key's preference list is its owners followed by its fallbacks. Each unavailabl
 fallback, which stores a hint for it (a sloppy quorum). With too few fallbacks, each stores hints for several owners.
 With none, a coordinating owner stores the hints itself.
 
+Fallbacks skip the machines that have another copy (paper 4.3). One on the machine of an owner replaces that owner, so
+that the copies are still on different machines after the hints are delivered.
+
 In a cluster with zones, each fallback is taken from the zone that has the fewest copies.
 """
 
@@ -13,6 +16,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from msgspec import Struct
 
 from zdynamo.core.peers.timeouts import PeerTimeouts
+from zdynamo.core.ring.machines import Machines
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.cluster import NodeId
@@ -42,11 +46,14 @@ class PreferenceList:
         owners, up = placement.writers[number], placement.writers_up[number]
         is_owner = placement.me in owners
         reachable = [owner for owner in up if owner not in lost]
+        if not is_owner:  # This node's copy counts for its machine.
+            reachable = [owner for owner in reachable if not placement.machines.is_colocated(owner, [placement.me])]
         chosen = [owner for owner in reachable if bytes_to[owner] < limit]
         if is_owner and len(reachable) + 1 == len(owners):
             return WriteTargets(chosen, {}, (), len(chosen) < len(reachable))
         missing = [owner for owner in owners if owner != placement.me and owner not in reachable]
         fallbacks = [node for node in placement.fallbacks_of(key) if node not in lost and bytes_to[node] < limit]
+        fallbacks = placement.machines.distinct(fallbacks, (placement.me, *reachable))
         if is_owner and not fallbacks:
             chosen += [owner for owner in up if owner in lost and bytes_to[owner] < limit]  # They may reconnect soon.
             return WriteTargets(chosen, {}, tuple(owner for owner in missing if owner not in up), len(chosen) < len(up))
@@ -54,12 +61,17 @@ class PreferenceList:
             return WriteTargets(chosen, {}, owners, len(chosen) < len(reachable))
         if placement.has_zones:
             fallbacks = _spread(fallbacks, len(missing), (placement.me, *chosen), placement)
-        hints = _assign_hints(missing, fallbacks if is_owner else [placement.me, *fallbacks])
+        hints = _assign_hints(missing, fallbacks if is_owner else [placement.me, *fallbacks], placement.machines)
         own_hints = hints.pop(placement.me, ())
         return WriteTargets(chosen, hints, own_hints, len(chosen) < len(reachable))
 
-    def read_targets(self, key: bytes, placement: Placement) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
-        """Return the other reachable owners of a storage key, and a fallback for each unavailable owner."""
+    def read_targets(
+        self, key: bytes, placement: Placement, *, has_copy: bool
+    ) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
+        """Return the other reachable owners of a storage key, and a fallback for each unavailable owner.
+
+        `has_copy` is True if this node's own copy counts as a response.
+        """
         number = partition_of_storage_key(key)
         owners, up, lost = placement.readers[number], placement.readers_up[number], self._lost
         reachable = tuple(owner for owner in up if owner not in lost)
@@ -67,23 +79,30 @@ class PreferenceList:
         if not missing:
             return reachable, ()
         fallbacks = [node for node in placement.fallbacks_of(key) if node not in lost]
+        fallbacks = placement.machines.distinct(fallbacks, (placement.me, *reachable) if has_copy else reachable)
         if placement.has_zones:  # Writes chose the same fallbacks.
             holders = (placement.me, *reachable) if placement.me in owners else reachable
             fallbacks = _spread(fallbacks, missing, holders, placement)
         return reachable if fallbacks else up, tuple(fallbacks[:missing])
 
     def next_fallback(
-        self, key: bytes, placement: Placement, chosen: Container[NodeId], holders: Sequence[NodeId] = ()
+        self,
+        key: bytes,
+        placement: Placement,
+        chosen: Container[NodeId],
+        occupants: Iterable[NodeId],
+        holders: Sequence[NodeId] = (),
     ) -> NodeId | None:
         """Return the first reachable fallback that has capacity and is not in `chosen`, or None.
 
-        Prefer the zones with the fewest of the `holders`.
+        Skip the machines of the `occupants`, and prefer the zones with the fewest of the `holders`.
         """
         fallbacks = [
             node
             for node in placement.fallbacks_of(key)
             if node not in chosen and node not in self._lost and self._bytes_to[node] < self._peer_bytes_max
         ]
+        fallbacks = placement.machines.distinct(fallbacks, occupants)
         if placement.has_zones:
             fallbacks = _spread(fallbacks, 1, holders, placement)
         return fallbacks[0] if fallbacks else None
@@ -101,9 +120,19 @@ def _spread(fallbacks: list[NodeId], count: int, holders: Iterable[NodeId], plac
     return chosen
 
 
-def _assign_hints(missing: list[NodeId], fallbacks: list[NodeId]) -> dict[NodeId, tuple[NodeId, ...]]:
-    hints: dict[NodeId, tuple[NodeId, ...]] = {}
-    for index, owner in enumerate(missing):
-        node = fallbacks[index % len(fallbacks)]
+def _assign_hints(
+    missing: list[NodeId], fallbacks: list[NodeId], machines: Machines
+) -> dict[NodeId, tuple[NodeId, ...]]:
+    """Pair fallbacks with the missing owners on their own machines, and distribute the other owners evenly."""
+    hints: dict[NodeId, tuple[NodeId, ...]] = {
+        node: (owner,)
+        for node in fallbacks[: len(missing)]
+        for owner in missing
+        if machines.is_colocated(node, [owner])
+    }
+    remaining = [owner for owner in missing if (owner,) not in hints.values()]
+    candidates = [node for node in fallbacks if node not in hints] or fallbacks
+    for index, owner in enumerate(remaining):
+        node = candidates[index % len(candidates)]
         hints[node] = (*hints.get(node, ()), owner)
     return hints

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.ring.layout import NUMBER_MAX
+from zdynamo.core.ring.machines import Machines
 from zdynamo.core.ring.majorities import missing_majorities
 from zdynamo.protocol.client import CheckpointStepped, NodeDescription, Topology
 from zdynamo.protocol.cluster import Constants, Layout, MemberRecord, NodeId
@@ -79,13 +80,14 @@ def live_members(topology: Topology) -> list[MemberRecord]:
 def missing_members(topology: Topology, recovered: Set[NodeId], w: int) -> list[str]:
     """Return the names of the missing members if a backup without them could lose an acknowledged write.
 
-    The `recovered` members are up and have all their data. The check spans the entire layout instead of each
+    The `recovered` members are up and have all their data. The check counts all machines and not only each
     partition's owners, because fallbacks also acknowledge writes. A minority never suffices, whatever W is: the other
     members may have removed or replaced those nodes without their knowledge.
     """
     names = {member.record.id: member.record.name for member in topology.members}
-    missing = sorted(
-        names.get(member.id, member.id) for member in topology.layout.members if member.id not in recovered
-    )
-    is_minority = 2 * len(live_members(topology)) < len(topology.layout.members)
-    return missing if len(missing) >= w or is_minority else []
+    layout = topology.layout
+    missing = [member.id for member in layout.members if member.id not in recovered]
+    machines = Machines(topology, topology.level.active)
+    copies = max(machines.copies_max(missing, owners) for owners in {*layout.owners, *layout.other_owners})
+    is_minority = 2 * len(live_members(topology)) < len(layout.members)
+    return sorted(names.get(node, node) for node in missing) if copies >= w or is_minority else []

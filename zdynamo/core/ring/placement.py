@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
+from zdynamo.core.ring.machines import Machines
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.keyspace import is_storage_key, partition_of_storage_key
 from zdynamo.protocol.client import OTHER_CLUSTER
@@ -39,6 +40,7 @@ class Placement:
         self.zones = {member.id: member.zone for member in layout.members}
         self.zones |= {member.record.id: member.record.zone for member in view.members}
         self.has_zones = len(set(self.zones.values())) > 1
+        self.machines = Machines(view, view.level.prepared)  # Backups rely on this once any node activates the level.
         self.changing = ring.changing  # The other replica set of each moving partition.
         self.readers = ring.owners  # Owners that serve reads, coordinate, and act as transfer sources.
         self.writers = ring.writers  # Owners that receive writes and take part in reaping.
@@ -90,13 +92,18 @@ class Placement:
         return self.fallbacks(partition_of_storage_key(key))
 
     def fallbacks(self, partition: int) -> tuple[NodeId, ...]:
-        """Return a partition's fallbacks in preference order, excluding this node and down or leaving members."""
+        """Return a partition's fallbacks in preference order, excluding this node and down or leaving members.
+
+        Those on the machine of an owner come last, because they probably fail together with it.
+        """
         if partition not in self._fallbacks:
-            self._fallbacks[partition] = tuple(
+            available = [
                 node
                 for node in self.ring.fallbacks(partition)
                 if node != self.me and not self.is_down(node) and self.members[node].record.status != "leaving"
-            )
+            ]
+            available.sort(key=lambda node: self.machines.is_colocated(node, self.writers[partition]))
+            self._fallbacks[partition] = tuple(available)
         return self._fallbacks[partition]
 
     def _pairs(self, partition: int) -> list[tuple[NodeId, NodeId]]:
