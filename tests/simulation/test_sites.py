@@ -45,3 +45,18 @@ def test_every_kind_of_run_survives_every_fault_of_a_site(kind):
             break
 
     assert injected == SITE_KINDS.keys()
+
+
+def test_a_write_on_one_machine_is_a_violation_even_if_all_others_are_down():
+    """The nodes started with separate hosts, so they do not know that they share a machine."""
+    simulation = cluster(names=tuple("abcd"), partitions=4)
+    survivor, second, third = owners(simulation, b"key")
+    simulation.zones = simulation.machines = {name: {second: "y", third: "z"}.get(name, "x") for name in "abcd"}
+    simulation.kill(second)
+    simulation.kill(third)
+    simulation.run(200)
+    observer = ZoneObserver(FaultSchedule(simulation, Random(1), {}, losses=1), Counter())
+
+    put(simulation, survivor, b"key", b"value")
+
+    assert [each.promise for each in observer.violations] == ["two-machines"]

@@ -17,7 +17,7 @@ from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.cluster import FIRST
-from zdynamo.protocol.levels import BUCKETS_LEVEL, GROUPS_LEVEL
+from zdynamo.protocol.levels import BUCKETS_LEVEL, GROUPS_LEVEL, NEWEST
 from zdynamo.simulation.availability.cost import costs_like_new
 from zdynamo.simulation.availability.phase import PREPARED_MS, AvailabilityPhase
 from zdynamo.simulation.backups import SimulatedBackup
@@ -41,6 +41,7 @@ SHORT_KINDS = KINDS | VOTE_KINDS  # The faults during the workload.
 ALL_KINDS = SHORT_KINDS | SITE_KINDS | {MINORITY_CLOCKS: minority_clocks} | LASTING_KINDS
 SITE_FAULTS = {*SITE_KINDS, *LASTING_SITE_KINDS}
 SITES_RATIO = 0.35  # The share of runs with sites, if the plan has both site faults and others.
+MACHINES_RATIO = 0.5  # The share of runs in which each site is one machine, among those with N sites and more nodes.
 SHORT_CONTEXTS_RATIO = 0.2  # The share of runs whose nodes shorten every context, as they do for very old keys.
 GROUPED_RATIO = 0.75  # The share of runs with grouped buckets, among those whose initial feature level has them.
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
@@ -119,6 +120,11 @@ class Run(ABC):
         place_in_sites(self.simulation, self.names, random)
         self.faults.add_kinds({name: kind for name, kind in SITE_KINDS.items() if name in allowed})
         self.coverage["runs with sites"] += 1
+        zones = self.simulation.zones
+        if self.simulation.n <= len(set(zones.values())) < len(zones) and random.random() < MACHINES_RATIO:
+            self.simulation.machines = dict(zones)
+            self.simulation.bootstrap_level = NEWEST  # Earlier levels count nodes.
+            self.coverage["runs with shared machines"] += 1
         return ZoneObserver(self.faults, self.coverage)
 
     def result(self) -> RunResult:

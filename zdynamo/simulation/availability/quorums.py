@@ -19,6 +19,9 @@ def has_quorum(simulation: Simulation, coordinator: str, owners: tuple[str, ...]
     limits, reached = simulation.limits, reached_by(coordinator)
     reached_owners = reached.intersection(owners)
     replicas = reached & _layout_members(simulation, coordinator)  # [exemption: new-member]
+    if counts_machines(simulation, coordinator):  # Each machine without a reachable owner provides one fallback.
+        other_machines = set(map(simulation.machine_of, replicas)) - set(map(simulation.machine_of, reached_owners))
+        replicas = reached_owners | other_machines
     match quorum:
         case "write":
             return len(replicas) >= limits.w
@@ -31,6 +34,13 @@ def has_quorum(simulation: Simulation, coordinator: str, owners: tuple[str, ...]
         case "majority":  # Only an owner can propose, so any other node must also reach a proposer.
             with_majority = {name for name in reached if 2 * len(reached_by(name) & {*owners}) > len(owners)}
             return coordinator in with_majority and not with_majority.isdisjoint(owners)
+
+
+def counts_machines(simulation: Simulation, name: str) -> bool:
+    """Return True if nodes share machines, and the members that a node knows still run on at least N of them."""
+    if not simulation.machines:
+        return False
+    return len(set(map(simulation.machine_of, _layout_members(simulation, name)))) >= simulation.n
 
 
 def _layout_members(simulation: Simulation, name: str) -> set[str]:

@@ -1,7 +1,8 @@
 """The invariant that no write is acknowledged within one zone while another zone responds in time.
 
 The observer reads the messages that nodes send, and the disks. A replica *responds in time* if nothing impairs it, the
-coordinator or their link from the first message of the write until its acknowledgement.
+coordinator or their link from the first message of the write until its acknowledgement. If each zone is one machine,
+no write may be acknowledged within one, whatever the faults.
 """
 
 from collections import Counter
@@ -19,11 +20,14 @@ from zdynamo.protocol.peer import (
     Forward,
     Forwarded,
     ReplicaRefused,
+    ReplicasAgreed,
+    ReplicaStored,
     StoreHint,
     StoreHints,
     StoreReplica,
     StoreReplicas,
 )
+from zdynamo.simulation.availability.quorums import counts_machines
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import place_of
 from zdynamo.simulation.faults.schedule import FaultSchedule
@@ -39,6 +43,7 @@ class Replication(Struct):
     key: bytes
     began_ms: int
     responsive: set[str]  # The nodes in other zones that were unimpaired at `began_ms`.
+    counts_machines: bool  # At `began_ms`, the nodes shared N or more machines.
     dots: set[Dot] = set()
     asked: set[str] = set()  # The recipients in other zones.
 
@@ -53,6 +58,7 @@ class ZoneObserver:
         self._coverage = coverage
         self._replications: dict[tuple[str, bytes], Replication] = {}  # By sender and request.
         self._refused_ms: dict[tuple[str, str], int] = {}  # The latest refusal, by replica and coordinator.
+        self._confirmed_ms: dict[str, int] = {}  # By coordinator, the latest acknowledgement from another machine.
         self._requested_w: dict[bytes, int] = {}  # By request, if it overrides the default.
         faults.simulation.on_send = self._on_send
 
@@ -64,6 +70,9 @@ class ZoneObserver:
                 self._on_records(sender, target, [message])
             case StoreReplicas() | StoreHints():
                 self._on_records(sender, target, message.group)
+            case ReplicaStored() | ReplicasAgreed():
+                if self._simulation.machine_of(sender) != self._simulation.machine_of(target):
+                    self._confirmed_ms[target] = self._simulation.time_ms
             case ReplicaRefused():
                 self._refused_ms[sender, target] = self._simulation.time_ms
             case Forward():  # The sender will relay the acknowledgement of another node.
@@ -78,7 +87,9 @@ class ZoneObserver:
             for sibling in siblings:
                 replication = self._replications.get((sender, sibling.request))
                 if replication is None:
-                    replication = Replication(each.key, simulation.time_ms, self._responsive(sender))
+                    replication = Replication(
+                        each.key, simulation.time_ms, self._responsive(sender), counts_machines(simulation, sender)
+                    )
                     self._replications[sender, sibling.request] = replication
                 replication.dots.add(sibling.dot)
                 if sibling.content_type == MARKER:  # The acknowledgement may be for an earlier attempt's entries.
@@ -100,6 +111,7 @@ class ZoneObserver:
             self._coverage["writes acknowledged in two zones"] += 1
             return
         self._coverage["writes acknowledged in one zone"] += 1
+        self._check_machines(name, replication)
         since_ms = replication.began_ms - AFTERMATH_MS
         if any(max(fault.begin_ms, fault.end_ms) >= since_ms for fault in self._faults.log):  # [exemption: late-zone]
             return
@@ -111,6 +123,14 @@ class ZoneObserver:
                 f"although {', '.join(sorted(ignored))} could respond in time"
             )
             self.violations.append(Violation("two-zones", description, place_of(replication.key)))
+
+    def _check_machines(self, name: str, replication: Replication) -> None:
+        """Report a write that only one machine has, unless another may have acknowledged it and lost it since."""
+        simulation = self._simulation
+        is_confirmed = self._confirmed_ms.get(name, -1) >= replication.began_ms
+        if replication.counts_machines and counts_machines(simulation, name) and not is_confirmed:
+            description = f"{name} acknowledged a write at {simulation.time_ms} ms that only its own machine had"
+            self.violations.append(Violation("two-machines", description, place_of(replication.key)))
 
     def _must_span_zones(self, name: str, key: bytes, w: int) -> bool:
         """Return True if the node's zone has fewer owners of the key than the write quorum."""
