@@ -45,6 +45,14 @@ groups:
           summary: "{{ $value }} members are down: keys with two failed owners may miss their quorum"
           action: Restart the members. Restore at least one immediately.
 
+      - alert: ZdynamoReplicasShareMachine
+        expr: max(zdynamo_partitions_colocated) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} partitions have several replicas on one machine, whose loss can lose writes"
+          action: Use at least N zones, with the same node.zone on all nodes of a machine.
+
       - alert: ZdynamoMemberUnreachable
         expr: max by (instance) (zdynamo_members{state="unreachable"}) > 0
         for: 2m

@@ -134,6 +134,20 @@ tests:
           - {labels: '{alertname="ZdynamoStoreDamaged", severity="page"}', value: 1}
           - {labels: '{alertname="ZdynamoScrubOverdue", severity="ticket"}', value: 1}
 
+  - name: replicas that stay on one machine open a ticket
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x30}
+      - {series: 'zdynamo_partitions_colocated{instance="a"}', values: 0x15 199x14}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoReplicasShareMachine", severity="ticket"}', value: 1}
+
   - name: a lasting backlog of reaping opens a ticket
     interval: 1m
     input_series:

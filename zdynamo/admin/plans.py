@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot
-from zdynamo.admin.zones import dominant_zone_warning
+from zdynamo.admin.zones import dominant_zone_warning, machine_warning
 from zdynamo.core.ring.layout import at_rest, change_to, needs_spreading, plan_change, with_reads_moved
 from zdynamo.errors import Refused
-from zdynamo.protocol.client import NodeDescription
+from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL
 
@@ -124,7 +124,7 @@ def _estimate(snapshot: ClusterSnapshot, layout: Layout, removed: Collection[Nod
         _distribution(before, layout),
         _distribution(after, layout),
         sorted(shares, key=lambda share: share.name),
-        [*_voting_warnings(snapshot, layout, removed), *_zone_warnings(layout)],
+        [*_voting_warnings(snapshot, layout, removed), *_zone_warnings(topology, layout)],
     )
 
 
@@ -141,8 +141,10 @@ def _voting_warnings(snapshot: ClusterSnapshot, planned: Layout, removed: Collec
         yield "with fewer than three owners, linearizable buckets are unavailable while any owner is down"
 
 
-def _zone_warnings(planned: Layout) -> Iterator[str]:
+def _zone_warnings(topology: Topology, planned: Layout) -> Iterator[str]:
     final = _final_layout(planned)
+    if warning := machine_warning(replace(topology, layout=final)):
+        yield f"in this plan, {warning}"
     voters = final.voters
     if warning := dominant_zone_warning(member.zone for member in final.members if member.id in voters):
         yield f"in this plan, {warning}"

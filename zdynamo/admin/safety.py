@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.core.admin.member_changes import refusal_reason
+from zdynamo.core.ring.machines import hosts_of
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import ChangeMember, Topology
 from zdynamo.protocol.cluster import NodeId, Owners
@@ -76,6 +77,14 @@ def surviving_replicas(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> list[in
     """Return the number of responding owners other than `nodes` for each partition."""
     up = _up_without(nodes, snapshot)
     return [len(up.intersection(owners)) for owners in snapshot.topology.owners]
+
+
+def partitions_left_on_one_machine(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> int:
+    """Count the partitions that keep several replicas without `nodes`, but all on the same machine."""
+    up = _up_without(nodes, snapshot)
+    hosts = hosts_of(snapshot.topology)
+    remaining = (up.intersection(owners) for owners in snapshot.topology.owners)
+    return sum(len(owners) > 1 and len({hosts[owner] for owner in owners}) == 1 for owners in remaining)
 
 
 def _up_without(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> set[NodeId]:

@@ -1,10 +1,11 @@
 """A snapshot of the topology and of the status that each member reports."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, NamedTuple
 
 from zdynamo.admin.transfers import other_notices
+from zdynamo.core.ring.machines import host_of
 from zdynamo.core.ring.majorities import MissingMajorities, missing_majorities
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import NodeDescription, Topology
@@ -74,6 +75,17 @@ def snapshot_of(topology: Topology, responses: Iterable[NodeDescription | str]) 
 def keep_descriptions(before: ClusterSnapshot | None, after: ClusterSnapshot) -> ClusterSnapshot:
     """Return `after` with unresponsive nodes' statuses taken from `before`, as a base for computing later rates."""
     return after._replace(descriptions=(before.descriptions if before else {}) | after.descriptions)
+
+
+def expand_hosts(names: Sequence[str], topology: Topology) -> list[str]:
+    """Replace each host with the IDs of its nodes. A member of the same name takes precedence."""
+    members = by_name(topology)
+    expanded = []
+    for name in names:
+        is_member = any(matches_name(each, name) for each in members)
+        on_host = [each.record.id for each in members if host_of(each.record) == name.lower()]
+        expanded += on_host if on_host and not is_member else [name]
+    return expanded
 
 
 def matches_name(member: MemberView, name: str) -> bool:

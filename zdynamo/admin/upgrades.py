@@ -4,8 +4,9 @@ from typing import Any
 
 from zdynamo.admin.documents import member_document
 from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.core.ring.machines import Machines
 from zdynamo.protocol.cluster import MemberView
-from zdynamo.protocol.levels import NEWEST_LEVEL, RELEASES
+from zdynamo.protocol.levels import MACHINES_LEVEL, NEWEST_LEVEL, RELEASES
 
 FREE_BYTES_MIN = 2**20  # A node that cannot save its new level stops.
 
@@ -31,6 +32,9 @@ def find_obstacles(snapshot: ClusterSnapshot) -> list[str]:
     The node that receives the request checks the cluster too. This check comes first because a 0.2 node would drop the
     request without a response.
     """
+    # At the new level, a backup may omit a machine. Until its hints are delivered, it can have all copies of a write.
+    topology = snapshot.topology
+    needs_handoff = topology.level.active < MACHINES_LEVEL and Machines(topology, MACHINES_LEVEL).are_shared
     obstacles = []
     for member in snapshot.members:
         name, node = member.record.name, snapshot.descriptions.get(member.record.id)
@@ -40,6 +44,8 @@ def find_obstacles(snapshot: ClusterSnapshot) -> list[str]:
             obstacles.append(f"{name} runs zdynamo {node.version}: upgrade it to {RELEASES[NEWEST_LEVEL]} or later")
         elif 0 <= node.statistics.store.free_bytes < FREE_BYTES_MIN:
             obstacles.append(f"{name} has a full disk: free some space")
+        elif needs_handoff and any(hints.count for hints in node.hints):
+            obstacles.append(f"{name} stores hints: wait until it has delivered them")
     return obstacles
 
 

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from zdynamo.admin.ownership import partitions_owned
 from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.core.ring.machines import hosts_of
 from zdynamo.protocol.client import Topology
 
 OVERLOAD_FACTOR = 1.75  # A node that owns more than this multiple of its weighted share is reported.
@@ -67,6 +68,30 @@ def _round_trips_from(zone: str, snapshot: ClusterSnapshot) -> list[ZoneRoundTri
 
 
 def zone_warning(topology: Topology) -> str:
+    """Return the warnings about the machines and zones of the current owners as one line, or an empty string."""
+    return "; ".join(filter(None, (machine_warning(topology), _balance_warning(topology))))
+
+
+def colocated_partitions(topology: Topology) -> int:
+    """Count the partitions with several replicas on one machine, unless the whole cluster runs on one."""
+    hosts = hosts_of(topology)
+    if len(set(hosts.values())) < 2:
+        return 0
+    return sum(len({hosts.get(owner, owner) for owner in owners}) < len(owners) for owners in topology.owners)
+
+
+def machine_warning(topology: Topology) -> str:
+    """Return a warning if replicas share a machine, or else an empty string."""
+    count = colocated_partitions(topology)
+    if not count:
+        return ""
+    return (
+        f"replicas share a machine in {count} of {len(topology.owners)} partitions: "
+        f"use at least {topology.constants.n} zones, with the same node.zone on all nodes of a machine"
+    )
+
+
+def _balance_warning(topology: Topology) -> str:
     """Return the most important warning about the zones of the current owners, or an empty string."""
     voters = topology.layout.voters
     owners = [member.record for member in topology.members if member.record.id in voters]

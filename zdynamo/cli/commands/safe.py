@@ -1,14 +1,15 @@
 """The command `safe`, which checks whether the cluster stays available without some nodes."""
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from typing import Annotated
 
 import typer
 from msgspec import to_builtins
 
 from zdynamo.admin.rebalance import join_names
-from zdynamo.admin.safety import SafetyViolation, find_violations, surviving_replicas
-from zdynamo.admin.snapshot import take_snapshot
+from zdynamo.admin.safety import SafetyViolation, find_violations, partitions_left_on_one_machine, surviving_replicas
+from zdynamo.admin.snapshot import ClusterSnapshot, expand_hosts, take_snapshot
+from zdynamo.admin.zones import colocated_partitions
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -22,12 +23,12 @@ from zdynamo.cli.options import (
     require_nodes,
 )
 from zdynamo.console import FAILED, counted, note, show_json, show_line
-from zdynamo.protocol.cluster import MemberView
+from zdynamo.protocol.cluster import MemberView, NodeId
 
 LISTED_MAX = 5  # Maximum partitions listed in a message.
 
 ActionArgument = Annotated[str, typer.Argument(metavar="stop|remove", help="The action to check.")]
-NodeArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members.")]
+NodeArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members, or hosts.")]
 
 
 def safe(
@@ -42,6 +43,7 @@ def safe(
     """Check whether nodes can be stopped or removed safely.
 
     Prints one verdict for all selected nodes together. Exits with 0 if it is safe, and with 1 otherwise.
+    A host selects all nodes of that machine.
 
     Stopping is safe if every partition keeps enough up-to-date owners for reads and writes, and a voting majority
     for linearizable buckets. Removing also requires a majority of the owners to be up.
@@ -54,7 +56,7 @@ def safe(
     require_nodes(names, zones)
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
-    members = find_members(names, zones, snapshot.topology)
+    members = find_members(expand_hosts(names, snapshot.topology), zones, snapshot.topology)
     ids = {member.record.id for member in members}
     violations = find_violations(action, ids, snapshot)  # type: ignore[arg-type]
     if as_json:
@@ -62,10 +64,18 @@ def safe(
     elif violations:
         note(summarize_violations(members, violations))
     else:
-        replicas = f"{min(surviving_replicas(ids, snapshot))} of {snapshot.topology.constants.n} replicas"
-        show_line(f"safe to {action} {member_names(members)}: every partition keeps at least {replicas}")
+        show_line(f"safe to {action} {member_names(members)}: {summarize_survivors(ids, snapshot)}")
     if violations:
         raise typer.Exit(FAILED)
+
+
+def summarize_survivors(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> str:
+    """Describe the replicas that remain without the nodes."""
+    replicas = min(surviving_replicas(nodes, snapshot))
+    summary = f"every partition keeps at least {replicas} of {snapshot.topology.constants.n} replicas"
+    if colocated_partitions(snapshot.topology) and (count := partitions_left_on_one_machine(nodes, snapshot)):
+        return f"{summary}, but those of {counted(count, 'partition')} are on one machine (see zdynamo status)"
+    return summary
 
 
 def member_names(members: Sequence[MemberView]) -> str:

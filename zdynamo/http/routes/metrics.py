@@ -17,6 +17,7 @@ from zdynamo.admin.explanations import names_of
 from zdynamo.admin.ownership import partitions_owned
 from zdynamo.admin.rates import FAILED
 from zdynamo.admin.readiness import short_of_quorum
+from zdynamo.admin.zones import colocated_partitions
 from zdynamo.compat.metrics import with_former_metrics
 from zdynamo.compat.names import without_former_counters
 from zdynamo.gateway.health import node_problems
@@ -295,6 +296,8 @@ def _node(topology: Topology, node: NodeDescription) -> Iterator[Family]:
     short = short_of_quorum(topology, max(node.statistics.r, node.statistics.w))
     few = "Partitions with fewer reachable owners than R or W. Requests for them use fallbacks."
     yield _gauge("partitions_short_of_quorum", few, short)
+    colocated = "Partitions with several replicas on one machine. 0 if the whole cluster runs on one."
+    yield _gauge("partitions_colocated", colocated, colocated_partitions(topology))
 
 
 def _counters(counters: dict[str, int]) -> Iterator[Family]:

@@ -1,0 +1,63 @@
+"""What `status`, `safe`, `upgrade` and the metrics report when nodes share machines."""
+
+import pytest
+from msgspec.structs import replace
+from support.nodes import layout_owned_by, on_hosts
+from support.snapshots import description, zoned_snapshot
+
+from zdynamo.admin.snapshot import expand_hosts
+from zdynamo.admin.upgrades import find_obstacles
+from zdynamo.admin.zones import zone_warning
+from zdynamo.cli.commands.safe import summarize_survivors
+from zdynamo.http.routes.metrics import exposition
+from zdynamo.protocol.levels import NEWEST_LEVEL
+from zdynamo.protocol.statistics import HintsHeld
+
+LAYOUT = layout_owned_by("abc", "bcd")
+WARNING = "replicas share a machine in"
+
+
+def cluster_on(hosts, **zones):
+    seen = zoned_snapshot(**zones or {"": "abcd"})
+    return seen._replace(topology=replace(seen.topology, members=on_hosts(seen.topology.members, hosts), layout=LAYOUT))
+
+
+@pytest.mark.parametrize(
+    ("hosts", "count"),
+    [("wxyz", 0), ("xyzx", 0), ("xxxx", 0), ("xxyz", 1), ("xxyy", 2), (["[::1]", "[::1]", "[::2]", "[::3]"], 1)],
+)
+def test_replicas_on_one_machine_are_reported_unless_it_is_the_only_one(hosts, count):
+    topology = cluster_on(hosts).topology
+
+    assert zone_warning(topology).partition(":")[0] == (f"{WARNING} {count} of 2 partitions" if count else "")
+    assert f"zdynamo_partitions_colocated {count}.0" in exposition(topology, description()).decode()
+
+
+def test_two_sites_are_warned_of_both_their_machines_and_their_zones():
+    warning = zone_warning(cluster_on("xxyz", east="ab", west="cd").topology)
+
+    assert WARNING in warning
+    assert "third zone" in warning
+
+
+def test_a_host_selects_its_nodes_unless_a_member_has_its_name():
+    assert expand_hosts(["x", "c", "unknown"], cluster_on("xxcc").topology) == ["a", "b", "c", "unknown"]
+
+
+@pytest.mark.parametrize(
+    ("hosts", "remark"),
+    [("xxyz", ", but those of 1 partition are on one machine (see zdynamo status)"), ("xyzx", ""), ("xxxx", "")],
+)
+def test_safe_reports_remaining_replicas_that_share_a_machine(hosts, remark):
+    assert summarize_survivors({"c"}, cluster_on(hosts)) == f"every partition keeps at least 2 of 3 replicas{remark}"
+
+
+@pytest.mark.parametrize(
+    ("hosts", "obstacles"), [("xyzx", ["d stores hints: wait until it has delivered them"]), ("wxyz", []), ("xxxx", [])]
+)
+def test_hints_block_finalizing_only_if_machines_are_shared(hosts, obstacles):
+    seen = cluster_on(hosts)
+    seen.descriptions["d"] = description("d", held=(HintsHeld("b", count=1, bytes=10),))
+    upgraded = {name: replace(each, highest_level=NEWEST_LEVEL) for name, each in seen.descriptions.items()}
+
+    assert find_obstacles(seen._replace(descriptions=upgraded)) == obstacles
