@@ -5,10 +5,11 @@ coordinator or their link from the first message of the write until its acknowle
 no write may be acknowledged within one, whatever the faults.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.markers import MARKER
@@ -58,6 +59,7 @@ class ZoneObserver:
         self._coverage = coverage
         self._replications: dict[tuple[str, bytes], Replication] = {}  # By sender and request.
         self._refused_ms: dict[tuple[str, str], int] = {}  # The latest refusal, by replica and coordinator.
+        self._dots: defaultdict[bytes, set[Dot]] = defaultdict(set)  # Of all attempts, by request.
         self._confirmed_ms: dict[str, int] = {}  # By coordinator, the latest acknowledgement from another machine.
         self._requested_w: dict[bytes, int] = {}  # By request, if it overrides the default.
         faults.simulation.on_send = self._on_send
@@ -78,7 +80,7 @@ class ZoneObserver:
             case Forward():  # The sender will relay the acknowledgement of another node.
                 self._replications.pop((sender, message.message.request), None)
             case Forwarded(_, Done() | Modified() as done) | (Done() | Modified() as done):
-                self._on_acknowledged(sender, done.request)
+                self._on_acknowledged(sender, done)
 
     def _on_records(self, sender: str, target: str, sent: Iterable[StoreReplica | StoreHint | BatchedRecord]) -> None:
         simulation = self._simulation
@@ -96,10 +98,12 @@ class ZoneObserver:
                     replication.dots.update(
                         other.dot for other in siblings if other.request.startswith(sibling.request)
                     )
+                self._dots[sibling.request] |= replication.dots
                 if simulation.zone_of(target) != simulation.zone_of(sender):
                     replication.asked.add(target)
 
-    def _on_acknowledged(self, name: str, request: bytes) -> None:
+    def _on_acknowledged(self, name: str, done: Done | Modified) -> None:
+        request = done.request
         simulation, zone = self._simulation, self._simulation.zone_of(name)
         if name in simulation.nodes and simulation.nodes[name].node.counters.get("writes.single_zone"):
             self._faults.wrote_alone.add(zone)
@@ -111,7 +115,8 @@ class ZoneObserver:
             self._coverage["writes acknowledged in two zones"] += 1
             return
         self._coverage["writes acknowledged in one zone"] += 1
-        self._check_machines(name, replication)
+        if isinstance(done, Modified) or done.changed:
+            self._check_machines(name, replace(replication, dots=self._dots[request]))
         since_ms = replication.began_ms - AFTERMATH_MS
         if any(max(fault.begin_ms, fault.end_ms) >= since_ms for fault in self._faults.log):  # [exemption: late-zone]
             return
@@ -127,8 +132,12 @@ class ZoneObserver:
     def _check_machines(self, name: str, replication: Replication) -> None:
         """Report a write that only one machine has, unless another may have acknowledged it and lost it since."""
         simulation = self._simulation
-        is_confirmed = self._confirmed_ms.get(name, -1) >= replication.began_ms
-        if replication.counts_machines and counts_machines(simulation, name) and not is_confirmed:
+        others = (each for each in simulation.disks if simulation.machine_of(each) != simulation.machine_of(name))
+        if self._confirmed_ms.get(name, -1) >= replication.began_ms or any(
+            self._has(each, replication) for each in others
+        ):
+            return
+        if replication.counts_machines and counts_machines(simulation, name):
             description = f"{name} acknowledged a write at {simulation.time_ms} ms that only its own machine had"
             self.violations.append(Violation("two-machines", description, place_of(replication.key)))
 
