@@ -22,6 +22,7 @@ class Discovery:
         """Follow the cluster with the ID `cluster`, or if that is empty, the first one found and its successors."""
         self.cluster = cluster
         self.refresh_at_ms = -1  # A call submitted after this time triggers a refresh.
+        self.was_refused = False  # A node could not provide the first topology yet.
         self._is_pinned = bool(cluster)
         self._routes = routes
         self._health = health
@@ -60,6 +61,7 @@ class Discovery:
 
     def refresh(self, now_ms: int) -> list[Effect]:
         """Request the topology, rotating through the nodes."""
+        self.was_refused = False
         self._refreshed_at_ms = now_ms
         self.refresh_at_ms = now_ms + REFRESH_RETRY_MS
         effects = self.open(self._routes.unopened())
