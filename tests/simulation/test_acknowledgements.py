@@ -1,14 +1,18 @@
 """The invariants of acknowledged puts reject histories that violate them."""
 
+from functools import partial
+
 import pytest
 from support.records import merged
 
+from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Sibling, encode_record
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import Done
 from zdynamo.simulation.checks.acknowledgements import CommitLog
 from zdynamo.simulation.checks.history import History, Operation
+from zdynamo.simulation.disk import SimulatedStore
 
 
 def operation(kind, at_ms, **fields):
@@ -16,15 +20,60 @@ def operation(kind, at_ms, **fields):
     return Operation(client="c", kind=kind, bucket="b", key=b"k", strict=True, outcome="ok", **times, **fields)
 
 
+def watched_store(log, node, durability):
+    store = SimulatedStore()
+    store.durability = durability
+    store.watch = partial(log.on_commit, node)
+    log.watch_fsyncs(node, store)
+    return store
+
+
+def write(store):
+    """Write the record of the put, without an fsync."""
+    record = merged(Sibling((1, 1, 1), 0, 0, False, "", b"v", b"r"))
+    store.put(storage_key(b"b", b"k", 16, grouped=()), bytes(BIRTH_BYTES) + encode_record(record))
+    store.write_staged()
+
+
+def count_violations(log, w):
+    history = History(operations=[operation("put", 0, request=b"r")], ended_ms=1_000)
+    return len(list(log.durable_at_reply(history, w=w, partitions=16)))
+
+
 @pytest.mark.parametrize(("before_reply", "violations"), [("ab", 0), ("a", 1), ("aa", 1), ("", 1)])
 def test_a_reply_requires_earlier_commits_on_w_disks(before_reply, violations):
-    log, history = CommitLog(), History(operations=[operation("put", 0, request=b"r")], ended_ms=1_000)
-    record = merged(Sibling((1, 1, 1), 0, 0, False, "", b"v", b"r"))
-    staged = {storage_key(b"b", b"k", 16, grouped=()): bytes(BIRTH_BYTES) + encode_record(record)}
+    log = CommitLog()
 
     for node in before_reply:
-        log.on_commit(node, staged)
+        write(watched_store(log, node, "interval"))
     log.on_answer(Done(b"r", b""))
-    log.on_commit("c", staged)
+    write(watched_store(log, "c", "interval"))
 
-    assert len(list(log.durable_at_reply(history, w=2, partitions=16))) == violations
+    assert count_violations(log, w=2) == violations
+
+
+@pytest.mark.parametrize(
+    ("durability", "unsynced_ms", "before_reply", "violations"),
+    [
+        ("always", 0, [], 1),
+        ("always", 0, [SimulatedStore.sync], 0),
+        ("always", 0, [SimulatedStore.cut_power, SimulatedStore.sync], 1),
+        ("interval", FLUSH_INTERVAL_MS - 1, [], 0),
+        ("interval", FLUSH_INTERVAL_MS, [], 1),
+        ("interval", FLUSH_INTERVAL_MS, [SimulatedStore.sync], 0),
+    ],
+)
+def test_a_reply_requires_the_fsync_that_the_durability_promises(durability, unsynced_ms, before_reply, violations):
+    log = CommitLog()
+    store = watched_store(log, "a", durability)
+    store.put(b"earlier", b"")
+    store.write_staged()
+    store.syncs.now_ms += unsynced_ms
+
+    write(store)
+    for action in before_reply:
+        action(store)
+    log.on_answer(Done(b"r", b""))
+    store.sync()
+
+    assert count_violations(log, w=1) == violations

@@ -146,3 +146,14 @@ def test_the_trace_of_a_key_shows_operations_registers_and_faults() -> None:
     assert any("increment(value=" in line for line in lines)
     assert any("stores" in line and "[term " in line for line in lines)
     assert any("! kill begins" in line for line in lines)
+
+
+@pytest.mark.parametrize("durability", ["always", "interval"])
+def test_a_majority_has_fsynced_each_answered_write(durability: str) -> None:
+    done = LinearizableRun(plan(7, seconds=4))
+    done.durability = durability
+
+    assert done.form() and done.work()
+
+    assert done.coverage["runs with fsyncs of up to 15 ms"] and done.observer.counts["majorities checked"]
+    assert done.observer.violations == []

@@ -5,11 +5,11 @@ from random import Random
 import pytest
 from support.scenarios import NAMES, cluster, get, put, request_id, send_request, stored_values, values
 
-from zdynamo.client.api.validation import make_put
+from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome
 from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS
 from zdynamo.core.store import DiskSpace
-from zdynamo.protocol.client import ChangeBucket, ClientAnswer, Done, Put, Refused
+from zdynamo.protocol.client import Absent, ChangeBucket, ClientAnswer, Done, Put, Refused
 from zdynamo.protocol.layouts import LayoutPromise
 from zdynamo.simulation.network import QUEUE_MAX
 from zdynamo.simulation.node import SAVE_SYNCS
@@ -236,3 +236,39 @@ def test_a_vote_is_announced_only_after_its_slow_save() -> None:
 
     assert simulation.messages[LayoutPromise] == promises
     simulation.run_until(lambda: simulation.messages[LayoutPromise] > promises, 1_000)
+
+
+@pytest.mark.parametrize(("durability", "responses"), [("always", 0), ("interval", 1)])
+def test_a_power_cut_loses_the_commit_whose_fsync_it_interrupts(durability: str, responses: int) -> None:
+    simulation, answers = cluster(), []
+    simulation.kill("a")
+    simulation.draw_sync_ms = lambda: 15
+    simulation.start("a")
+    simulation.run(2_000)
+    put(simulation, "a", b"reserves dots", b"", w=3)
+    store = simulation.disks["a"].store
+    store.sync()
+    store.durability = durability
+
+    write(simulation, "a", answers, w=1)
+    simulation.run(14 if durability == "always" else FLUSH_INTERVAL_MS // 2 + 14)
+    assert stored_values(simulation, "a", KEY) == {b"v"}
+    simulation.cut_power("a")
+
+    assert (len(answers), stored_values(simulation, "a", KEY)) == (responses, set())
+
+
+def test_a_client_whose_only_seed_was_starting_learns_the_other_nodes() -> None:
+    simulation, outcomes = cluster(), []
+    simulation.kill("a")
+    simulation.draw_sync_ms = lambda: 5
+    simulation.start("a")
+    driver = VirtualDriver(simulation, ("a",), random=Random(1))
+    driver.ask(make_get(KEY, "default"), 5_000, outcomes.append)
+    simulation.run(1_000)
+
+    simulation.kill("a")
+    driver.ask(make_put(KEY, ("", b"v"), "default"), 5_000, outcomes.append)
+    simulation.run_until(lambda: len(outcomes) == 2, 6_000)
+
+    assert [type(outcome) for outcome in outcomes] == [Absent, Done]

@@ -1,8 +1,10 @@
 """The persistent state of a simulated node, with disk failures and power cuts."""
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
+from typing import NamedTuple
 
 from msgspec import msgpack
 
@@ -10,6 +12,7 @@ from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.replica.damage import Damage
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
+from zdynamo.core.timers import NEVER
 from zdynamo.errors import StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.memory import MemoryStore
@@ -18,6 +21,12 @@ DISK_FAILED = "the simulated disk has failed"
 POLL_MS = 200  # A running fsync notices within this time that its disk has recovered.
 
 Watch = Callable[[dict[bytes, bytes | None]], None]  # Receives the changes of each commit. None marks a deletion.
+
+
+class _Commit(NamedTuple):
+    at_ms: int
+    changes: dict[bytes, bytes | None]
+    undo: dict[bytes, bytes | None]
 
 
 class SimulatedStore(MemoryStore):
@@ -31,17 +40,27 @@ class SimulatedStore(MemoryStore):
         self.place = place
         self.breaks: Random | None = None  # If set, the next commit fails and is randomly kept or discarded.
         self.watch: Watch | None = None
+        self.on_durable: Watch | None = None  # Receives each commit once a node may acknowledge it.
+        self.loss_window_ms = 0  # For that, all commits that are at least this much older must be fsynced.
         self.on_replaced: Callable[[bytes, bytes], None] | None = None  # Receives entries replaced before their commit.
         self.on_staged: Callable[[bytes, bytes], None] | None = None  # Receives each entry when it is staged.
         self.checkpoint: SimulatedStore | None = None
-        self._unsynced: list[dict[bytes, bytes | None]] = []  # The undo log of each commit since the last fsync.
+        self._unsynced: list[_Commit] = []
         self._syncing: int | None = None  # How many of those commits the running background fsync covers.
-        self._sync_ms: Callable[[], int] = lambda: 0
+        self._unreported: deque[_Commit] = deque()  # The unsynced commits that `on_durable` has yet to receive.
+        self._draw_sync_ms: Callable[[], int] = lambda: 0
+        self._delay_ms: Callable[[], int] = lambda: 0
+        self._healthy_ms = 0  # The duration of the running background fsync, unless a fault delays it.
+        self.awaits_background_sync = False  # The next commit waits for one, as long as a healthy disk would take.
 
-    def reopen(self, now_ms: int, *, sync_ms: Callable[[], int]) -> None:
-        """Forget the state of the previous process. `sync_ms` returns the current duration of an fsync."""
-        self._sync_ms = sync_ms
-        self._syncing = None
+    def reopen(self, now_ms: int, *, draw_sync_ms: Callable[[], int], delay_ms: Callable[[], int]) -> None:
+        """Forget the state of the previous process, and fsync its commits, as RocksDB does when it recovers its log.
+
+        A background fsync takes the time of `draw_sync_ms`, plus the `delay_ms` that faults currently add.
+        """
+        self.sync()
+        self._draw_sync_ms = draw_sync_ms
+        self._delay_ms = delay_ms
         self.syncs = SyncSchedule()
         self.syncs.now_ms = now_ms
 
@@ -53,6 +72,10 @@ class SimulatedStore(MemoryStore):
             self.on_staged(key, value)
         super().put(key, value, synced=synced)
 
+    def want_background_sync(self) -> None:
+        super().want_background_sync()
+        self.awaits_background_sync = True
+
     def commit(self) -> None:
         """Commit the staged changes. Raises StoreFailed if a disk failure was injected."""
         breaks = self.breaks if self._staged else None
@@ -61,20 +84,29 @@ class SimulatedStore(MemoryStore):
             if breaks.random() < 0.5:
                 self.discard_staged()
         if self._staged:
-            if self.watch is not None:
-                self.watch(self._staged)
-            self._unsynced.append({key: self._committed.get(key) for key in self._staged})
             self._synced |= self.durability == "always"
             if self.durability == "interval":
                 self.syncs.on_written()
-        super().commit()
+        self.write_staged()
         if self._synced:
             self.sync()
         elif self.syncs.now_ms >= self.syncs.due_ms:
             self.advance_sync()
+        self.awaits_background_sync = False
         self.is_saturated = self.syncs.is_hung
         if breaks is not None:
             raise StoreFailed(DISK_FAILED)
+
+    def write_staged(self) -> None:
+        """Perform the part of a commit that precedes its fsync."""
+        if self._staged:
+            if self.watch is not None:
+                self.watch(self._staged)
+            undo = {key: self._committed.get(key) for key in self._staged}
+            self._unsynced.append(_Commit(self.syncs.now_ms, dict(self._staged), undo))
+            self._unreported.append(self._unsynced[-1])
+            self._report_durable()
+        super().commit()
 
     def sync(self) -> None:
         self._synced = False
@@ -88,9 +120,14 @@ class SimulatedStore(MemoryStore):
             self._finish_sync()
         if syncs.should_start:
             self._start_sync()
+            self._healthy_ms = self._draw_sync_ms()
             if not self._sync_ms():
                 self._finish_sync()
         syncs.update(poll_ms=min(POLL_MS, self._sync_ms() - syncs.running_ms))
+
+    def _sync_ms(self) -> int:
+        """Return the duration of the background fsync, less any time for which the event loop has waited."""
+        return self._delay_ms() + (0 if self.awaits_background_sync else self._healthy_ms)
 
     def _start_sync(self) -> None:
         self._syncing = len(self._unsynced)
@@ -100,6 +137,14 @@ class SimulatedStore(MemoryStore):
         del self._unsynced[: self._syncing]
         self._syncing = None
         self.syncs.on_finished(self._sync_ms() * 1_000)
+        self._report_durable()
+
+    def _report_durable(self) -> None:
+        unsynced_since_ms = self._unsynced[0].at_ms if self._unsynced else NEVER
+        while self._unreported and self._unreported[0].at_ms - self.loss_window_ms < unsynced_since_ms:
+            commit = self._unreported.popleft()
+            if self.on_durable:
+                self.on_durable(commit.changes)
 
     @property
     def staged_changes(self) -> dict[bytes, bytes | None]:
@@ -113,7 +158,9 @@ class SimulatedStore(MemoryStore):
     @property
     def will_sync(self) -> bool:
         """True if the next commit includes an fsync."""
-        return bool(self._staged) and (self._synced or self.durability == "always")
+        if self._staged:
+            return self._synced or self.durability == "always"
+        return self._synced and bool(self._unsynced)
 
     def discard_staged(self) -> None:
         """Discard the staged changes, as a crash before the commit does."""
@@ -127,14 +174,16 @@ class SimulatedStore(MemoryStore):
 
     def get_synced(self, key: bytes) -> bytes | None:
         """Return the value that a power cut would leave."""
-        return next((undo[key] for undo in self._unsynced if key in undo), self._get(key))
+        return next((commit.undo[key] for commit in self._unsynced if key in commit.undo), self._get(key))
 
     def cut_power(self, kept: int = 0) -> None:
         """Undo the commits since the last fsync, except for the first `kept`, which reached the disk anyway."""
         self.discard_staged()
         lost, self._unsynced = self._unsynced[kept:], []
-        for replaced in reversed(lost):
-            self._staged.update(replaced)
+        for commit in reversed(lost):
+            if self._unreported:
+                self._unreported.pop()
+            self._staged.update(commit.undo)
             super().commit()
 
     def salvage(self, start: bytes, end: bytes) -> None:
@@ -161,6 +210,8 @@ class SimulatedStore(MemoryStore):
         copied = SimulatedStore(place or self.place)
         copied.durability = self.durability
         copied.watch, copied.on_replaced, copied.on_staged = self.watch, self.on_replaced, self.on_staged
+        copied.on_durable = self.on_durable
+        copied.loss_window_ms = self.loss_window_ms
         copied._staged.update(self.scan(b"", KEYS_END))
         MemoryStore.commit(copied)
         return copied
@@ -174,7 +225,7 @@ class Disk:
     kept: SavedMembership = field(default_factory=SavedMembership)
     machine_boot: str = "first boot"
     slow_ms: tuple[int, int] = (0, 0)  # Minimum and maximum duration of a commit.
-    sync_ms: int = 0  # The duration of an fsync.
+    sync_ms: int = 0  # The time that a fault adds to every fsync.
     background_sync_ms: int = 0  # Added to `sync_ms` for the fsyncs that run outside the event loop.
 
     def copy(self, *, snapshot: bool = False) -> "Disk":

@@ -21,6 +21,7 @@ from zdynamo.core.membership.events import (
     Profile,
     Publish,
     QuerySeed,
+    SavedMembership,
     SeedResponded,
     StopNode,
 )
@@ -56,6 +57,7 @@ class World(Protocol):
     limits: NodeLimits
     timing: MembershipTiming
     withheld: frozenset[type]
+    draw_sync_ms: Callable[[], int]
     on_output: Callable[[str, object], None] | None
 
     @property
@@ -75,7 +77,11 @@ class World(Protocol):
 
 def _open_node(world: World, name: str, disk: Disk, random: Random) -> Node:
     """Create the core of a node from its disk, and commit the changes that its start staged."""
-    disk.store.reopen(world.now(name).monotonic_ms, sync_ms=lambda: disk.sync_ms + disk.background_sync_ms)
+    disk.store.reopen(
+        world.now(name).monotonic_ms,
+        draw_sync_ms=world.draw_sync_ms,
+        delay_ms=lambda: disk.sync_ms + disk.background_sync_ms,
+    )
     node = Node(
         store=disk.store,
         limits=world.limits,
@@ -188,12 +194,11 @@ class SimulatedNode:
         self._wake()
 
     def die(self) -> None:
-        """Crash and discard staged changes. A commit in progress may complete without being acknowledged."""
+        """Crash and discard staged changes. A commit in progress may be written, but is not fsynced."""
         self.alive = False
         store = self.disk.store
         if self._committing and self._world.random.random() < 0.5:
-            store.breaks = None
-            store.commit()
+            store.write_staged()
         store.discard_staged()
 
     def _wake(self) -> None:
@@ -230,12 +235,17 @@ class SimulatedNode:
             return
         low, high = self.disk.slow_ms
         delay_ms = world.random.randint(low, high) if high and self.disk.store.has_staged else 0
-        if self.disk.sync_ms and self.disk.store.will_sync:
-            delay_ms += self.disk.sync_ms
+        if self.disk.store.will_sync:
+            delay_ms += self._sync_ms()
+        elif self.disk.store.awaits_background_sync:
+            delay_ms += world.draw_sync_ms()
         if delay_ms:
             self._block(delay_ms, self._finish)
         else:
             self._finish()
+
+    def _sync_ms(self) -> int:
+        return self._world.draw_sync_ms() + self.disk.sync_ms
 
     def _block(self, for_ms: int, then: Callable[[], None]) -> None:
         """Wait for the disk, without reading any input."""
@@ -400,9 +410,9 @@ class SimulatedNode:
         world, kept = self._world, True
         for index, effect in enumerate(effects):
             match effect:
-                case Persist(saved) if self.disk.sync_ms and saved != self.disk.kept and (index or not is_saved):
+                case Persist(saved) if (index or not is_saved) and (save_ms := self._save_ms(saved)):
                     self._saving = True
-                    world.at(world.time_ms + SAVE_SYNCS * self.disk.sync_ms, self._on_saved, effects[index:])
+                    world.at(world.time_ms + save_ms, self._on_saved, effects[index:])
                     return
                 case Persist(saved):
                     waits = self.disk.store.disk_space == "none" and saved.can_defer_save(self.disk.kept)
@@ -429,6 +439,9 @@ class SimulatedNode:
                 case StopNode(reason, has_left):
                     self._fail(reason, has_left=has_left)
                     return
+
+    def _save_ms(self, saved: SavedMembership) -> int:
+        return 0 if saved == self.disk.kept else SAVE_SYNCS * self._sync_ms()
 
     def _fail(self, reason: str, *, has_left: bool = False) -> None:
         self.failed = reason

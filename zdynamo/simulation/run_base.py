@@ -43,6 +43,8 @@ SITE_FAULTS = {*SITE_KINDS, *LASTING_SITE_KINDS}
 SITES_RATIO = 0.35  # The share of runs with sites, if the plan has both site faults and others.
 MACHINES_RATIO = 0.5  # The share of runs in which each site is one machine, among those with N sites and more nodes.
 SHORT_CONTEXTS_RATIO = 0.2  # The share of runs whose nodes shorten every context, as they do for very old keys.
+SYNC_MS_MIN = 0.2
+SLOWEST_SYNCS_MS = (0.5, 2, 5, 15)  # The seed chooses one, for disks from local NVMe to network volumes.
 GROUPED_RATIO = 0.75  # The share of runs with grouped buckets, among those whose initial feature level has them.
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
 FORMING_MS = 20_000
@@ -105,6 +107,7 @@ class Run(ABC):
         simulation.make_disk = self._make_disk
         simulation.limits = _with_small_pages(simulation.limits, Random(f"pages {plan.seed}"))
         shorten_contexts(simulation, plan, self.coverage)
+        time_fsyncs(simulation, plan, self.coverage)
         self._zones = self._place_in_sites()
 
     def _has_groups(self) -> bool:
@@ -339,6 +342,18 @@ def shorten_contexts(simulation: Simulation, plan: RunPlan, coverage: Counter[st
     if Random(f"contexts of {plan.seed}").random() < SHORT_CONTEXTS_RATIO:
         simulation.limits = replace(simulation.limits, whole_context_bytes=0)
         coverage["runs with short contexts"] += 1
+
+
+def time_fsyncs(simulation: Simulation, plan: RunPlan, coverage: Counter[str]) -> float:
+    """Give each fsync a random duration, and return the longest one in milliseconds, which the seed chooses.
+
+    Call this before any node starts. Durations are rounded at random to whole milliseconds, which preserves their mean.
+    """
+    random = Random(f"fsyncs of {plan.seed}")
+    slowest_ms = random.choice(SLOWEST_SYNCS_MS)
+    simulation.draw_sync_ms = lambda: int(random.uniform(SYNC_MS_MIN, slowest_ms) + random.random())
+    coverage[f"runs with fsyncs of up to {slowest_ms} ms"] += 1
+    return slowest_ms
 
 
 def enough_partitions(wanted: int, nodes: int, n: int = 3) -> int:

@@ -72,6 +72,7 @@ class Simulation:
         self.nodes: dict[str, SimulatedNode] = {}
         self.disks: dict[str, Disk] = {}
         self.make_disk: Callable[[str], Disk] = lambda name: Disk()
+        self.draw_sync_ms: Callable[[], int] = lambda: 0  # Returns the duration of an fsync on a healthy disk.
         self.notes: list[tuple[int, str, LogEvent]] = []
         self.ended: list[tuple[int, str, str]] = []  # Time, name and reason for each node that stopped itself.
         self.messages: Counter[type[PeerMessage]] = Counter()  # between peers

@@ -45,6 +45,7 @@ class RegisterObserver:
         # By value and version, the writing proposal of each key. Keys of different partitions can share a version.
         self._by_version: defaultdict[tuple[bytes, int], dict[bytes, Register]] = defaultdict(dict)
         self._answered: defaultdict[bytes, dict[bytes, None]] = defaultdict(dict)  # By storage key, ordered receipts.
+        self._synced: defaultdict[bytes, list[tuple[str, bytes]]] = defaultdict(list)  # Nodes and records, by key.
         self._layouts: dict[int, Layout] = {}
         self._newest: Placement | None = None
 
@@ -84,6 +85,11 @@ class RegisterObserver:
             self._highest[key] = register
             self._check_highest(key)
 
+    def on_synced(self, node: str, changes: dict[bytes, bytes | None]) -> None:
+        for key, stored in changes.items():
+            if stored:
+                self._synced[key].append((node, stored))
+
     def on_answer(self, answer: ClientAnswer) -> None:
         """Record the writes that an answer reveals: its own, or all that preceded the value that it returns."""
         if isinstance(answer, Done | Mutated | ConditionFailed | WrongType):
@@ -103,12 +109,25 @@ class RegisterObserver:
             self._check_highest(found[0][0])
             self._update_layouts()
             self._check_majority(partition_of_storage_key(found[0][0]))
+            self._check_synced(*found[-1])
 
     def check_majorities(self) -> None:
         """Check that no majority of voters lacks an answered write or has forgotten a held term."""
         self._update_layouts()
         for partition in self._terms:
             self._check_majority(partition)
+
+    def _check_synced(self, key: bytes, receipt: bytes) -> None:
+        """Check that as many disks as form a majority of owners have fsynced an answered write."""
+        partition = partition_of_storage_key(key)
+        majority = min(majority_of(layout.owners[partition]) for layout in self._layouts.values())
+        disks: set[str] = set()
+        for node, stored in reversed(self._synced[key]):
+            if _includes(decode_register(stored[BIRTH_BYTES:]), {receipt: None}):
+                disks.add(node)
+            if len(disks) == majority:
+                return
+        self._report("durable-at-reply", f"{len(disks)} of {majority} disks had fsynced an answered write", key)
 
     def _check_highest(self, key: bytes) -> None:
         highest = self._highest[key]

@@ -395,6 +395,7 @@ class ConvergentRun(Run):
 
     def _make_disk(self, name: str) -> Disk:
         disk = super()._make_disk(name)
+        self._commits.watch_fsyncs(name, disk.store)
         disk.store.on_staged = partial(self.recorder.on_staged, name)
         return disk
 
@@ -405,7 +406,6 @@ class ConvergentRun(Run):
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         typed = {key: stored for key, stored in staged.items() if self.recorder.is_typed(key)}
         self._dots.watch(typed)
-        self._commits.on_commit(name, typed)
         if self._versions is not None:
             self._versions.stored(name, self.simulation.time_ms, staged)
 

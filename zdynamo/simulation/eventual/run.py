@@ -219,6 +219,7 @@ class RandomRun(Run):
 
     def _make_disk(self, name: str) -> Disk:
         disk = super()._make_disk(name)
+        self._commits.watch_fsyncs(name, disk.store)
         disk.store.on_replaced = self._commits.on_replaced
         return disk
 

@@ -20,11 +20,12 @@ from zdynamo.simulation.checks.trace import format_trace
 from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.latency.faults import IMPAIRMENTS
 from zdynamo.simulation.latency.workload import BUCKETS, CALL_KINDS, KEYS, CallKind
-from zdynamo.simulation.run_base import FORMING_MS, RunPlan, RunResult, describe_error
+from zdynamo.simulation.run_base import FORMING_MS, RunPlan, RunResult, describe_error, time_fsyncs
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 HEDGED_MS_MAX = 150
+TAKEOVER_SYNCS_MAX = 15  # A linearizable call may take as long as this many fsyncs instead, if that is longer.
 CONDITIONAL_MS_MAX = 1_500  # The client's timeout, and then the next owner's wait for the first.
 PACE = 0.2  # The fault lasts this share of the time of an eventually consistent run.
 NODES = (3, 3, 5)
@@ -48,6 +49,7 @@ class LatencyRun:
         self.simulation.network.delay_ms = MESSAGE_DELAY_MS
         self.simulation.order_connections()
         self._result = RunResult(plan=plan, violations=[], operations=Counter(), faults=[], virtual_ms=0)
+        self._sync_ms = time_fsyncs(self.simulation, plan, self._result.coverage)
         self._traced_key = versions_of
         self._lines: list[tuple[int, str]] = []
 
@@ -118,10 +120,12 @@ class LatencyRun:
         what = f"a {kind.name} by {host} at {began_ms} ms"
         if not has_succeeded:
             result.violations.append(Violation("availability", f"{what} failed: {outcome}", key))
-        elif took_ms > (ms_max := self._bound_ms(kind)):
+        elif took_ms > (ms_max := self._bound_ms(kind, bucket=key[0])):
             result.violations.append(Violation("latency", f"{what} took {took_ms} ms, above {ms_max} ms", key))
 
-    def _bound_ms(self, kind: CallKind) -> int:
+    def _bound_ms(self, kind: CallKind, bucket: str) -> float:
+        if kind.is_hedged and bucket == "linearizable":
+            return max(HEDGED_MS_MAX, TAKEOVER_SYNCS_MAX * self._sync_ms)
         if kind.is_hedged:
             return HEDGED_MS_MAX
         return DEADLINE_MS if self.simulation.network.slow else CONDITIONAL_MS_MAX  # [exemption: first-owner]

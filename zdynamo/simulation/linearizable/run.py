@@ -21,6 +21,7 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import RegisterObserver, all_vote, no_registers
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.checks.trace import Line, format_trace
+from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.faults.clocks import (
     MINORITY_CLOCKS,
     MINORITY_MS,
@@ -269,6 +270,11 @@ class LinearizableRun(Run):
         coverage["leases"] += len(self.workload.leases)
         coverage["bucket changes"] += self.administrator.changes
         coverage["catch-ups"] += sum(event.name == "linearizable.caught_up" for _, _, event in self.simulation.notes)
+
+    def _make_disk(self, name: str) -> Disk:
+        disk = super()._make_disk(name)
+        disk.store.on_durable = lambda changes: self.observer.on_synced(name, changes)
+        return disk
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         at_ms = self.simulation.time_ms

@@ -27,6 +27,7 @@ from zdynamo.simulation.run_base import (
     describe_error,
     enough_partitions,
     shorten_contexts,
+    time_fsyncs,
 )
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.sequential.delays import Delays
@@ -67,6 +68,7 @@ class SequentialRun:
         self._recorder = Recorder(self.simulation, versions_of)
         self._scripts = Scripts(self.simulation)
         shorten_contexts(self.simulation, plan, self._recorder.coverage)
+        time_fsyncs(self.simulation, plan, self._recorder.coverage)
 
     def result(self) -> RunResult:
         """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
