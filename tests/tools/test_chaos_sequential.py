@@ -3,7 +3,7 @@
 import pytest
 from fault_tests.chaos import Options, load_plan, run
 from fault_tests.experiment.history import SequentialCall, SequentialHeader
-from fault_tests.experiment.plan import PlanError
+from fault_tests.experiment.plan import Plan, PlanError, SequentialPlan, check
 from fault_tests.experiment.verdict import judge
 
 
@@ -82,9 +82,14 @@ def test_only_the_full_plan_requires_its_number_of_writes(flags, writes):
     assert plan.sequential.writes == writes
 
 
-def test_a_cluster_with_fallbacks_is_rejected():
-    with pytest.raises(PlanError, match="intersecting quorums"):
-        load_plan(Options(plan="sequential", nodes=4))
+@pytest.mark.parametrize(
+    ("faults", "remedy"), [(["halves"], "remove faults.halves"), (["split", "kill"], "set at_once = 1")]
+)
+def test_faults_that_can_separate_a_client_from_the_majority_of_owners_are_rejected(faults, remedy):
+    plan = Plan(nodes=5, sequential=SequentialPlan(), at_once=len(faults), faults={name: {} for name in faults})
+
+    with pytest.raises(PlanError, match=remedy):
+        check(plan)
 
 
 @pytest.mark.slow
@@ -92,14 +97,15 @@ def test_a_cluster_with_fallbacks_is_rejected():
 def test_real_nodes_return_the_last_write_and_the_saved_history_agrees(tmp_path):
     plan = tmp_path / "plan.toml"
     plan.write_text(
-        "steps = 1\ncalm_s = [0.2, 0.2]\nfault_s = [2, 2]\n"
-        "[sequential]\nwrites = 4_000\n[load]\nrate = 10\n[faults.stutter]\n[faults.starve]\n"
+        "nodes = 5\nsteps = 1\ncalm_s = [0.2, 0.2]\nfault_s = [2, 2]\n"
+        "[sequential]\nwrites = 4_000\n[load]\nrate = 10\n[faults.split]\nweight = 2\n[faults.stutter]\n[faults.starve]\n"
     )
     history = tmp_path / "history.jsonl"
 
     verdict = run(Options(plan=str(plan), seed=1, history=history))
 
     assert verdict.violations == []
+    assert verdict.faults["split"]
     assert verdict.sequential.writes >= 4_000
     assert verdict.sequential.succeeded.keys() >= {"put with context", "delete", "update", "touch", "expire", "modify"}
     assert run(Options(check=history)).sequential == verdict.sequential

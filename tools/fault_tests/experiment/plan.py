@@ -30,6 +30,7 @@ KINDS: dict[str, type[Fault]] = {
     "isolate": links.Isolation,
     "deaf": links.BlockedRequests,
     "halves": links.Halves,
+    "split": links.Split,
     "bridge": links.Bridge,
     "slow": links.SlowLinks,
     "lossy": links.LossyLinks,
@@ -211,7 +212,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     @property
     def has_sidecars(self) -> bool:
         """Whether the nodes run their HTTP and Redis sidecars."""
-        return bool(self.upgrade_from or self.sequential or (self.linearizable and self.linearizable.redis_workers))
+        return bool(self.upgrade_from or (self.linearizable and self.linearizable.redis_workers))
 
     @property
     def has_sentinels(self) -> bool:
@@ -275,10 +276,8 @@ def check(plan: Plan) -> None:
         raise PlanError("load.mix has only zero weights: set at least one above 0")
     if plan.linearizable:
         _check_linearizable(plan.linearizable)
-    if plan.sequential and (plan.nodes > 3 or plan.joining or not kinds):
-        raise PlanError("sequential requires faults and intersecting quorums: use at most 3 nodes, and joining = 0")
-    if plan.sequential and (plan.needs("mounts") or plan.needs("relay")):
-        raise PlanError("sequential excludes faults.full-disk and link faults: remove them")
+    if plan.sequential:
+        _check_sequential(plan)
     if plan.nodes + plan.joining * plan.steps > NODES_MAX:
         raise PlanError(f"joining = {plan.joining} for {plan.steps} steps exceeds the limit of {NODES_MAX} nodes")
     if plan.load.strict + plan.load.lww > 1:
@@ -295,6 +294,18 @@ def check(plan: Plan) -> None:
     for fault, name in zip(kinds, plan.faults, strict=True):
         if plan.nodes < fault.nodes_min:
             raise PlanError(f"faults.{name} needs {fault.nodes_min} nodes, but the plan has {plan.nodes}")
+
+
+def _check_sequential(plan: Plan) -> None:
+    """Admit only faults under which the guarantee holds, so that the verdict can judge every successful call."""
+    if plan.joining or not plan.faults:
+        raise PlanError("sequential requires faults and fixed members: add a fault, and set joining = 0")
+    condition = "sequential requires that clients reach a connected majority of each key's owners"
+    for name in plan.faults:
+        if KINDS[name].needs in ("mounts", "relay") and name not in ("split", "isolate"):
+            raise PlanError(f"{condition}: remove faults.{name}")
+    if plan.nodes > 3 and plan.at_once > 1:
+        raise PlanError(f"{condition}: set at_once = 1, or use 3 nodes")
 
 
 def _check_prerequisites(plan: Plan) -> None:

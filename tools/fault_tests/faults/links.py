@@ -71,6 +71,7 @@ class Halves(CutFault):
     """Partitions the nodes and clients into two halves."""
 
     bridges: ClassVar[int] = 0  # nodes that both halves see
+    confines_clients: ClassVar[bool] = True
 
     def inject(self, targets: Targets) -> ActiveFault:
         names, cut = _shuffled(targets, targets.cluster.names), self.cut(targets)
@@ -78,10 +79,18 @@ class Halves(CutFault):
         middle = (len(names) + 1) // 2
         one, other = names[:middle], names[middle:]
         clients = _shuffled(targets, targets.cluster.network.clients)  # Assigned alternately to the two sides.
-        sides = (one, other), (clients[::2], other), (clients[1::2], one)
+        sides = [(one, other)]
+        if self.confines_clients:
+            sides += [(clients[::2], other), (clients[1::2], one)]
         between = f"- {bridge[0]} -" if bridge else "|"
         what = f"{'bridge' if bridge else 'halves'} {_listed(one)} {between} {_listed(other)} ({cut.cut})"
         return ActiveFault(what, links=[link for some, others in sides for link in both_ways(some, others, cut)])
+
+
+class Split(Halves):
+    """Partitions the nodes into two halves. Clients can still reach every node."""
+
+    confines_clients: ClassVar[bool] = False
 
 
 class Bridge(Halves):

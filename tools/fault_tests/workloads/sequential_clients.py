@@ -2,24 +2,29 @@
 
 import json
 import os
+import subprocess
 import threading
 import time
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPResponse
+
+from harness.cluster import wait_until
 
 from fault_tests.experiment.history import SequentialCall
 from fault_tests.workloads.workers import LATE_S
 from zdynamo.client import Client
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.values import Value
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import SiblingsFound
 from zdynamo.http.framework.problems import CONTEXT, EXPIRES
 from zdynamo.simulation.sequential.oracle import SETS
+from zdynamo.system.processes import command
 
 CLIENT_LIFETIME_S = 1.0
 
@@ -171,6 +176,29 @@ class HttpClient:
             if problem["code"] != "absent":
                 raise HttpFailed(problem["code"])
         return response, content
+
+
+@contextmanager
+def http_gateway(addresses: list[str]) -> Iterator[str]:
+    """Run a gateway in the clients' network, and yield its URL once it responds. Raises: ClusterFailed.
+
+    A node's own gateway would be confined to that node's side of a partition.
+    """
+    port = free_ports(1)
+    seeds = [f"--seed={address}" for address in addresses]
+    with subprocess.Popen(command("zdynamo", "gateway", f"--port={port}", "--log-level=error", *seeds)) as gateway:
+        try:
+            wait_until(partial(_responds, port))
+            yield f"http://127.0.0.1:{port}"
+        finally:
+            gateway.terminate()
+
+
+def _responds(port: int) -> bool:
+    with suppress(OSError, HTTPException), closing(HTTPConnection("127.0.0.1", port, timeout=LATE_S)) as connection:
+        connection.request("GET", "/ping")
+        return connection.getresponse().status == HTTPStatus.OK
+    return False
 
 
 def _context_of(response: HTTPResponse) -> bytes:

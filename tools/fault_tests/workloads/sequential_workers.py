@@ -10,11 +10,10 @@ from random import Random
 from fault_tests.experiment.history import Recorder, SequentialCall, SequentialHeader, SequentialKind
 from fault_tests.experiment.plan import SequentialPlan
 from fault_tests.faults.cluster import ChaosCluster
-from fault_tests.workloads.sequential_clients import HttpClient, HttpFailed, PythonClient
+from fault_tests.workloads.sequential_clients import HttpClient, HttpFailed, PythonClient, http_gateway
 from fault_tests.workloads.workers import PacedWorker, running
 from zdynamo.client import Client
 from zdynamo.client.values import Value
-from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.errors import RequestError, SiblingsFound
 from zdynamo.simulation.sequential.oracle import DEFAULT, LWW, MAPS, SETS
 
@@ -111,7 +110,6 @@ def sequential_load(
     plan: SequentialPlan, cluster: ChaosCluster, recorder: Recorder, deadline_ms: int, seed: int
 ) -> Iterator[Callable[[], int]]:
     """Run the workload within the context. Yield a function that counts its acknowledged writes."""
-    urls = wait_for_gateways(cluster)
     with Client(*cluster.addresses, deadline_ms=SETUP_SECONDS * 1_000) as client:
         client.create_bucket(SETS, conflict="set", exist_ok=True)
         client.create_bucket(MAPS, conflict="map", exist_ok=True)
@@ -121,6 +119,7 @@ def sequential_load(
             stack.enter_context(closing(PythonClient(cluster.addresses, deadline_ms, skew_ms)))
             for skew_ms in plan.clock_skews_ms
         ]
+        urls = {f"http-{number}": stack.enter_context(http_gateway(cluster.addresses)) for number in range(GATEWAYS)}
         workers = []
         for number in range(plan.workers):
             gateways = {} if number % 2 else urls  # Half of the workers continue while the gateways wait for a node.
@@ -128,15 +127,6 @@ def sequential_load(
             workers.append(SequentialWorker(number, [*shared, *own], recorder, deadline_ms, seed))
         stack.enter_context(running(workers))
         yield lambda: sum(worker.writes for worker in workers)
-
-
-def wait_for_gateways(cluster: ChaosCluster) -> dict[str, str]:
-    """Return the URLs of the first nodes' HTTP sidecars by name, once they respond. Raises: ClusterFailed."""
-    children = cluster.children[:GATEWAYS]
-    for child in children:
-        if not child.serves_http(time.monotonic() + SETUP_SECONDS):
-            raise ClusterFailed(f"{child.name} does not serve HTTP: {child.last_words()}")
-    return {f"http-{child.name}": child.http for child in children}
 
 
 def read_sequential_keys(client: Client, recorder: Recorder) -> None:
