@@ -50,6 +50,7 @@ LINK_OF_0_4 = (
     "Iiwibm9kZSI6ImUiLCJrZXkiOiJjYXJ0IiwidmFsdWUiOiJtaWxrIn0seyJhdF9tcyI6NTUwLCJraW5kIjoiY3V0Iiwibm9kZSI6ImEiLCJvdGhl"
     "ciI6ImIifV0sImVuZF9tcyI6NTUwfQ"
 )
+RING_PRESETS = ("consistent-hashing", "adding-a-node")
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
@@ -241,6 +242,26 @@ def test_the_cluster_stays_in_view_during_a_put_a_split_and_its_healing(browser,
             page.focus(control)
             assert all(each.evaluate(IS_IN_VIEW) for each in [*watched, page.locator(control)])
         assert opened.problems == []
+
+
+def test_every_preset_shows_its_subject_on_a_laptop_without_scrolling(browser, url):
+    hidden = []
+    with open_page(browser, url, width=1366, height=700) as opened:
+        page = opened.page
+        page.wait_for_selector(IDLE)
+        for name in presets():
+            choose(page, name)
+            subjects = ["#experiment", "#stage", "#sentence", "#ring" if name in RING_PRESETS else "#copies"]
+            for position in ("0", page.get_attribute("#position", "max")):
+                page.fill("#position", position)
+                hidden += [(name, each) for each in subjects if not page.locator(each).evaluate(IS_IN_VIEW)]
+
+        choose(page, "")
+        press(page, "Add a node")
+
+        assert page.evaluate("scrollY") == 0
+        assert page.locator("#actions").evaluate(IS_IN_VIEW)
+    assert hidden == []
 
 
 def test_the_click_that_dismisses_a_menu_cuts_no_link(page):

@@ -83,6 +83,7 @@ async function openLink() {
 function showExperiment(name, preset, variant) {
   const hadFocus = byId("variants").contains(document.activeElement);
   byId("preset").value = name;
+  byId("main").dataset.preset = name;
   setText(byId("title"), preset.title);
   setText(byId("introduction"), preset.introduction);
   byId("variants").replaceChildren(...preset.variants.map((each, index) => html("button", {
