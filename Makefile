@@ -13,11 +13,16 @@ NODE_INSTALLED := $(VENV)/node/.installed
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run test test-slow test-all soak chaos lint bench docs serve-docs options metrics protocol reference learn picture clean
+.PHONY: run lab test test-slow test-all soak chaos lint bench docs serve-docs options metrics protocol reference learn picture clean
 
 # The cluster is in zdynamo-data/, unless data/ already has one.
 run: $(RUNTIME_INSTALLED)
 	$(BIN)/zdynamo local --nodes 3 $(if $(wildcard data/*/membership.json),--data data)
+
+# Create the starter of docs/lab/index.md, or check it up to its first failing step.
+FILE := docs/lab/mine.py
+lab: $(RUNTIME_INSTALLED)
+	@$(BIN)/python docs/lab/lab.py "$(FILE)"
 
 # Each worker collects all tests, so more than three cost more than they save. Fewer leave a core idle while tests wait.
 test: $(TEST_INSTALLED)
@@ -78,6 +83,7 @@ reference: $(RUNTIME_INSTALLED)
 	$(BIN)/python tools/generate/cli_reference.py
 
 # Run the scripts of docs/learn, and rewrite their output in the chapters and the diagrams in docs/learn/diagrams.
+# Also copy the functions of the lab's solution into the chapters.
 learn: $(INSTALLED)
 	PYTHONPATH=tools $(BIN)/python -m generate.learn
 

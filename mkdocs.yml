@@ -54,6 +54,7 @@ nav:
   - Learn:
       - Overview: learn/index.md
       - learn/playground.md
+      - lab/index.md
       - learn/01-gossip.md
       - learn/02-consistent-hashing.md
       - learn/03-replication.md

@@ -11,14 +11,14 @@ import sys
 from pathlib import Path
 
 import pytest
-from generate.learn.chapters import CHAPTERS, FOLDER, OUTPUT, generate
+from generate.learn.chapters import CHAPTERS, FOLDER, LAB_CODE, OUTPUT, generate
 
 from zdynamo import errors, testkit
 from zdynamo.playground.presets import presets
 
 SCRIPTS = sorted(FOLDER.rglob("*.py"))
 PUBLIC = {"zdynamo.testkit": testkit.__all__, "zdynamo.errors": dir(errors)}
-CHAPTER_WORDS_MAX = 700
+CHAPTER_WORDS_MAX = 780  # Without the folded code of the lab.
 SCRIPT_LINES_MAX = 35
 REMEDY = "run `make learn`, and check that the chapter's text still describes the result"
 
@@ -37,7 +37,7 @@ def test_each_chapter_is_short_and_shows_its_script_and_solutions() -> None:
 
     assert len(CHAPTERS) == 15
     assert sorted(shown) == SCRIPTS
-    assert max(len(page.split()) for page in pages) <= CHAPTER_WORDS_MAX
+    assert max(len(LAB_CODE.sub("", page).split()) for page in pages) <= CHAPTER_WORDS_MAX
 
 
 @pytest.mark.parametrize("chapter", CHAPTERS)
@@ -78,12 +78,24 @@ def test_each_section_of_the_paper_names_functions_that_their_modules_define() -
 
     assert rows
     assert [chapter for chapter in CHAPTERS if f"]({chapter}.md)" not in page] == []
-    for link in ", ".join(rows).split(", "):
-        name, path = link.removeprefix("[`").removesuffix(".py)").split("`](../../")
-        module = path.removesuffix("/__init__").replace("/", ".")
-        function = pkgutil.resolve_name(f"{module}:{name}")
-        assert inspect.isfunction(function), link
-        assert function.__module__ == module, link
+    assert [link for link in ", ".join(rows).split(", ") if not is_link_to_function(link)] == []
+
+
+@pytest.mark.parametrize("chapter", CHAPTERS[:7])
+def test_a_chapter_leads_from_the_lab_to_a_production_function(chapter: str) -> None:
+    section = (FOLDER / f"{chapter}.md").read_text().partition("## Build it")[2].partition("\n## ")[0]
+
+    links = re.findall(r"\[`[\w.]+`\]\(\S+\.py\)", section)
+
+    assert links
+    assert [link for link in links if not is_link_to_function(link)] == []
+
+
+def is_link_to_function(link: str) -> bool:
+    name, path = link.removeprefix("[`").removesuffix(".py)").split("`](../../")
+    module = path.removesuffix("/__init__").replace("/", ".")
+    function = pkgutil.resolve_name(f"{module}:{name}")
+    return inspect.isfunction(function) and function.__module__ == module
 
 
 def test_the_site_shows_linked_scripts_and_modules() -> None:
