@@ -34,7 +34,10 @@ async def expect_copy(cluster: Cluster, node: str, values: list[str], *, after_s
 
 
 async def expect_refusal(cluster: Cluster, node: str, method: str, *arguments: object) -> None:
-    (outcome,) = await gather(cluster.ask(node, method, *arguments), return_exceptions=True)
+    try:
+        outcome = await cluster.ask(node, method, *arguments)
+    except Failed as error:
+        outcome = error
     is_refused = isinstance(outcome, Failed) and not isinstance(outcome.__cause__, TimeoutError)
     expect(is_refused, f"the {method} raises Failed, because it has no quorum", outcome or "success")
 
@@ -53,6 +56,11 @@ def break_storage(cluster: Cluster, node: str) -> None:
 
     cluster.log(f"make {node} refuse stores and fetches")
     cluster.storage_faults[node] = refuse
+
+
+def repair_storage(cluster: Cluster, node: str) -> None:
+    cluster.log(f"let {node} accept stores and fetches")
+    del cluster.storage_faults[node]
 
 
 async def membership(cluster: Cluster) -> None:
@@ -177,8 +185,7 @@ async def fallbacks(cluster: Cluster) -> None:
         cluster.cut_off("")
         await cluster.start(first, w=3)  # The next hint will not contain this value.
     cluster.cut_off([first, second])
-    cluster.log(f"make {third} accept stores")
-    cluster.storage_faults.clear()
+    repair_storage(cluster, third)
     await expect_copy(cluster, third, ["eggs", "milk", "rice", "tea"], after_s=5)
     for fallback in others:
         cluster.cut_off("")
@@ -190,11 +197,12 @@ async def fallbacks(cluster: Cluster) -> None:
 async def local_hints(cluster: Cluster) -> None:
     """Without a fallback, the coordinator keeps the hints. An owner that stays down does not block the others."""
     await cluster.start("abc", w=1)
+    cluster.cut_off("c")
     for values in (["tea"], ["milk", "tea"]):
-        cluster.cut_off("a")
+        break_storage(cluster, "b")
         await cluster.ask("a", "put", "cart", values[0], {})
-        await sleep(7)
-        cluster.cut_off("c")
+        await sleep(2)
+        repair_storage(cluster, "b")
         await expect_copy(cluster, "b", values)
 
 
@@ -211,8 +219,7 @@ async def delivery(cluster: Cluster) -> None:
     await gather(cluster.ask("a", "put", "cart", "tea", {}), sleep(1))
     cluster.storage_faults["c"] = put_during_delivery
     await expect_copy(cluster, "c", ["tea"])
-    cluster.log("make c accept stores")
-    cluster.storage_faults.clear()
+    repair_storage(cluster, "c")
     await expect_copy(cluster, "c", ["milk", "tea"])
     await sleep(2)
     late = [text for at, method, text in cluster.messages if method == "store" and at > now() - 2]
