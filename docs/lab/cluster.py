@@ -125,7 +125,8 @@ class Cluster:
         return {name: sorted(each.value for each in versions) for name, versions in stored.items() if versions}
 
     def history(self, *, with_gossip: bool) -> str:
-        """Describe the last actions and messages. A repeated message appears once."""
+        """Describe the last actions and messages."""
         times = {text: at for at, method, text in sorted(self.messages) if with_gossip or method != "gossip"}
         lines = sorted(f"{at:8.3f} " + VERSION.sub(r"<\1 \2:\3 seen \4>", text) for text, at in times.items())
-        return "\n".join(["Last actions:", *self.actions[-16:], "\nLast messages (-x is lost):", *lines[-20:]])
+        heading = "\nLast messages (-x is lost; of equal messages, only the last is shown):"
+        return "\n".join(["Last actions:", *self.actions[-16:], heading, *lines[-20:]])
