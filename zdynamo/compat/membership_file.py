@@ -1,17 +1,20 @@
 """Encode and decode `membership.json`, whose shape identifies the format of a data directory.
 
 Format 1 has an `epoch` field. Format 2 is a `SavedMembership` without a level. Later formats wrap one.
+The membership has an additional field `checksum`, which releases before 0.6 ignore, and erase when they save the file.
 """
 
 from pathlib import Path
 
 import msgspec
 from msgspec import Struct
+from xxhash import xxh3_64_hexdigest
 
 from zdynamo import __version__
 from zdynamo.compat.directory_v1 import MembershipV1
 from zdynamo.compat.formats import DIRECTORY_FORMATS, FormatHeader
 from zdynamo.core.membership.events import SavedMembership
+from zdynamo.core.ring.layout import is_valid_layout
 from zdynamo.errors import ConfigError
 from zdynamo.protocol.levels import RELEASES
 
@@ -42,9 +45,14 @@ def encode_membership(saved: SavedMembership) -> bytes:
     header, document = header_of(saved), msgspec.structs.asdict(saved)
     if header.format == 2:
         del document["level"]
-    else:
+    document["checksum"] = _checksum(document)
+    if header.format > 2:
         document = {**msgspec.structs.asdict(header), "layout": _rejected_layout(saved), "state": document}
     return msgspec.json.format(msgspec.json.encode(document), indent=1)
+
+
+def _checksum(fields: dict[str, object]) -> str:
+    return xxh3_64_hexdigest(msgspec.json.encode(fields))
 
 
 def _rejected_layout(saved: SavedMembership) -> tuple[object, ...]:
@@ -54,9 +62,11 @@ def _rejected_layout(saved: SavedMembership) -> tuple[object, ...]:
 
 def decode_membership(content: bytes, directory: Path) -> tuple[int, SavedMembership]:
     """Return the format of the file and its content. Raises the same errors as `read_format`."""
+    document = msgspec.json.decode(content)
     if (number := read_format(content, directory)) >= 3:
         saved = msgspec.json.decode(content, type=_Envelope).state
-    elif "epoch" in msgspec.json.decode(content):
+        document = document["state"]
+    elif "epoch" in document:
         return 1, msgspec.json.decode(content, type=MembershipV1).converted()
     else:
         number, saved = 2, msgspec.json.decode(content, type=SavedMembership)
@@ -64,4 +74,8 @@ def decode_membership(content: bytes, directory: Path) -> tuple[int, SavedMember
         raise ValueError("the partition count and replication factor are missing")
     if DIRECTORY_FORMATS.get(saved.level.prepared) != number:
         raise ValueError("its feature level does not match its format")
+    if "checksum" in document and document.pop("checksum") != _checksum(document):
+        raise ValueError("its checksum is wrong")
+    if saved.layout and saved.constants and not is_valid_layout(saved.layout, saved.constants):
+        raise ValueError("its layout does not match its digest")
     return number, saved

@@ -148,7 +148,10 @@ class DataDirectory:
             remedy = "check its permissions and the disk"
             raise ConfigError(f"node.data: {file} cannot be read ({error.strerror}): {remedy}") from None
         except (msgspec.DecodeError, ValueError) as error:
-            remedy = f"restore it, or keep {self.path} and, if all other nodes are healthy, use a new directory"
+            remedy = (
+                f"keep {self.path} and, if other nodes have its keys and all are healthy, use a new directory; "
+                "otherwise restore a backup to another directory"
+            )
             if name == STORE_FORMAT:
                 remedy = "delete only this file, which the node then recreates"
             raise StoreDamaged(f"{file} is damaged ({error}): {remedy}") from None
