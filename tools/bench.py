@@ -19,6 +19,7 @@ Run a benchmark. Use an otherwise idle machine.
   reclaim       time to free the disk space of deleted values
   expiry        backlog of expired keys at the full write rate
   scrub         latency of requests during a scrub
+  compaction    latency of requests while all nodes compact
   balance       load balance of placement strategies
   scale         membership cost by cluster size
   capacity      cost of a request, and implied capacity, by cluster size
@@ -55,7 +56,7 @@ MODULES = [
     "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow", "rebalance.refill",
     "rebalance.drain", "rebalance.throttle", "rebalance.backup", "redis_gateway.failover",
     "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
-    "redis_gateway.redis_import",
+    "redis_gateway.redis_import", "volume.compaction",
 ]  # fmt: skip
 
 if __name__ == "__main__":

@@ -1,9 +1,12 @@
 """`tools/bench.py throttle`: its targets, its section of the benchmarks page, and a small run."""
 
+from functools import partial
+
 from benchmarks import page
 from benchmarks.rebalance import throttle
 from benchmarks.rebalance.throttle import Options, Result, Row, missed_targets
 from benchmarks.report import Report
+from benchmarks.volume import compaction
 from msgspec.structs import replace
 
 ROW = Row("refill", 1_000, 5_000, 10.0, 40.0, 2.0, 4.0, 10.0, 30.0)
@@ -34,3 +37,26 @@ def test_a_small_refill_completes_under_load():
 
     assert result.results[0].p50_ms > 0
     assert [problem for problem in result.problems if "failed" in problem] == []
+
+
+def test_a_wave_is_compared_with_its_control():
+    wave = replace(ROW, work="expiry", idle_s=None, p99_ms=400.0)
+
+    assert list(missed_targets(replace(wave, control_p99_ms=200.0))) == []
+    assert list(missed_targets(replace(wave, control_p99_ms=100.0))) == [
+        "expiry: the p99 rose to 4.0 times that of the control"
+    ]
+
+
+def test_a_small_control_runs():
+    measure = partial(throttle.measure_control, replace(ROW, ops_s=100, loaded_s=0.5), Options(seconds=0.1))
+
+    p99_ms, errors = throttle.on_new_cluster(1_000, measure)
+
+    assert p99_ms > 0 and not errors
+
+
+def test_small_compactions_fail_no_request():
+    result = compaction.run(compaction.Options(keys=1_000, rate=100, seconds=0.5))
+
+    assert result.holds and result.p99_ms > 0

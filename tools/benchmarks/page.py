@@ -78,7 +78,9 @@ with a minimal Redis client. `redis` and `http` use one gateway with one connect
 etcd's gRPC and JSON interfaces."""
 THROTTLE = """`tools/bench.py throttle` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends
 gets and puts of random keys at half of its maximum rate, regardless of the responses. Latencies are in milliseconds and
-count from the intended send time. The undisturbed figures are measured before the work."""
+count from the intended send time. The undisturbed figures are measured before the work, and include no
+compaction. The control repeats the load of a wave for as long, on a new cluster without expiry. Runs of release 0.5
+have no control."""
 THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recovery to its end. A wave lasts from the
 expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
 removed. On two cores, the client and the nodes use nearly all CPU time even when undisturbed. The worst
@@ -92,6 +94,7 @@ THROTTLE_ROWS = {
     "p50_ms": "p50",
     "undisturbed_p99_ms": "p99, undisturbed",
     "p99_ms": "p99",
+    "control_p99_ms": "p99 of the control",
 }
 WORK = {"refill": "Refill of a lost disk", "expiry": "Wave of expiries"}
 LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in flight from one minimal client. Increments

@@ -7,8 +7,9 @@ count from the intended send time.
   refill  One node loses its disk and recovers, first under load and then without clients.
   expiry  A wave of keys expires at the same time. Only the seconds in which nodes remove them are measured.
 
-The undisturbed latency is measured before the work. Exits with 1 if a request failed, the 99th percentile
-more than tripled, or the refill fell below a quarter of its idle speed.
+The undisturbed latency is measured before the work. It ends before the clients' own overwrites cause a compaction, so
+a wave also has a control: a new cluster without expiry, under the same load for as long. Exits with 1 if a request
+failed, the 99th percentile more than tripled, or the refill fell below a quarter of its idle speed.
 
     tools/bench.py throttle                      a million keys of 100 bytes, and a wave of 100,000
     tools/bench.py throttle --work refill --keys 200000 --json
@@ -21,10 +22,11 @@ import selectors
 import shutil
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count, pairwise
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypeVar
 
 from harness.cluster import KillableCluster, description_of, kill
 from harness.large_data import key_name, large_cluster, put_expiring, start_and_count
@@ -40,6 +42,7 @@ from zdynamo.devtools.load import BUCKET
 from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.errors import RequestError
 
+T = TypeVar("T")
 Work = Literal["refill", "expiry"]
 Counters = list[dict[str, int]]  # Of each node.
 
@@ -72,6 +75,7 @@ class Row(Struct):
     p50_ms: float
     undisturbed_p99_ms: float
     p99_ms: float
+    control_p99_ms: float | None = None
 
 
 class Result(CheckedResult):
@@ -160,31 +164,55 @@ def run(options: Options) -> Result:
     """Measure each kind of work on a new cluster. Raises: ClusterFailed, RequestError."""
     result = Result(options.keys)
     for work in options.work:
-        with large_cluster("throttle", keys=options.keys) as cluster:
-            start_and_count(cluster, options.keys)
-            gc.freeze()  # Long collections would be counted as the store's latency.
-            # The timeout of select has a resolution of a microsecond. That of epoll is rounded up to a millisecond.
-            with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
-                row, errors = runner.run(_measure(work, cluster, options))
+        row, errors = on_new_cluster(options.keys, partial(_measure, work, options))
+        if work == "expiry":
+            row.control_p99_ms, failed = on_new_cluster(options.keys, partial(measure_control, row, options))
+            result.problems += [f"control: {number:,} requests failed with {kind}" for kind, number in failed.items()]
         result.results.append(row)
         result.problems += [f"{work}: {number:,} requests failed with {kind}" for kind, number in errors.items()]
         result.problems += missed_targets(row)
     return result
 
 
+def on_new_cluster(keys: int, measure: Callable[[KillableCluster, Load], Awaitable[T]]) -> tuple[T, Counter[str]]:
+    """Run a measurement on three nodes with this many keys. Return its result, and the errors of its requests."""
+
+    async def connect_and_measure() -> tuple[T, Counter[str]]:
+        async with AsyncClient(*cluster.addresses) as client:
+            load = Load(cluster, client, keys)
+            return await measure(cluster, load), load.errors
+
+    with large_cluster("throttle", keys=keys) as cluster:
+        start_and_count(cluster, keys)
+        gc.freeze()  # Long collections would be counted as the store's latency.
+        # The timeout of select has a resolution of a microsecond. That of epoll is rounded up to a millisecond.
+        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
+            return runner.run(connect_and_measure())
+
+
 def missed_targets(row: Row) -> Iterator[str]:
-    if row.p99_ms > SLOWDOWN_MAX * row.undisturbed_p99_ms:
-        yield f"{row.work}: the p99 rose to {row.p99_ms / row.undisturbed_p99_ms:.1f} times the undisturbed one"
+    slowdown = row.p99_ms / (row.control_p99_ms or row.undisturbed_p99_ms)
+    if slowdown > SLOWDOWN_MAX:
+        baseline = "that of the control" if row.control_p99_ms else "the undisturbed one"
+        yield f"{row.work}: the p99 rose to {slowdown:.1f} times {baseline}"
     if row.idle_s and row.idle_s / row.loaded_s < SPEED_SHARE_MIN:
         yield f"{row.work}: the speed fell to {row.idle_s / row.loaded_s:.0%} of the idle speed"
 
 
-async def _measure(work: Work, cluster: KillableCluster, options: Options) -> tuple[Row, Counter[str]]:
-    async with AsyncClient(*cluster.addresses) as client:
-        load = Load(cluster, client, options.keys)
-        load.rate = options.load * await load.measure_maximum(options.seconds / 2)
-        note(f"measuring {work} at {load.rate:,.0f} requests per second")
-        return await (_refill if work == "refill" else _expiry)(cluster, load, options), load.errors
+async def _measure(work: Work, options: Options, cluster: KillableCluster, load: Load) -> Row:
+    load.rate = options.load * await load.measure_maximum(options.seconds / 2)
+    note(f"measuring {work} at {load.rate:,.0f} requests per second")
+    return await (_refill if work == "refill" else _expiry)(cluster, load, options)
+
+
+async def measure_control(wave: Row, options: Options, _: KillableCluster, load: Load) -> float:
+    """Repeat the requests that preceded and accompanied a wave, and return the p99 of the latter in milliseconds."""
+    note("measuring the control")
+    await load.measure_maximum(options.seconds / 2)
+    load.rate = wave.ops_s
+    async with load.running():
+        await load.observe_for(SETTLING_SECONDS + options.seconds)
+        return 1000 * percentile(await load.observe_for(wave.loaded_s), 0.99)
 
 
 async def _refill(cluster: KillableCluster, load: Load, options: Options) -> Row:
@@ -237,4 +265,4 @@ def _percentiles(undisturbed: list[float], during: list[float]) -> tuple[float, 
 
 def show(result: Result) -> None:
     columns = ("WORK", "KEYS", "OPS/S", "IDLE S", "LOADED S", "UNDISTURBED P50", "P50", "UNDISTURBED P99", "P99")
-    show_rows(columns, result.results)
+    show_rows((*columns, "CONTROL P99"), result.results)
