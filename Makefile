@@ -34,13 +34,14 @@ test-slow: $(INSTALLED) $(NODE_INSTALLED)
 
 test-all: test test-slow
 
-# Search for new failures with this week's seeds, and run the mutations. Example: make soak SEED=5000 SEEDS=200
+# Search for new failures with this week's seeds, and run all disk faults and mutations. Example: make soak SEED=5000 SEEDS=200
 SEED := from-date
 SEEDS := 1000
 soak: $(INSTALLED)
 	$(BIN)/zdynamo simulate --seed $(SEED) --seeds $(SEEDS) --jobs 2
 	$(BIN)/zdynamo simulate --seed $(SEED) --seeds $(SEEDS) --jobs 2 --consistency sequential
 	$(BIN)/zdynamo simulate --seed $(SEED) --seeds 70 --jobs 2 --consistency latency
+	DISK_FAULTS=all $(PYTEST) -n 2 tests/storage/test_fault_matrix.py tests/storage/test_crashes.py
 	$(BIN)/python tools/mutate.py $(ARGS)
 
 # Inject faults into a temporary cluster under load. `make chaos ARGS=--help` lists the options.

@@ -64,15 +64,9 @@ class Supervised:
         }
 
     def kill(self, name):
-        """Leave the files as kill -9 does, without the flush of closing."""
         if name in self.sim.simulation.nodes:
             self.sim.kill(name)
-        files = {file: file.read_bytes() for file in self.folders[name].iterdir()}
-        self.disks[name].store.close()
-        for file in self.folders[name].iterdir():
-            file.unlink()
-        for file, content in files.items():
-            file.write_bytes(content)
+        self.disks[name].store.abandon()
 
     def supervise(self, action, down=""):
         while max(self.exits.values(), default=0) <= 2:
@@ -170,3 +164,23 @@ def test_a_scrub_stops_a_node_only_once_its_salvage_can_run(tmp_path, nodes, fre
         (folder / "SALVAGE_ANYWAY").touch()
         with pytest.raises(StoreDamaged, match="salvages the readable data"):
             sim.run(60_000)
+
+
+def test_a_scrub_does_not_stop_a_node_while_another_owner_is_down(tmp_path):
+    with closing(Supervised(tmp_path, 1, partitions=1)) as cluster:
+        sim = cluster.sim
+        name, peer, _ = sim.names
+        sim.stop(name)
+        cluster.disks[name].store.close()
+        cluster.kill(peer)
+        table = min(cluster.folders[name].glob("*.sst"))
+        invert_byte(table, table.stat().st_size // 2)
+        sim.simulation.limits = replace(sim.simulation.limits, scrub_interval_ms=20_000)
+
+        cluster.supervise(lambda: sim.run(21_000), down=peer)
+
+        report = send_request(sim.simulation, name, DescribeNode(request_id(), ""))
+        assert any(f"other owners are down or recovering ({peer})" in notice for notice in report.notices)
+        assert not cluster.exits
+        cluster.supervise(lambda: sim.run(61_000))
+        assert cluster.exits == {name: 1}

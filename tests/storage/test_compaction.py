@@ -1,10 +1,10 @@
 """The RocksDB engine returns the space of obsolete records without further writes."""
 
 import os
+import subprocess
 import sys
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import count
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -174,18 +174,27 @@ def test_the_space_needed_includes_every_table_that_an_upper_table_overlaps():
     assert space_needed(half_garbage, [*LOWEST, Table(5, b"aa", b"cc", 20, 20)]) == 110
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a priority for each thread")
-def test_no_thread_of_rocksdb_has_a_priority_that_a_busy_process_could_starve(folder):
-    with open_store(folder) as store:
-        store.compact()
-        commit_until(store, lambda: store.compaction.manual == "finished")
+PRIORITIES = """
+import os, sys
+from pathlib import Path
+from zdynamo.storage.rocksdb_directory import open_database
 
-    priorities = set()
-    for thread in Path("/proc/self/task").iterdir():
-        with suppress(OSError):  # The thread has exited.
-            if (thread / "comm").read_text().startswith("rocksdb"):
-                priorities.add(os.getpriority(os.PRIO_PROCESS, int(thread.name)))
-    assert priorities == {os.nice(0)}
+database = open_database(Path(sys.argv[1]), 2**25)
+for thread in Path("/proc/self/task").iterdir():
+    if (name := (thread / "comm").read_text().strip()).startswith("rocksdb"):
+        print(name, os.getpriority(os.PRIO_PROCESS, int(thread.name)))
+print("main", os.nice(0))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a priority for each thread")
+def test_only_compactions_have_a_lower_priority_and_only_slightly(tmp_path):
+    usual = os.nice(0)
+
+    output = subprocess.check_output([sys.executable, "-c", PRIORITIES, tmp_path / "store"], text=True)
+
+    assert set(output.splitlines()) == {f"main {usual}", f"rocksdb:high {usual}", f"rocksdb:low {min(19, usual + 5)}"}
 
 
 def test_a_backlog_in_level_0_and_the_resulting_stall_are_reported(tmp_path):

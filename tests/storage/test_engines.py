@@ -524,10 +524,12 @@ def test_a_last_write_torn_by_a_kill_is_dropped(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_log_torn_by_a_machine_crash_is_replayed_up_to_the_tear(tmp_path: Path) -> None:
+def test_a_log_torn_by_a_machine_crash_is_replayed_up_to_the_tear(tmp_path: Path, monkeypatch) -> None:
     folder = filled(tmp_path / "store")
     overwrite(one(folder, "*.log"), -5000, 100)
     (folder / "BOOT").write_bytes(b"another boot \xff")
+    (tmp_path / "boot_id").write_text("next boot")
+    monkeypatch.setattr("zdynamo.system.machine.BOOT_ID", tmp_path / "boot_id")
 
     store = on_disk(folder)
 

@@ -1,6 +1,7 @@
 """A salvage keeps every readable key, reports the rest, and never destroys the damaged store."""
 
 import itertools
+import shutil
 import signal
 import subprocess
 import sys
@@ -30,8 +31,8 @@ if next(itertools.islice(steps, int(sys.argv[2]), None)) != "finished":
 """
 
 
-def opened(folder, *, is_replicated=True):
-    return closing(open_store(StorageSettings(), folder, is_replicated=is_replicated))
+def opened(folder, *, is_replicated=True, **options):
+    return closing(open_store(StorageSettings(), folder, is_replicated=is_replicated, **options))
 
 
 def filled(folder):
@@ -76,7 +77,7 @@ def test_one_block_is_lost_in_all_levels_wherever_a_salvage_is_killed(tmp_path):
         assert files(folder.with_suffix(".damaged")) == before
         if code != -signal.SIGKILL:
             break
-    assert (step, code) == (4, 0)
+    assert (step, code) == (5, 0)
 
 
 @pytest.mark.parametrize(
@@ -108,6 +109,18 @@ def test_too_little_space_changes_nothing(tmp_path):
         list(Salvage(folder, MEMORY_BYTES_MIN, is_replicated=True, measure=lambda _: 0).steps())
 
     assert (list(tmp_path.iterdir()), files(folder)) == ([folder], before)
+    list(Salvage(folder, MEMORY_BYTES_MIN, is_replicated=True, measure=lambda _: 65 * 2**20).steps())
+    assert read(folder)[0]
+
+
+def test_while_a_peer_is_down_a_salvage_gives_up_a_block_but_not_most_keys(tmp_path):
+    slightly, mostly = damaged(tmp_path / "slightly"), damaged(tmp_path / "mostly")
+    for offset in range(0, 78_000, 2_000):
+        invert_byte(sorted(mostly.glob("*.sst"))[1], offset + 1)
+
+    assert read(slightly, ask_peers=lambda: {"b": False})[0]
+    with pytest.raises(StoreDamaged, match="other owners are down"):
+        read(mostly, ask_peers=lambda: {"b": False})
 
 
 def test_the_only_copy_is_salvaged_only_with_consent(tmp_path):
@@ -123,11 +136,16 @@ def test_the_only_copy_is_salvaged_only_with_consent(tmp_path):
 
 def test_a_fourth_salvage_in_a_day_is_refused_and_unrecovered_stores_are_kept(tmp_path):
     folder = damaged(tmp_path)
+    _, first_damage = read(folder)
     for _ in range(3):
-        assert read(folder)[1].gaps
+        assert read(folder)[1] == first_damage
+        (folder / "CURRENT").unlink()
         (folder / "DAMAGED").touch()
 
     with pytest.raises(StoreDamaged, match="after 3 salvages in 24 hours"):
         read(folder)
 
     assert len(list(tmp_path.glob("store.kept-*"))) == 2
+    moved = shutil.copytree(folder, tmp_path / "new disk" / "store")
+    (moved / "SALVAGE_ANYWAY").touch()
+    assert read(moved)[0]

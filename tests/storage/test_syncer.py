@@ -1,7 +1,9 @@
 """Background fsyncs record only the writes that they cover, and report their failures."""
 
+import os
 from contextlib import closing
-from threading import Event
+from queue import Queue
+from threading import Event, current_thread, main_thread
 
 import pytest
 
@@ -9,6 +11,8 @@ from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.storage.rocksdb import RocksStore
 from zdynamo.storage.syncer import Syncer
 from zdynamo.storage.watermark import Watermark
+
+THREAD_S = 15
 
 
 @pytest.fixture
@@ -76,3 +80,31 @@ def test_a_store_keeps_committing_while_its_fsync_hangs(tmp_path):
     assert states == [*[(False, False)] * 3, (True, False), (True, True)]
     with closing(RocksStore(tmp_path / "store", durability="interval", disk_free_min=0)) as reopened:
         assert reopened.get(b"key") == b"value"
+
+
+@pytest.mark.parametrize("durability", ["always", "interval", "never"])
+def test_the_watermark_follows_a_synced_write_to_the_disk_in_the_background(tmp_path, monkeypatch, durability):
+    threads = Queue()
+    with closing(RocksStore(tmp_path / "store", durability=durability, disk_free_min=0, flush_interval_ms=1)) as store:
+        monkeypatch.setattr(os, "fsync", lambda _: threads.put(current_thread()))
+
+        store.put(b"vote", b"", synced=True)
+        store.commit()
+
+        assert threads.get(timeout=THREAD_S) is not main_thread()
+
+
+def test_a_failed_fsync_of_the_watermark_fails_the_next_write(watermark, monkeypatch):
+    threads = Queue()
+
+    def fail(_):
+        threads.put(current_thread())
+        raise OSError("Input/output error")
+
+    monkeypatch.setattr(os, "fsync", fail)
+    watermark.record(1, synced=1)
+    watermark.keep_synced(interval_s=0)
+    threads.get(timeout=THREAD_S).join()
+
+    with pytest.raises(OSError, match="Input/output error"):
+        watermark.record(2)

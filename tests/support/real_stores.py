@@ -1,6 +1,6 @@
 """RocksDB stores for simulated nodes."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.core.replica.startup_check import trust
@@ -18,10 +18,18 @@ class RealStore(RocksStore):
     staged_changes = SimulatedStore.staged_changes
     discard_staged = SimulatedStore.discard_staged
 
-    def __init__(self, folder, space=None):
-        list(Salvage(folder, MEMORY_BYTES_MIN, is_replicated=True).steps())
-        super().__init__(folder, durability="never", disk_free_min=0, space=space)
+    def __init__(self, folder, space=None, *, is_replicated=True, **options):
+        """`options` are those of `Salvage`."""
+        salvage = Salvage(folder, MEMORY_BYTES_MIN, is_replicated=is_replicated, **options)
+        list(salvage.steps())
+        super().__init__(folder, durability="never", disk_free_min=0, space=space, can_recover=salvage.can_recover)
         self.place = directory_id(folder)
+
+    def abandon(self):
+        """Close the store without a flush, which leaves its files as kill -9 does."""
+        with suppress(Exception):  # It may be closed already.
+            self._database.cancel_all_background(True)
+        self.close()
 
     def reopen(self, now_ms, *, sync_ms):
         self.syncs.now_ms = now_ms

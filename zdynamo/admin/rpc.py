@@ -39,9 +39,17 @@ def ask(address: str, build_request: Callable[[bytes], ClientRequest], kind: typ
     raise Refused(f"{address} refused the request: {getattr(response, 'reason', response)}")
 
 
-def send_request(address: str, build_request: Callable[[bytes], ClientRequest], deadline_ms: int) -> ClientAnswer:
-    """Send a request and return the response, whatever its type. Raise Unreachable on timeout."""
-    return _exchange(address, build_request, deadline_ms)[0]
+def send_request(
+    address: str,
+    build_request: Callable[[bytes], ClientRequest],
+    deadline_ms: int,
+    credentials: Sequence[Credential] = (),
+) -> ClientAnswer:
+    """Send a request and return the response, whatever its type. Raise Unreachable on timeout.
+
+    By default, the credentials are those of this process.
+    """
+    return _exchange(address, build_request, deadline_ms, credentials or own_credentials())[0]
 
 
 def credential_for(address: str, deadline_ms: int) -> Credential:
@@ -50,12 +58,12 @@ def credential_for(address: str, deadline_ms: int) -> Credential:
     return (
         credentials[0]
         if len(credentials) == 1
-        else _exchange(address, lambda request: DescribeCluster(request, ""), deadline_ms)[1]
+        else _exchange(address, lambda request: DescribeCluster(request, ""), deadline_ms, credentials)[1]
     )
 
 
 def _exchange(
-    address: str, build_request: Callable[[bytes], ClientRequest], deadline_ms: int
+    address: str, build_request: Callable[[bytes], ClientRequest], deadline_ms: int, credentials: Sequence[Credential]
 ) -> tuple[ClientAnswer, Credential]:
     request = os.urandom(16)
     deadline_s = time.monotonic() + deadline_ms / 1000
@@ -63,7 +71,7 @@ def _exchange(
     with ExitStack() as stack:
         context = stack.enter_context(zmq.Context())
         used: dict[zmq.Socket[bytes], Credential] = {}
-        for credential in own_credentials():  # Try all credentials concurrently.
+        for credential in credentials:  # Try all credentials concurrently.
             dealer = stack.enter_context(context.socket(zmq.DEALER))
             used[dealer] = credential
             connect(dealer, address, deadline_ms, credential)

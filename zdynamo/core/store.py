@@ -123,8 +123,10 @@ class Store(Protocol):
         """
         ...
 
-    def scrub(self, start: bytes, *, is_replicated: bool) -> Iterator[tuple[bytes, bytes]]:
+    def scrub(self, start: bytes, *, is_replicated: bool, down: str = "") -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the committed pairs from `start`. `is_replicated` means that other nodes own the same keys.
+
+        `down` names those of them that are down, for which a salvage might have to wait.
 
         Raises:
             StoreDamaged: The node must stop, so that its next process salvages the store.

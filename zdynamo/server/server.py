@@ -31,6 +31,7 @@ from zdynamo.server.data_directory import DataDirectory, Directory, MemoryDirect
 from zdynamo.server.log import Log
 from zdynamo.server.net.client_links import CLIENT_SOCKET, REQUEST_OVERHEAD_BYTES
 from zdynamo.server.net.connection_limit import ConnectionLimit, connection_limits
+from zdynamo.server.net.peer_health import ask_peers
 from zdynamo.server.net.sockets import KEY_RETRY_MS, bind, external_socket, local_ip_address
 from zdynamo.server.settings import addresses_of, buckets_of, keys_of, limits_of, profile_of, timing_of
 from zdynamo.server.threads import receive
@@ -194,6 +195,8 @@ class Server:
             is_replicated=bool(
                 saved.constants and saved.constants.n > 1 and saved.layout and len(saved.layout.members) > 1
             ),
+            must_exist=bool(saved.cluster),
+            ask_peers=lambda: ask_peers(saved, credentials_of(self.visitor_token)),
             on_salvage=lambda step: log.note("warning", "store.salvaging", {"step": step}),
         )
         self._cleanup.callback(store.close)

@@ -1,6 +1,6 @@
 """The files that record damage to a store.
 
-DATA/store/DAMAGED    A process has met damage, so the next one must salvage the store.
+DATA/store/DAMAGED    A process has met an error, so the next one must verify the store, and salvage it if necessary.
 DATA/store/SALVAGES   The times of the latest salvages, in Unix milliseconds.
 DATA/store.damaged/   The store that the last salvage replaced. It is deleted when the node has recovered.
 DATA/store.kept-N/    A damaged store that may have the last copy of a write. Only an operator deletes it.
@@ -18,44 +18,20 @@ from zdynamo.system.durable import rename_durably, sync_path
 
 MARKER = "DAMAGED"
 HISTORY = "SALVAGES"
-REMEDY = "keep the directory and restart this node, which then salvages the readable data"
-# The framing of RocksDB's MANIFEST. A record's header has a masked CRC-32C (4 bytes), a length (2) and a type (1).
-BLOCK_BYTES = 32 * 2**10
-HEADER_BYTES = 7
-CRC_POLYNOMIAL = 0x82F63B78
-CRC_MASK_DELTA = 0xA282EAD8
-UINT32 = 2**32 - 1
+REMEDY = "keep the directory and restart this node, which salvages the readable data if the error persists"
 
 
 def mark_damaged(folder: Path, problem: str) -> StoreDamaged:
-    """Make the next process salvage the store, and return the error with which this one stops."""
+    """Make the next process verify the store, and return the error with which this one stops."""
     try:
         (folder / MARKER).touch()
         sync_path(folder)
     except OSError as error:
-        return StoreDamaged(f"{folder} {problem}, and is not writable ({error.strerror}): copy it to a working disk")
+        return StoreDamaged(
+            f"{folder} {problem}, and is not writable ({error.strerror}): "
+            "repair the disk, or copy the data directory to a working one"
+        )
     return StoreDamaged(f"{folder} {problem}: {REMEDY}")
-
-
-def has_damaged_length(manifest: Path) -> bool:
-    """Return True if a complete record claims to extend beyond the end of a MANIFEST. Raises OSError.
-
-    RocksDB takes such a record for a torn write. It ignores the rest of the file, and deletes the tables listed there.
-    """
-    with manifest.open("rb") as file:
-        file.seek(manifest.stat().st_size // BLOCK_BYTES * BLOCK_BYTES)
-        rest = file.read()
-    while (size := HEADER_BYTES + int.from_bytes(rest[4:6], "little")) <= len(rest):
-        rest = rest[size:]
-    state = UINT32
-    for byte in rest[HEADER_BYTES - 1 :]:  # The record is complete if its checksum matches at some length.
-        state ^= byte
-        for _ in range(8):
-            state = state >> 1 ^ CRC_POLYNOMIAL * (state & 1)
-        crc = state ^ UINT32
-        if ((crc >> 15 | crc << 17) + CRC_MASK_DELTA) & UINT32 == int.from_bytes(rest[:4], "little"):
-            return True
-    return False
 
 
 class DamagedDirectories(DamagedStores):

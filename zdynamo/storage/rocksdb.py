@@ -22,11 +22,12 @@ from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, SalvageBlocked
 from zdynamo.errors import CheckpointFailed, StoreError, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
+from zdynamo.storage.completeness import check_complete
 from zdynamo.storage.damage import DamagedDirectories, mark_damaged
 from zdynamo.storage.reads.paging import PageScan
 from zdynamo.storage.reads.reader import Reader
 from zdynamo.storage.reads.row_cache import row_cache_bytes
-from zdynamo.storage.rocksdb_directory import is_environment_error, open_database
+from zdynamo.storage.rocksdb_directory import has_files, is_environment_error, open_database
 from zdynamo.storage.salvage import find_obstacle
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
@@ -40,6 +41,10 @@ WRITE_FREE_MIN = 48 * 2**20  # With fewer free bytes a flush might fail, which s
 PART_BYTES = 2**19  # Checkpoint bytes per response. Reading them takes about as long as a batch of small requests.
 
 READ_ERRORS = ("Corruption", "While pread")  # A compaction that meets one makes all later writes fail with it.
+
+# The log's fsync starts after half a flush interval. That of the watermark follows within this share of one.
+WATERMARK_SHARE = 0.25
+WATERMARK_MS_MIN = 5
 
 SIZES = ("total-sst-files-size", "size-all-mem-tables")
 
@@ -60,16 +65,19 @@ class RocksStore(StagingStore):
         memory_bytes: int = MEMORY_BYTES_MIN,
         space: FreeSpace | None = None,
         clock: Callable[[], float] = time.monotonic,
+        can_recover: Callable[[], bool] = lambda: True,
     ) -> None:
         """Open or create the store. Raises ConfigError or StoreError.
 
-        If committed writes are missing, sets `LOST_WRITES_KEY` so that the node recovers them from other replicas.
+        If the log ends early and the node `can_recover` from another replica, sets `LOST_WRITES_KEY` to make it do so.
         """
         super().__init__()
         self.durability = durability
         self._folder = folder
         self._checkpoint = folder.with_name("checkpoint")
         self.disk_free_min = disk_free_min
+        if has_files(folder):
+            check_complete(folder, can_recover)
         self._database = open_database(folder, memory_bytes)
         self.damaged_stores = DamagedDirectories(folder)
         self._reader = Reader(
@@ -94,6 +102,7 @@ class RocksStore(StagingStore):
             gaps = (load_damage(self) or Damage()).gaps
             self.put(LOST_WRITES_KEY, msgpack.encode(Damage(gaps)), synced=True)
             self.commit()
+        self._watermark.keep_synced(max(WATERMARK_MS_MIN, flush_interval_ms * WATERMARK_SHARE) / 1000)
 
     def commit(self) -> None:
         """Write the staged changes as one batch, and advance compaction. Raises StoreFailed."""
@@ -137,10 +146,10 @@ class RocksStore(StagingStore):
 
         return seek
 
-    def scrub(self, start: bytes, *, is_replicated: bool) -> Iterator[tuple[bytes, bytes]]:
+    def scrub(self, start: bytes, *, is_replicated: bool, down: str = "") -> Iterator[tuple[bytes, bytes]]:
         def damaged(error: Exception) -> Exception:
             spare_bytes = self._space.left() - self.disk_free_min
-            obstacle = find_obstacle(self._folder, spare_bytes, loses_keys=not is_replicated)
+            obstacle = find_obstacle(self._folder, spare_bytes, is_replicated=is_replicated, down=down)
             if obstacle and not is_environment_error(str(error)):
                 return SalvageBlocked(obstacle)
             return self._damaged(error)
@@ -157,11 +166,6 @@ class RocksStore(StagingStore):
         """Fsync the log as configured. Raises StoreFailed."""
         if self.durability != "never":
             self._run_syncer(self._syncer.sync)
-        if self.durability == "always":  # In the other modes a node recovers after every power cut anyway.
-            try:
-                self._watermark.sync()
-            except OSError as error:
-                raise self._write_failed(error) from None
 
     def save_summary(self, summary: bytes) -> None:
         if self.disk_space != "none":

@@ -2,14 +2,18 @@
 
 import os
 import shutil
+import sys
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
+from threading import Thread
+from typing import Literal
 
-from rocksdict import AccessType, BlockBasedIndexType, BlockBasedOptions, Cache, DBRecoveryMode, Options, Rdict
+from rocksdict import AccessType, BlockBasedIndexType, BlockBasedOptions, Cache, DBRecoveryMode, Env, Options, Rdict
 
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.errors import ConfigError
-from zdynamo.storage.damage import has_damaged_length, mark_damaged
+from zdynamo.storage.damage import mark_damaged
 from zdynamo.storage.reads.row_cache import CAPACITY_BYTES, row_cache_bytes
 from zdynamo.system.machine import machine_boot
 from zdynamo.system.processes import store_files_max
@@ -21,6 +25,7 @@ DEFAULT_MEMORY_BYTES_MAX = 256 * 2**20  # Caches the indexes and filters of abou
 # A compaction needs free space for its output. These two sizes keep it within the default `storage.disk_free_min`.
 BASE_LEVEL_BYTES = 64 * 2**20
 COMPACTION_BYTES_MAX = 128 * 2**20
+COMPACTION_NICE = 5  # Leaves compactions a quarter of a busy core. At RocksDB's own low priority, they starve.
 LOG_FILE_BYTES_MAX = 2**20
 LOG_FILES_MAX = 2
 TABLE_FORMAT = 6  # Pinned, so that a newer RocksDB cannot write tables that prevent a rollback.
@@ -39,33 +44,50 @@ UNUSABLE = (
     "quota exceeded",
     "Operation not permitted",
     "File too large",
+    "(os error ",  # rocksdict could not save its settings, which it does even for a read-only store.
 )
+
+Recovery = Literal["usual", "strict", "skip_damage"]
 
 
 def open_database(folder: Path, memory_bytes: int) -> Rdict:
     """Open the store, creating it if the directory is missing or empty. Raises ConfigError or StoreDamaged."""
     try:
-        if not folder.exists() or not any(folder.iterdir()):
+        if not has_files(folder):
             _create(folder, memory_bytes)
-        _check_manifests(folder)
-        database = _open(folder, _options(memory_bytes, rebooted=_has_rebooted(folder)))
+        database = _open(folder, _options(memory_bytes, rebooted=has_rebooted(folder)))
         (folder / BOOT_FILE).write_bytes(machine_boot().encode())
     except OSError as error:
         raise _unusable(folder, error.strerror or str(error)) from None
     return database
 
 
-def open_read_only(folder: Path, memory_bytes: int, *, skip_damage: bool) -> Rdict:
-    """Open a store for a salvage. Raises ConfigError or StoreDamaged.
+def open_read_only(
+    folder: Path,
+    memory_bytes: int = MEMORY_BYTES_MIN,
+    *,
+    recovery: Recovery = "usual",
+    logs: Path | None = None,
+) -> Rdict:
+    """Open a store without changing it. It closes with its last reference. Raises ConfigError or StoreDamaged.
 
-    With `skip_damage`, RocksDB omits the log entries and tables that it cannot load, without reporting them.
+    A "strict" recovery accepts no torn log entry before the last one, even after a reboot. With "skip_damage", RocksDB
+    silently omits the log entries and tables that it cannot load. `logs` is another directory to take the logs from.
     """
-    options = _options(memory_bytes, rebooted=_has_rebooted(folder))
-    if skip_damage:
+    options = _options(memory_bytes, rebooted=recovery == "usual" and has_rebooted(folder))
+    options.set_wal_dir(str(logs or folder))
+    if recovery == "skip_damage":
         options.set_paranoid_checks(False)
         options.set_wal_recovery_mode(DBRecoveryMode.skip_any_corrupted_record())
-    _check_manifests(folder)
     return _open(folder, options, read_only=True)
+
+
+def has_files(folder: Path) -> bool:
+    """Return False if the directory is missing or empty. Raises ConfigError."""
+    try:
+        return folder.exists() and any(folder.iterdir())
+    except OSError as error:
+        raise _unusable(folder, error.strerror or str(error)) from None
 
 
 def rebuild_manifest(folder: Path, memory_bytes: int) -> None:
@@ -73,7 +95,7 @@ def rebuild_manifest(folder: Path, memory_bytes: int) -> None:
     try:
         Rdict.repair(str(folder), _options(memory_bytes, rebooted=True))
     except Exception as error:
-        raise _open_error(folder, error) from None
+        raise open_error(folder, error) from None
 
 
 def default_memory_bytes(available_bytes: int) -> int:
@@ -86,7 +108,12 @@ def is_environment_error(message: str) -> bool:
     return any(cause in message for cause in UNUSABLE)
 
 
-def _has_rebooted(folder: Path) -> bool:
+def is_corruption(message: str) -> bool:
+    """Return True if a RocksDB error concerns the content of a file, and not the device."""
+    return message.startswith("Corruption") and "IO error" not in message
+
+
+def has_rebooted(folder: Path) -> bool:
     """Return False if the store was last opened since the machine booted."""
     try:
         return not machine_boot() or machine_boot().encode() != (folder / BOOT_FILE).read_bytes()
@@ -111,34 +138,45 @@ def _create(folder: Path, memory_bytes: int) -> None:
         os.close(parent)
 
 
-def _check_manifests(folder: Path) -> None:
-    for manifest in folder.glob("MANIFEST-*"):
-        with suppress(OSError):  # RocksDB reports the same error.
-            if has_damaged_length(manifest):
-                raise mark_damaged(folder, f"is damaged (a record in {manifest.name} has the wrong length)")
-
-
 def _open(folder: Path, options: Options, *, read_only: bool = False) -> Rdict:
     access = AccessType.read_only(False) if read_only else AccessType.read_write()
     try:
         # Without `column_families`, an existing store keeps its original cache size and has no Bloom filters.
         return Rdict(str(folder), options, {"default": options}, access)
     except Exception as error:  # rocksdict raises nothing narrower
-        raise _open_error(folder, error) from None
+        raise open_error(folder, error) from None
 
 
-def _open_error(folder: Path, error: Exception) -> Exception:
+def open_error(folder: Path, error: Exception) -> Exception:
+    """Return the error with which a start fails. Mark the store if the cause may be damage."""
     reason = " ".join(str(error).split())
-    return _unusable(folder, reason) if is_environment_error(reason) else mark_damaged(folder, f"is damaged ({reason})")
+    if is_environment_error(reason):
+        return _unusable(folder, reason)
+    return mark_damaged(folder, f"is damaged ({reason})" if is_corruption(reason) else f"cannot be opened ({reason})")
+
+
+@cache
+def _start_compaction_thread() -> None:
+    """Start RocksDB's compaction thread from a thread of lower priority, which it inherits."""
+
+    def start() -> None:
+        with suppress(OSError):  # A sandbox may forbid this.
+            os.nice(COMPACTION_NICE)
+        Env().set_low_priority_background_threads(1)
+
+    if sys.platform == "linux":  # Elsewhere, a priority applies to the whole process.
+        starter = Thread(target=start)
+        starter.start()
+        starter.join()
 
 
 def _options(memory_bytes: int, *, rebooted: bool) -> Options:
+    _start_compaction_thread()
     options = Options(raw_mode=True)
     options.create_if_missing(False)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     options.set_max_write_buffer_number(WRITE_BUFFERS_MAX)
-    # One flush and one compaction. Both keep the normal priority, because writes and `close` can wait for them.
-    options.set_max_background_jobs(2)
+    options.set_max_background_jobs(2)  # One flush and one compaction.
     options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES)
     options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)
     options.set_max_open_files(store_files_max())

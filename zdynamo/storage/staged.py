@@ -86,7 +86,7 @@ class StagingStore(ABC):
             if value is None:
                 return
 
-    def scrub(self, start: bytes, *, is_replicated: bool) -> Iterator[tuple[bytes, bytes]]:
+    def scrub(self, start: bytes, *, is_replicated: bool, down: str = "") -> Iterator[tuple[bytes, bytes]]:
         return self._scan(start, KEYS_END)
 
     def has_records(self) -> bool:

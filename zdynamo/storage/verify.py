@@ -9,7 +9,6 @@ from pathlib import Path
 from rocksdict import AccessType, Options, Rdict
 
 from zdynamo.errors import StoreDamaged
-from zdynamo.storage.damage import has_damaged_length
 from zdynamo.storage.rocksdb_directory import is_environment_error, table_options
 from zdynamo.system.platforms import IS_WINDOWS
 
@@ -27,9 +26,6 @@ def verify_checkpoint(checkpoint: Path, files: Collection[str], scratch: Path) -
         StoreDamaged: The checkpoint is damaged. The message contains only the cause.
         OSError: The checkpoint could not be verified.
     """
-    for name in files:
-        if name.startswith("MANIFEST-") and has_damaged_length(checkpoint / name):
-            raise StoreDamaged(f"a record in {name} has the wrong length")
     parent = _temporary_directory(scratch)
     # After a failed scan, files may still be open, and Windows cannot delete those.
     with tempfile.TemporaryDirectory(prefix="zdynamo-verify-", dir=parent, ignore_cleanup_errors=True) as links:

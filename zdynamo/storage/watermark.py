@@ -9,7 +9,9 @@ Recovering after every unclean stop would be simpler, but would make kill -9 cos
 
 import os
 import struct
+from contextlib import closing
 from pathlib import Path
+from threading import Event, Thread
 
 from xxhash import xxh3_64_digest
 
@@ -17,6 +19,14 @@ from zdynamo.system.durable import write_atomically
 
 FILE = "WATERMARK"
 FIELDS = struct.Struct(">QQ8s")  # Committed sequence number, fsynced sequence number, boot ID hash. A checksum follows.
+
+
+def reaches_watermark(folder: Path, boot: str, sequence: int) -> bool:
+    """Return False if a store that opens at this sequence number may have lost writes. Raises OSError."""
+    if not (folder / FILE).exists():
+        return True
+    with closing(Watermark(folder, boot)) as watermark:
+        return watermark.check(sequence)
 
 
 class Watermark:
@@ -27,7 +37,10 @@ class Watermark:
         self._is_boot_known = bool(boot)
         self._boot = xxh3_64_digest(boot.encode())
         self._synced = 0
-        self._is_dirty = False
+        self._is_dirty = False  # The fsynced sequence number has changed since the file's own fsync.
+        self._closed = Event()
+        self._worker: Thread | None = None
+        self._error: OSError | None = None  # Of the worker.
         if not (folder / FILE).exists():  # The store is new, restored, or from an earlier release.
             fields = FIELDS.pack(0, 0, self._boot)
             write_atomically(folder / FILE, fields + xxh3_64_digest(fields))
@@ -50,19 +63,36 @@ class Watermark:
 
         The write fits in one sector, so it cannot be torn.
         """
+        if self._error is not None:
+            raise self._error
         if synced is not None:
             self._synced = synced
         fields = FIELDS.pack(sequence, self._synced, self._boot)
         os.pwrite(self._file.fileno(), fields + xxh3_64_digest(fields), 0)
-        self._is_dirty = True
+        if synced is not None:
+            self._is_dirty = True
 
-    def sync(self) -> None:
+    def keep_synced(self, interval_s: float) -> None:
+        """Start a thread that fsyncs a changed file at this interval. `record` raises its error."""
+
+        def run() -> None:
+            try:
+                while not self._closed.wait(interval_s):
+                    self._sync()
+            except OSError as error:
+                self._error = error
+
+        self._worker = Thread(target=run, name="watermark", daemon=True)
+        self._worker.start()
+
+    def close(self) -> None:
+        self._closed.set()
+        if self._worker is not None:
+            self._worker.join()
+        with closing(self._file):
+            self._sync()
+
+    def _sync(self) -> None:
         if self._is_dirty:
             self._is_dirty = False
             os.fsync(self._file.fileno())
-
-    def close(self) -> None:
-        try:
-            self.sync()
-        finally:
-            self._file.close()

@@ -344,8 +344,6 @@ class Processor:
     def _flush(self, now_ms: int) -> None:
         """Run the periodic maintenance."""
         self._flush_due_ms = now_ms + self._flush_interval_ms
-        if self._node.store.durability == "always":  # The log is synced already, but the watermark is not.
-            self._node.store.sync()
         self._log.catch_up()
         self._peer_links.expire(now_ms)
         self._client_links.expire(now_ms)

@@ -1,0 +1,52 @@
+"""A salvage that an outage interrupts. It runs in the process of `io_errors.faulty_process`."""
+
+from contextlib import ExitStack, closing, contextmanager
+from random import Random
+
+import pytest
+
+from support.io_errors import unreadable
+from support.real_stores import RealStore
+from zdynamo.config.options import MEMORY_BYTES_MIN
+from zdynamo.core.store import OWN_KEYS
+from zdynamo.errors import StoreDamaged
+from zdynamo.storage import salvage
+
+VALUES = {b"%04d" % number: Random(number).randbytes(1_000) for number in range(1_000)}
+
+
+@contextmanager
+def _reading_zeros(table):
+    content = table.read_bytes()
+    table.write_bytes(bytes(len(content)))
+    yield
+    table.write_bytes(content)
+
+
+OUTAGES = {
+    "errors": unreadable,
+    "zeros": _reading_zeros,
+    "one block": lambda table: unreadable(table, 900_000, 900_001),
+}
+
+
+def salvage_during(folder, outage, begins_after, *, are_peers_up):
+    """Return the salvage's refusal, and whether the store has all keys after the outage."""
+    with closing(RealStore(folder)) as store:
+        for key, value in VALUES.items():
+            store.put(key, value)
+        store.commit()
+    (folder / "CURRENT").unlink()  # Real damage, which costs no key.
+    (folder / "DAMAGED").touch()
+    peers = {"is_replicated": True, "ask_peers": lambda: {"b": are_peers_up}}
+    refusal = ""
+    with pytest.MonkeyPatch.context() as patch, ExitStack() as faults:
+        patch.setattr(salvage, "PROGRESS_BYTES", 600_000)
+        try:
+            for step in salvage.Salvage(folder, MEMORY_BYTES_MIN, **peers).steps():
+                if step == begins_after:
+                    faults.enter_context(OUTAGES[outage](min(folder.glob("*.sst"))))
+        except StoreDamaged as error:
+            refusal = str(error)
+    with closing(RealStore(folder, **peers)) as store:
+        return refusal, dict(store.scan(b"", OWN_KEYS)) == VALUES
