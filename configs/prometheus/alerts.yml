@@ -210,6 +210,14 @@ groups:
           summary: "the event loop of {{ $labels.instance }} is saturated"
           action: Spread clients over all nodes, or add nodes.
 
+      - alert: ZdynamoSalvageWouldNotFit
+        expr: zdynamo_store_disk_bytes + zdynamo_store_reserved_bytes + 64 * 2^20 - zdynamo_store_free_bytes > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} lacks {{ $value | humanize1024 }}B of free space to salvage its store"
+          action: Enlarge the disk or add nodes. Until then, one damaged block can keep the node down.
+
       - alert: ZdynamoStoreSalvaged
         expr: zdynamo_store_recent_salvages > 0 unless zdynamo_store_recent_salvages offset 1d > 0
         for: 5m

@@ -148,6 +148,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="ZdynamoReplicasShareMachine", severity="ticket"}', value: 1}
 
+  - name: a store whose copy would not fit above the reserve opens a ticket
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x140}
+      - {series: 'zdynamo_store_disk_bytes{instance="a"}', values: 10000000000x140}
+      - {series: 'zdynamo_store_reserved_bytes{instance="a"}', values: 268435456x140}
+      - {series: 'zdynamo_store_free_bytes{instance="a"}', values: 10340000000x70 10330000000x70}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 140m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoSalvageWouldNotFit", severity="ticket"}', value: 1}
+
   - name: a lasting backlog of reaping opens a ticket
     interval: 1m
     input_series:
