@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from zdynamo.cli.main import main
 from zdynamo.protocol.peer import StoreReplica, StoreReplicas
 from zdynamo.simulation.runs import RunPlan, run, story
-from zdynamo.simulation.sequential.run import SequentialRun
+from zdynamo.simulation.sequential.run import SEQUENTIAL_FAULTS, SequentialRun
 
 SHORT = RunPlan(seed=1, nodes=3, faults=(), seconds=1, kind="sequential")
 
@@ -21,7 +21,7 @@ def test_the_report_counts_writes_retries_and_latency(capsys):
     document = json.loads(capsys.readouterr().out)
     counts = document["sequential"]
     assert (code, counts["write retries"], counts["keys retired"]) == (0, 0, 0)
-    assert counts["writes"] + counts["gets judged"] == sum(document["operations"].values())
+    assert counts["writes"] + counts["gets judged"] + counts["ranges judged"] == sum(document["operations"].values())
     assert counts["gets judged"] >= counts["keys"] > 0
     assert 0 < document["latency_ms"]["p50"] < document["latency_ms"]["p99.9"] <= document["latency_ms"]["max"]
 
@@ -45,7 +45,8 @@ def test_a_run_whose_calls_fail_does_not_pass():
 
 
 def test_the_trace_shows_the_calls_attempts_and_versions_of_a_key():
-    trace = "\n".join(story(SHORT, ("default", b"key0-000")))
+    traces = ("\n".join(story(SHORT, ("default", b"key%d-0/0" % session))) for session in range(20))
+    trace = next(each for each in traces if " starts " in each)
 
     for event in ("starts put", "sends attempt 1 of Put", "sends StoreReplica", "stores v0", "responds Done"):
         assert event in trace
@@ -55,7 +56,7 @@ def test_the_trace_shows_the_calls_attempts_and_versions_of_a_key():
 def test_tracing_a_key_repeats_the_same_run():
     plan = RunPlan(seed=2, kind="sequential")
 
-    assert SequentialRun(plan, ("default", b"key0-000")).result() == run(plan)
+    assert SequentialRun(plan, ("default", b"key0-0/0")).result() == run(plan)
 
 
 @pytest.mark.slow
@@ -63,7 +64,7 @@ def test_a_few_seeds_use_every_fault_and_retry_every_type_of_write():
     results = [run(RunPlan(seed=seed, kind="sequential")) for seed in range(1, 11)]
 
     counted = {name for result in results for name in +result.coverage}
-    assert {fault.name for result in results for fault in result.faults} == {"pause", "delay", "skew"}
+    assert {fault.name for result in results for fault in result.faults} == set(SEQUENTIAL_FAULTS)
     assert {
         "writes forwarded",
         *(f"write retries of {each}" for each in ("Put", "Delete", "Touch", "Modify")),

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
 from zdynamo.client.api.update import Pause, Steps
-from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.calls import Batch, Call, Submission
 from zdynamo.client.engine.outcomes import Outcome, raw_outcome
 from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Done, Found
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -18,7 +18,7 @@ Observer = Callable[[ClientRequest], Callable[[Outcome], None]]  # Receives a re
 class Submitter(Protocol):
     """A client, or an object that chooses a client for each call."""
 
-    def submit(self, *calls: Call[Any]) -> None: ...
+    def submit(self, *calls: Submission[Any]) -> None: ...
 
 
 class Scripts:
@@ -28,7 +28,7 @@ class Scripts:
         self._simulation = simulation
         self._running: list[Steps] = []
         self.beat_ms = 0  # If set, calls wait for a multiple of this time, so that clients send them together.
-        self._held: dict[Submitter, list[Call[Any]]] = {}
+        self._held: dict[Submitter, list[Submission[Any]]] = {}
 
     def start(self, steps: Steps, driver: Submitter, observer: Observer | None = None) -> None:
         self._running.append(steps)
@@ -55,8 +55,8 @@ class Scripts:
         if isinstance(step, Pause):
             simulation.at(simulation.time_ms + int(step.ms), self._resume, steps, driver, observer, None)
             return
-        assert isinstance(step, Call)
-        record = observer(step.request) if observer else None
+        assert isinstance(step, Call | Batch)
+        record = observer(step.request) if observer and isinstance(step, Call) else None
 
         def complete(outcome: Outcome) -> None:
             if record:
@@ -76,6 +76,18 @@ class Scripts:
 
 def call(request: ClientRequest, deadline_ms: int) -> Call[Any]:
     return Call(request, read=raw_outcome, deadline_ms=deadline_ms)
+
+
+def with_results(steps: Steps) -> Steps:
+    """Adapt an operation of the client, which expects the result of each step instead of its raw outcome."""
+    result = None
+    while True:
+        try:
+            step = steps.send(result)
+        except StopIteration as stop:
+            return stop.value
+        assert isinstance(step, Submission)
+        result = step.read((yield step))
 
 
 def until_answered(*requests: DataRequest) -> Steps:

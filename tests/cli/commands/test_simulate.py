@@ -125,7 +125,7 @@ def test_every_fault_is_documented() -> None:
         (["--faults", "blackout", "--consistency", "eventual"], "use --consistency linearizable"),
         (["--faults", "lost-majority", "--consistency", "convergent"], "use --consistency linearizable"),
         (["--seed", "5", "--seeds", "1", "--seconds", "1", "--json", "--histories", __file__], "cannot write to"),
-        (["--faults", "kill", "--consistency", "sequential"], "use pause, delay, skew"),
+        (["--faults", "loss", "--consistency", "sequential"], "use pause, delay, skew"),
         (["--seconds", "inf"], "expected a duration"),
         (["--seconds", "1e30"], "use at most 86400s"),
         (["--nodes", "2"], "use 3 to 12, or 0"),

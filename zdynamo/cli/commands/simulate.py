@@ -42,7 +42,7 @@ PERCENTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999, "max": 1}
 CONSISTENCIES = ("mixed", *RUN_KINDS)
 MIXED_KINDS = (  # Indexed by the seed modulo 10.
     *("linearizable", "eventual", "eventual", "convergent", "eventual"),
-    *("linearizable", "eventual", "eventual", "convergent", "drops"),
+    *("linearizable", "sequential", "eventual", "convergent", "drops"),
 )
 
 
@@ -65,7 +65,7 @@ def simulate(
             metavar="T",
             parser=duration_parser("s", 1, 86_400),
             help="Virtual seconds of load and short faults per run. Linearizable runs use 1/4, convergent runs 1/8,"
-            " runs with drops 2/5, latency runs 1/5, and sequential runs 1/10.",
+            " runs with drops 2/5, latency runs 1/5, and sequential runs 1/10, or 2/5 with outages.",
         ),
     ] = 20.0,
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,
@@ -76,8 +76,8 @@ def simulate(
             "--consistency",
             metavar="MODEL",
             help="eventual, linearizable, convergent (watches, counters, sets and maps), drops (buckets are dropped and"
-            " re-created), or mixed: of every ten seeds, five, two, two and one of these, respectively. Two are"
-            " not in the mix: sequential checks that calls that never overlap read the last write, and latency that"
+            " re-created), sequential (calls that never overlap must read the last write), or mixed: of every ten"
+            " seeds, four, two, two, one and one of these, respectively. latency is not in the mix, and checks that"
             " calls stay fast while one node is impaired.",
         ),
     ] = "mixed",
@@ -200,7 +200,7 @@ def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
     from zdynamo.simulation.faults.votes import LOST_MAJORITY, VOTE_KINDS
     from zdynamo.simulation.latency.faults import LATENCY_FAULTS
     from zdynamo.simulation.run_base import ALL_KINDS
-    from zdynamo.simulation.sequential.delays import SEQUENTIAL_FAULTS
+    from zdynamo.simulation.sequential.run import SEQUENTIAL_FAULTS
 
     if texts is None:
         return tuple(ALL_KINDS)

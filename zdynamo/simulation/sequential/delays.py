@@ -1,4 +1,4 @@
-"""The faults of a sequential run. They delay messages and nodes, but lose nothing.
+"""The faults of a sequential run that delay messages and nodes, but lose nothing.
 
 Clients soon avoid a silent node, so most retries occur as a fault starts. Sessions therefore start their keys in
 bursts, and most faults start during a burst.
@@ -7,14 +7,15 @@ bursts, and most faults start during a burst.
 from collections.abc import Collection, Iterator
 from random import Random
 
-from zdynamo.simulation.connections import OneWayLink, OrderedConnections
+from zdynamo.simulation.connections import OneWayLink
 from zdynamo.simulation.faults.schedule import FaultRecord
+from zdynamo.simulation.sequential.reach import Reach
 from zdynamo.simulation.simulator import Simulation
 
 PAUSE = "pause"  # Single pauses, and CPU starvation.
 DELAY = "delay"  # Stalls of single connections.
 SKEW = "skew"  # Node clocks that differ.
-SEQUENTIAL_FAULTS = (PAUSE, DELAY, SKEW)
+DELAY_FAULTS = (PAUSE, DELAY, SKEW)
 
 BURST_INTERVAL_MS = 300
 BURST_MS = 15  # The keys and faults of a burst start within this time.
@@ -39,21 +40,16 @@ def until_burst_ms(now_ms: int, random: Random) -> int:
 class Delays:
     """Injects and logs the faults named in `allowed`. Each pause and stall ends on its own."""
 
-    def __init__(
-        self, simulation: Simulation, connections: OrderedConnections, random: Random, allowed: Collection[str]
-    ) -> None:
+    def __init__(self, simulation: Simulation, reach: Reach, random: Random, allowed: Collection[str]) -> None:
         self._simulation = simulation
-        self._connections = connections
+        self._connections = simulation.order_connections()
+        self._reach = reach
         self._random = random
         self._allowed = allowed
         self._retry_stall_ratio = random.choice(RETRY_STALL_RATIOS) if DELAY in allowed else 0
         self._until_ms = 0
         self._stalled_until_ms: dict[tuple[str, bool], int] = {}  # By client, or "" between nodes, and `is_retry`.
         self.log: list[FaultRecord] = []
-
-    @property
-    def healed_at_ms(self) -> int:
-        return max((fault.end_ms for fault in self.log), default=0)
 
     def skew_clocks(self, names: list[str]) -> None:
         """In some runs, give each node a constant clock error."""
@@ -104,10 +100,13 @@ class Delays:
             self._stall(self._random.choice(links))
 
     def _pause(self, name: str, for_ms: int) -> int:
-        """Pause a node, and return `for_ms`."""
+        """Pause a node, unless it has been killed, and return `for_ms`."""
         simulation = self._simulation
+        if name not in simulation.nodes:
+            return for_ms
         end_ms = simulation.time_ms + for_ms
         simulation.pause(name)
+        self._reach.disrupt_node(name, for_ms)
         simulation.at(end_ms, simulation.resume, name)
         self.log.append(FaultRecord(PAUSE, name, simulation.time_ms, end_ms))
         return for_ms
@@ -118,13 +117,14 @@ class Delays:
         Each client, and the nodes together, have at most one random stall and one stall of a retry at a time.
         """
         now_ms = self._simulation.time_ms
-        client = next((end for end in link if end not in self._simulation.nodes), "")
+        client = next((end for end in link if end in self._reach.clients), "")
         if now_ms < self._stalled_until_ms.get((client, is_retry), 0):
             return
         is_long = self._random.random() < (LONG_RETRY_STALL_RATIO if is_retry else LONG_STALL_RATIO)
         for_ms = self._duration_ms(*(LONG_STALL_MS if is_long else SHORT_MS))
         self._stalled_until_ms[client, is_retry] = now_ms + for_ms
         self._connections.stall(link, for_ms=for_ms)
+        self._reach.disrupt([link], for_ms)
         self.log.append(FaultRecord(DELAY, " to ".join(link), now_ms, now_ms + for_ms))
 
     def _duration_ms(self, low_ms: int, high_ms: int) -> int:

@@ -13,6 +13,9 @@ DEFAULT = "default"
 LWW = "lww"
 SETS = "sets"
 MAPS = "maps"
+COUNTERS = "counters"
+GROUPS = "groups"
+GROUPED = (GROUPS, MAPS, COUNTERS)  # The buckets that have ranges.
 WHOLE = ""  # The name of the only element of a key that is neither a set nor a map.
 
 
@@ -38,6 +41,7 @@ class Oracle:
 
     def __init__(self) -> None:
         self._keys: defaultdict[Key, dict[str, Element]] = defaultdict(dict)
+        self.unknown: set[Key] = set()  # Keys that a range may return in any state.
 
     def put(self, key: Key, value: Any, expiry: Expiry) -> None:
         self._keys[key] = {WHOLE: Element(value, expiry)}
@@ -73,6 +77,15 @@ class Oracle:
     def expiry(self, key: Key) -> Expiry:
         """Return the expiry of the key's longest-lived element, or `NEVER` if the key is absent."""
         return _last_of([element.expiry for element in self._keys[key].values()] or [NEVER])
+
+    def judge_range(self, bucket: str, prefix: bytes, found: Mapping[bytes, Value]) -> Violation | None:
+        """Return the first violation among the keys that a complete range has returned or omitted."""
+        written = {name for each, name in self._keys if each == bucket and name.startswith(prefix)}
+        for name in sorted(written.union(found)):
+            key = bucket, name
+            if key not in self.unknown and (violation := self.judge(key, found.get(name, Value([], b"")))):
+                return violation
+        return None
 
     def judge(self, key: Key, found: Value) -> Violation | None:
         """Return a violation unless the result of a get is exactly the last write, with its TTL."""

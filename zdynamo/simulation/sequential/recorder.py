@@ -7,7 +7,6 @@ from msgspec.structs import replace
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.receipts import DATE_BYTES
 from zdynamo.core.records.record import Sibling, decode_record
-from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import DataRequest, Get
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
@@ -40,7 +39,7 @@ class Recorder:
     def on_call_ended(self, key: Key, kind: str, begin_ms: int, outcome: str) -> None:
         """Count a call whose outcome is "ok" or the name of an exception."""
         self.operations[f"sequential {kind}", outcome] += 1
-        self.coverage["writes"] += kind != "get" and outcome == "ok"
+        self.coverage["writes"] += kind not in ("get", "range") and outcome == "ok"
         self.latencies_ms[self._simulation.time_ms - begin_ms] += 1
         if key == self._traced:
             self._trace(f"< {kind} ends: {outcome}")
@@ -81,8 +80,7 @@ class Recorder:
     def on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         if self._traced is None:
             return
-        bucket, key = self._traced
-        stored_key = storage_key(bucket.encode(), key, self._simulation.partitions, grouped=())
+        stored_key = self._simulation.storage_key(*self._traced)
         if stored := staged.get(stored_key):
             record = decode_record(stored[BIRTH_BYTES:])
             self._trace(f"  {name} stores {format_record(record)}; from {', '.join(map(_origin, record.siblings))}")

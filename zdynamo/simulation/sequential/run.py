@@ -1,7 +1,7 @@
 """A seeded run that checks one guarantee, with production settings and routing.
 
-If the calls on a key do not overlap, all succeed, and their quorums intersect, every get returns exactly the last
-write, however long any attempt is delayed.
+If the calls on a key do not overlap, all succeed, and their clients reach a connected majority of the key's owners,
+every read returns exactly the last write, however long any attempt is delayed.
 """
 
 from collections import Counter
@@ -19,6 +19,7 @@ from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import Audit
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.trace import format_trace
+from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.network import between
 from zdynamo.simulation.run_base import (
     FORMING_MS,
@@ -30,41 +31,53 @@ from zdynamo.simulation.run_base import (
     time_fsyncs,
 )
 from zdynamo.simulation.scripts import Scripts
-from zdynamo.simulation.sequential.delays import Delays
-from zdynamo.simulation.sequential.oracle import DEFAULT, LWW, MAPS, SETS, Oracle
+from zdynamo.simulation.sequential.delays import DELAY_FAULTS, SKEW, Delays
+from zdynamo.simulation.sequential.oracle import COUNTERS, DEFAULT, GROUPS, LWW, MAPS, SETS, Oracle
+from zdynamo.simulation.sequential.outages import OUTAGE_FAULTS, Outages
+from zdynamo.simulation.sequential.reach import Reach
 from zdynamo.simulation.sequential.recorder import Recorder
-from zdynamo.simulation.sequential.workload import Session
+from zdynamo.simulation.sequential.workload import Checker, Session
 from zdynamo.simulation.simulator import CLIENT, Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
+SEQUENTIAL_FAULTS = (*DELAY_FAULTS, *OUTAGE_FAULTS)
 PACE = 0.1  # The workload lasts this share of its time in an eventually consistent run.
-NODES = (3, 3, 3, 5)
-PARTITIONS = 4
+OUTAGE_PACE = 0.4  # The same in a run with outages, which must outlast their detection.
+OUTAGES_RATIO = 0.6  # The share of runs with outages, if the plan also has delays.
+COMBINED_RATIO = 0.3  # The share of those that have pauses and stalls too.
+CONFINED_RATIO = 0.2  # The share of their limited clients to which partitions also apply.
+STRICT_RATIO = 0.3  # The share of the other runs above N nodes that set `pr` and `pw`, and have forwarded clients.
+NODES = (3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9)
 CLIENTS = 3
 SESSIONS = 20
+OUTAGE_SESSIONS = 8
 CLIENT_CLOCK_ERRORS_MS = (0, -30, 30, -100, 100, -2_000, 2_000, -100_000, 100_000)
 MESSAGE_DELAYS_MS = ((1, 2), (1, 3), (1, 5))
 POLL_MS = 100
 SETTLING_MS = 1_500  # Late attempts take effect, and short TTLs pass, within this time after the last fault.
 FINISHING_MS = 600_000  # Time allowed for the last calls, and for the final reads.
-RETIRED_RATIO_MAX = 0.25  # A run fails if calls failed on a larger share of its keys.
+RETIRED_RATIO_MAX = 0.1  # A run fails if calls that reached a majority failed on a larger share of its keys.
 
 
 class SequentialRun:
-    """A cluster at the newest feature level, whose busy clients take turns on each key while attempts are delayed."""
+    """A cluster at the newest feature level, whose busy clients take turns on each key during faults."""
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         self.plan = plan
         self._random = Random(plan.seed)
         count = plan.nodes or self._random.choice(NODES)
         self._names = [chr(ord("a") + number) for number in range(count)]
-        partitions = enough_partitions(PARTITIONS, count)
+        partitions = enough_partitions(1, count, n=1)  # Each node can be a first owner.
         self.simulation = Simulation(self._random.getrandbits(64), partitions=partitions, min_members=count)
-        self._has_fallbacks = count > self.simulation.n
-        self.simulation.buckets = _bucket_sections(owners=2 if self._has_fallbacks else 0)
+        faults = _choose_faults(plan, self._random)
+        self._has_outages = not faults.isdisjoint(OUTAGE_FAULTS)
+        self._is_strict = count > self.simulation.n and not self._has_outages and self._random.random() < STRICT_RATIO
+        self.simulation.buckets = _bucket_sections(owners=2 if self._is_strict else 0)
         self.simulation.network.delay_ms = self._random.choice(MESSAGE_DELAYS_MS)
         self.simulation.on_send = self._on_send
-        self._delays = Delays(self.simulation, self.simulation.order_connections(), self._fork(), plan.faults)
+        self._reach = Reach(self.simulation)
+        self._delays = Delays(self.simulation, self._reach, self._fork(), faults)
+        self._outages = Outages(self.simulation, self._reach, self._fork(), faults)
         self._recorder = Recorder(self.simulation, versions_of)
         self._scripts = Scripts(self.simulation)
         shorten_contexts(self.simulation, plan, self._recorder.coverage)
@@ -84,7 +97,7 @@ class SequentialRun:
             plan=self.plan,
             violations=recorder.violations or list(_judged_enough(recorder.coverage)),
             operations=recorder.operations,
-            faults=self._delays.log,
+            faults=self._faults(),
             virtual_ms=self.simulation.time_ms,
             coverage=recorder.coverage,
             latencies_ms=recorder.latencies_ms,
@@ -92,7 +105,10 @@ class SequentialRun:
 
     def trace(self, key: Key | None) -> list[str]:
         """Return the faults, and the events of the key that the run was created to trace, in chronological order."""
-        return list(format_trace([], self._delays.log, self._recorder.lines if key else []))
+        return list(format_trace([], self._faults(), self._recorder.lines if key else []))
+
+    def _faults(self) -> list[FaultRecord]:
+        return sorted([*self._delays.log, *self._outages.log], key=lambda fault: fault.begin_ms)
 
     def _form(self) -> bool:
         self._delays.skew_clocks(self._names)
@@ -107,30 +123,48 @@ class SequentialRun:
     def _exercise(self) -> None:
         """Apply the workload under faults, wait for every delayed message, and read all keys again."""
         simulation = self.simulation
-        until_ms = simulation.time_ms + int(self.plan.seconds * 1_000 * PACE)
-        oracle = Oracle()
-        clients = [self._connect(is_forwarded=self._has_fallbacks and number % 2 == 0) for number in range(CLIENTS)]
-        sessions = [Session(f"key{each}", clients, oracle, self._recorder, self._fork()) for each in range(SESSIONS)]
+        until_ms = simulation.time_ms + int(self.plan.seconds * 1_000 * (OUTAGE_PACE if self._has_outages else PACE))
+        has_fallbacks = len(self._names) + self._outages.has_join > simulation.n
+        checker = Checker(Oracle(), self._recorder, self._reach, may_be_sloppy=has_fallbacks and not self._is_strict)
+        clients = [self._connect(is_limited=number % 2 == 0) for number in range(CLIENTS)]
+        count = OUTAGE_SESSIONS if self._has_outages else SESSIONS
+        sessions = [Session(f"key{each}", clients, self._connect, checker, self._fork()) for each in range(count)]
         for session in sessions:
             self._scripts.start(session.work(until_ms), session)
         client_links = sorted(between((client.host for client in clients), self._names))
         self._delays.begin([*client_links, *permutations(self._names, 2)], until_ms)
+        self._outages.begin(until_ms)
         simulation.run(until_ms - simulation.time_ms)
         if not self._until(self._scripts.finished, FINISHING_MS):
             return
-        simulation.run(max(0, self._delays.healed_at_ms - simulation.time_ms) + SETTLING_MS)
+        simulation.run(max(0, self._reach.healed_at_ms - simulation.time_ms) + SETTLING_MS)
+        if not self._until(cluster_invariants.ready, FINISHING_MS):
+            return
         for session in sessions:
             self._scripts.start(session.read_finally(), session)
         self._until(self._scripts.finished, FINISHING_MS)
 
-    def _connect(self, *, is_forwarded: bool) -> VirtualDriver:
-        """Create a client. If `is_forwarded`, it reaches only two nodes, which forward the keys that they lack."""
+    def _connect(self, *, is_limited: bool = False) -> VirtualDriver:
+        """Create a client.
+
+        With strict quorums, a limited client reaches only two nodes, which forward the keys that they lack. With
+        outages, it may be confined to one node's side of each partition.
+        """
+        is_forwarded = is_limited and self._is_strict
+        is_confined = is_limited and self._has_outages and self._random.random() < CONFINED_RATIO
+        beside = self._random.choice(self._names) if is_confined else ""
         reached = self._random.sample(self._names, 2) if is_forwarded else self._names
         error_ms = self._random.choice(CLIENT_CLOCK_ERRORS_MS)
         client = VirtualDriver(
-            self.simulation, tuple(reached), random=self._fork(), clock_offset_ms=error_ms, hedge_after_ms=0
+            self.simulation,
+            tuple(reached),
+            random=self._fork(),
+            beside=beside,
+            clock_offset_ms=error_ms,
+            hedge_after_ms=0,
         )
         client.unreachable = set(self._names) - set(reached)
+        self._reach.clients[client.host] = beside
         client.on_send = self._on_send
         self._recorder.lines.append((0, f"  {client.host} reaches {' '.join(reached)}; its clock is {error_ms:+} ms"))
         return client
@@ -160,14 +194,25 @@ class SequentialRun:
         return Random(self._random.getrandbits(64))
 
 
+def _choose_faults(plan: RunPlan, random: Random) -> set[str]:
+    """Return the delays of a plan, its outages, or both. Under both, fewer calls reach a majority."""
+    delays = set(plan.faults).intersection(DELAY_FAULTS)
+    outages = set(plan.faults).intersection(OUTAGE_FAULTS)
+    if not outages or (delays and random.random() >= OUTAGES_RATIO):
+        return delays
+    return outages | (delays if random.random() < COMBINED_RATIO else delays & {SKEW})
+
+
 def _bucket_sections(owners: int) -> tuple[Section, ...]:
-    """Return buckets whose quorums include this many owners. Sloppy quorums intersect only without fallbacks."""
+    """Return buckets whose `pr` and `pw` are `owners`."""
     bucket = partial(Bucket, pr=owners, pw=owners)
     return (
         bucket(DEFAULT),
         bucket(LWW, conflict="lww"),
         ClusterBucket(bucket(SETS, conflict="set"), state="creating"),
-        ClusterBucket(bucket(MAPS, conflict="map"), state="creating"),
+        ClusterBucket(bucket(MAPS, conflict="map"), state="creating", grouped=True),
+        ClusterBucket(bucket(COUNTERS, conflict="counter"), state="creating", grouped=True),
+        ClusterBucket(bucket(GROUPS), state="creating", grouped=True),
     )
 
 

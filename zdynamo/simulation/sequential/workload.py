@@ -3,28 +3,43 @@
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
-from zdynamo.client.api.convergent import make_map_update, make_set_update
+from zdynamo.client.api.bulk_delete import BulkDelete
+from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
 from zdynamo.client.api.expire import Expire
+from zdynamo.client.api.ranges import fetch_range, make_range
 from zdynamo.client.api.update import Function, Pause, Steps, Update
-from zdynamo.client.api.validation import make_delete, make_get, make_put, make_touch
-from zdynamo.client.engine.calls import Call
+from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
+from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.outcomes import Outcome, answer_of, changed_by, context_of
 from zdynamo.client.values import encode_value, no_resolver, value_of
 from zdynamo.errors import RequestError, SiblingsFound
-from zdynamo.protocol.client import DataRequest, Modified
+from zdynamo.keyspace import group_of
+from zdynamo.protocol.client import ClientRequest, DescribeCluster, Modified, Topology
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
-from zdynamo.simulation.scripts import call
-from zdynamo.simulation.sequential.delays import until_burst_ms
-from zdynamo.simulation.sequential.oracle import DEFAULT, LWW, MAPS, NEVER, SETS, Expiry, Oracle
+from zdynamo.simulation.scripts import call, with_results
+from zdynamo.simulation.sequential.delays import SKEW_MS_MAX, until_burst_ms
+from zdynamo.simulation.sequential.oracle import (
+    COUNTERS,
+    DEFAULT,
+    GROUPED,
+    GROUPS,
+    LWW,
+    MAPS,
+    NEVER,
+    SETS,
+    Expiry,
+    Oracle,
+)
+from zdynamo.simulation.sequential.reach import Reach
 from zdynamo.simulation.sequential.recorder import Recorder
 from zdynamo.simulation.simulator import START_WALL_MS
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 DEADLINE_MS = 5_000  # The default of a client.
-BUCKETS = (DEFAULT, DEFAULT, DEFAULT, DEFAULT, LWW, LWW, SETS, MAPS)
+BUCKETS = (DEFAULT, DEFAULT, DEFAULT, GROUPS, LWW, LWW, SETS, MAPS, COUNTERS)
 WRITES_PER_KEY = (2, 2, 2, 3, 3, 4, 6)  # Most keys have few writes, because each write hides the loss of earlier ones.
 HOT_RATIO = 0.03
 HOT_WRITES_PER_KEY = (24, 40, 60)
@@ -36,24 +51,41 @@ TTLS_MS = (0, DAY_MS, 2 * DAY_MS, 3 * DAY_MS)  # These outlast the run.
 TOUCHED_RATIO = 0.3  # The share of plain keys with TTLs whose writes mostly change the TTL.
 SHORT_TTL_MS = 50
 SHORT_TTL_RATIO = 0.1  # The share of plain keys that finally expire.
+NEW_CLIENT_RATIO = 0.2  # The share of keys that a new client also uses, which has learned nothing about the faults.
+RANGE_RATIO = 0.4  # The share of reads in a grouped bucket that are ranges.
+RANGE_KEYS = 1_000
+KEYS_PER_GROUP = 10
+LISTING_MS = (0, 400, 800)  # Until a bulk deletion reaches the key. Late attempts can arrive meanwhile.
+CUTOFF_ERROR_MS = 2 * SKEW_MS_MAX + 2  # The difference between two clocks, and their rounding.
+UNREPEATABLE = "increment without an ID"
 
 
 class WrongRead(Exception):
     """A get contradicted the oracle. The only argument is the violation."""
 
 
+class NoMajority(Exception):
+    """Faults have kept the client of a call from a connected majority of the key's owners."""
+
+
+class Checker(NamedTuple):
+    """The objects that judge the calls of all sessions."""
+
+    oracle: Oracle
+    recorder: Recorder
+    reach: Reach
+    may_be_sloppy: bool  # False if the cluster has no fallbacks, or if its buckets exclude them.
+
+
 class KeyUser:
     """Makes the calls on one key through several clients in turn, and applies each to the oracle when it returns."""
 
-    def __init__(
-        self, key: Key, clients: list[VirtualDriver], oracle: Oracle, recorder: Recorder, random: Random
-    ) -> None:
+    def __init__(self, key: Key, clients: list[VirtualDriver], checker: Checker, random: Random) -> None:
         self._key = key
         self._bucket, self._name = key
         self._clients = clients
         self._simulation = clients[0].simulation
-        self._oracle = oracle
-        self._recorder = recorder
+        self._oracle, self._recorder, self._reach, self._may_be_sloppy = checker
         self._random = random
         self._ttls_ms = random.choice(((0,), TTLS_MS))
         self._context = b""  # From the last put or a later get, if any.
@@ -70,7 +102,7 @@ class KeyUser:
         return self._judged(self._get(r=self._simulation.n))
 
     def _judged(self, steps: Steps) -> Steps:
-        """Perform the steps, but make no call after a failed call or a violation."""
+        """Perform the steps, but make no call after a failed call, a call without a majority, or a violation."""
         if not self._is_judged:
             return
         self._is_judged = False
@@ -82,8 +114,12 @@ class KeyUser:
             self._recorder.on_violation(Violation("last-write", "a call raised SiblingsFound", self._key))
         except RequestError:
             self._recorder.coverage["keys retired"] += 1
+        except NoMajority:
+            self._recorder.coverage["keys without a majority"] += 1
         else:
             self._is_judged = True
+            return
+        self._oracle.unknown.add(self._key)
 
     def _write_repeatedly(self) -> Steps:
         random = self._random
@@ -96,7 +132,8 @@ class KeyUser:
             yield from write()
             yield Pause(random.randint(0, think_ms))
             if random.random() < read_ratio:
-                yield from self._get()
+                is_range = self._bucket in GROUPED and random.random() < RANGE_RATIO
+                yield from self._range() if is_range else self._get()
         if self._bucket in (DEFAULT, LWW) and random.random() < SHORT_TTL_RATIO:
             yield from self._expire(SHORT_TTL_MS)
             self._oracle.delete(self._key)  # The value expires before the final read.
@@ -104,13 +141,17 @@ class KeyUser:
     def _choose_writes(self) -> list[Callable[[], Steps]]:
         """Choose the kinds of write for this key. The first one creates it."""
         touches = [self._touch] if any(self._ttls_ms) else []
+        deletes: list[Callable[[], Steps]] = [self._delete, self._delete_prefix]
+        if self._bucket == COUNTERS:
+            return [*[self._increment] * 3, *deletes, partial(self._write_during_deletion, self._increment)]
         if self._bucket in (SETS, MAPS):
-            return [*[self._modify] * 4, self._delete, *touches]
+            return [*[self._modify] * 4, *deletes, self._delete_prefix, *touches]
         if touches and self._random.random() < TOUCHED_RATIO:
             return [self._put, self._touch, self._touch, self._expire]
         others: list[Callable[[], Steps]] = [
             self._delete,
-            self._delete,
+            *deletes,
+            partial(self._write_during_deletion, self._put),
             self._put_with_context,
             self._put_conditionally,
             self._delete_with_context,
@@ -126,6 +167,16 @@ class KeyUser:
         if violation := self._oracle.judge(self._key, found):
             raise WrongRead(violation)
         self._context = found.context
+
+    def _range(self) -> Steps:
+        """Read the key's group, which also has earlier keys of the session."""
+        group = group_of(self._name)
+        steps = fetch_range(make_range(group, self._bucket, limit=RANGE_KEYS), DEADLINE_MS)
+        page = yield from self._call("range", with_results(steps))
+        self._recorder.coverage["ranges judged"] += 1
+        values = {name: value_of(found) for name, found in page.found.items()}
+        if violation := self._oracle.judge_range(self._bucket, group, values):
+            raise WrongRead(violation)
 
     def _current_context(self) -> Steps:
         if not self._context:
@@ -158,6 +209,35 @@ class KeyUser:
     def _delete_with_context(self) -> Steps:
         context = yield from self._current_context()
         yield from self._delete("delete with context", context)
+
+    def _begin_deletion(self) -> Steps:
+        """Fix the cutoff of a bulk deletion, and return the steps that delete the key."""
+        deletion = BulkDelete(lambda: self._simulation.time_ms, DEADLINE_MS)
+        topology = yield from _request(DescribeCluster(UNSENT, ""), partial(answer_of, expected=Topology))
+        yield from with_results(deletion.begin(topology))
+        return with_results(deletion.delete_prefix(self._bucket, self._name, progress=None))
+
+    def _delete_prefix(self) -> Steps:
+        deletion = yield from self._begin_deletion()
+        yield Pause(self._random.choice(LISTING_MS))
+        yield from self._call("bulk deletion", deletion)
+        self._oracle.delete(self._key)
+        self._context = b""
+
+    def _write_during_deletion(self, write: Callable[[], Steps]) -> Steps:
+        """Write the key after a bulk deletion has begun, which must then spare it."""
+        deletion = yield from self._begin_deletion()
+        yield Pause(CUTOFF_ERROR_MS)
+        yield from write()
+        yield from self._call("bulk deletion that began earlier", deletion)
+
+    def _increment(self) -> Steps:
+        amount = 1 + self._call_count
+        id = self._random.choice((None, str(amount)))
+        modify = make_counter_add(self._name, COUNTERS, amount=amount, id=id)
+        steps = _request(modify, partial(answer_of, expected=Modified))
+        yield from self._call("increment" if id else UNREPEATABLE, steps, amount=amount)
+        self._oracle.put(self._key, (self._oracle.value(self._key) or 0) + amount, NEVER)
 
     def _update(self) -> Steps:
         """Append to the value, so that the next get also shows a wrong read or a repeated write of the update."""
@@ -209,9 +289,19 @@ class KeyUser:
             result = yield from steps
         except (RequestError, SiblingsFound) as error:
             self._recorder.on_call_ended(self._key, kind, self._begin_ms, outcome=type(error).__name__)
+            if self._may_be_sloppy or isinstance(error, RequestError):
+                self._require_majority(kind)
             raise
         self._recorder.on_call_ended(self._key, kind, self._begin_ms, outcome="ok")
+        if self._may_be_sloppy:
+            self._require_majority(kind)
         return result
+
+    def _require_majority(self, kind: str) -> None:
+        """Raise NoMajority if the manual lets the latest call fail, or lets fallbacks complete it."""
+        # [exemption: disjoint-quorums]
+        if not self._reach.has_majority(self.client.host, self._key, self._begin_ms, can_move=kind != UNREPEATABLE):
+            raise NoMajority
 
     def _steps_of(self, operation: type[Update], function: Function, ttl_ms: int) -> Steps:
         return operation(
@@ -239,26 +329,34 @@ class Session:
     """Uses one new key after another. Sessions share their clients, so each client has several keys in flight."""
 
     def __init__(
-        self, name: str, clients: list[VirtualDriver], oracle: Oracle, recorder: Recorder, random: Random
+        self,
+        name: str,
+        clients: list[VirtualDriver],
+        connect: Callable[[], VirtualDriver],
+        checker: Checker,
+        random: Random,
     ) -> None:
         self._name = name
         self._clients = clients
-        self._oracle = oracle
-        self._recorder = recorder
+        self._connect = connect
+        self._checker = checker
         self._random = random
         self._users: list[KeyUser] = []  # The last one is making calls.
 
-    def submit(self, *calls: Call[Any]) -> None:
+    def submit(self, *calls: Submission[Any]) -> None:
         self._users[-1].client.submit(*calls)
 
     def work(self, until_ms: int) -> Steps:
         random = self._random
         simulation = self._clients[0].simulation
         while simulation.time_ms < until_ms:
-            key = random.choice(BUCKETS), f"{self._name}-{len(self._users):03}".encode()
+            group, number = divmod(len(self._users), KEYS_PER_GROUP)
+            key = random.choice(BUCKETS), f"{self._name}-{group}/{number}".encode()
             clients = random.sample(self._clients, random.randint(1, len(self._clients)))
-            self._users.append(KeyUser(key, clients, self._oracle, self._recorder, random))
-            self._recorder.coverage["keys"] += 1
+            if random.random() < NEW_CLIENT_RATIO:
+                clients.append(self._connect())
+            self._users.append(KeyUser(key, clients, self._checker, random))
+            self._checker.recorder.coverage["keys"] += 1
             yield from self._users[-1].work()
             yield Pause(until_burst_ms(simulation.time_ms, random))
 
@@ -268,5 +366,5 @@ class Session:
             self._users.pop()
 
 
-def _request(request: DataRequest, read: Callable[[Outcome], Any]) -> Steps:
+def _request(request: ClientRequest, read: Callable[[Outcome], Any]) -> Steps:
     return read((yield call(request, DEADLINE_MS)))
