@@ -4,7 +4,8 @@ from itertools import permutations
 
 import pytest
 
-from zdynamo.protocol.client import Delete, Modify, Put, Touch
+from zdynamo.client.api.bulk_delete import CLOCK_WAIT_MS
+from zdynamo.protocol.client import Delete, Modify, Put, SurveyKeys, Touch
 from zdynamo.protocol.peer import Forward
 from zdynamo.testkit import simulate
 
@@ -310,3 +311,48 @@ def test_concurrent_puts_of_busy_clients_leave_one_value_in_a_healthy_cluster():
         cluster.run(50)
 
     assert [key for key, found in clients[0].get_many(keys, r=3).items() if len(found.siblings) != 1] == []
+
+
+@pytest.mark.parametrize(
+    ("conflict", "write"),
+    [
+        ("set", lambda db: db.set_update(KEY, add=["milk"])),
+        ("map", lambda db: db.map_update(KEY, {"milk": 1})),
+        ("counter", lambda db: db.counter_add(KEY, id="milk")),
+    ],
+)
+def test_a_late_attempt_does_not_make_a_bulk_deletion_spare_its_key(conflict, write):
+    scene = Scene(conflict)
+    scene.first.get(KEY)
+    first, *others = scene.owners
+    scene.pause_owner(for_ms=CLOCK_WAIT_MS + 100)
+    for other in others:  # The owner executes the first attempt before it receives the retry's record.
+        scene.connections.stall((other, first), for_ms=1_000)
+    write(scene.first)
+
+    def delay_listing(sender, target, message):
+        if isinstance(message, SurveyKeys):
+            scene.connections.stall((sender, target), for_ms=200)
+
+    scene.first._virtual_driver.on_send = delay_listing
+    scene.first.clear()
+
+    assert not scene.final()
+
+
+def test_delayed_pongs_do_not_make_a_retry_misjudge_a_fast_clock():
+    scene = Scene()
+    first, *others = scene.owners
+    scene.cluster.skew_clock(first, 30)
+    scene.cluster.run(3_000)
+    for other in others:
+        scene.cluster.delay(first, other, 40, one_way=True)
+    scene.cluster.run(2_000)
+    scene.simulation.network.slow.clear()
+    scene.cluster.run(50)
+
+    scene.first.put(KEY, "old")
+    scene.pause_owner(for_ms=200)
+    scene.second.put(KEY, "new")
+
+    assert scene.final().siblings == ["new"]

@@ -21,7 +21,7 @@ from zdynamo.protocol.peer import ClockReading, Ping, Pong
 
 EVALUATE_MS = 400  # Minimum interval between evaluations while the measurements show nothing new.
 EVALUATE_LARGE_MS = 4_000  # The same in a large cluster, where an evaluation costs more.
-DELAYED_MS = 50  # A sample counts as delayed if its error exceeds that of the previous sample by this much.
+DELAYED_MS = 50  # A sample that is this much more precise than the previous one prompts an evaluation.
 SAMPLE_KEPT_MS = 10_000  # How long a precise sample outranks delayed samples that are consistent with it.
 MEASURING = "this node has not yet compared its clock with its peers' clocks: retry, or use another node"
 
@@ -104,7 +104,7 @@ class ClockMonitor(Component):
                 self._outdated_before_ms = new.sent_at_ms
             has_moved = old.distance_ms(new) > 0
             is_news = has_moved or old.is_confirmed != new.is_confirmed or old.error_ms > new.error_ms + DELAYED_MS
-            is_delayed = new.error_ms > old.error_ms + DELAYED_MS
+            is_delayed = new.error_ms > old.error_ms
             if is_delayed and not has_moved and new.sent_at_ms - old.sent_at_ms < SAMPLE_KEPT_MS:
                 new = old._replace(is_confirmed=new.is_confirmed)
         self._samples[peer] = new
