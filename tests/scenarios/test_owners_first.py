@@ -1,5 +1,7 @@
 """A fallback counts towards a quorum only if the client cannot reach a connected majority of the key's owners."""
 
+from itertools import combinations
+
 import pytest
 
 from zdynamo.protocol.client import DataRequest
@@ -68,7 +70,7 @@ def test_a_delete_during_a_partition_removes_the_preceding_write(write, age_ms):
     assert scene.healed_value() is None
 
 
-@pytest.mark.parametrize("age_ms", [0, slow(DETECTED_MS)])
+@pytest.mark.parametrize("age_ms", [slow(0), DETECTED_MS])
 def test_a_get_does_not_return_the_stale_value_of_an_owner_that_is_cut_off(age_ms):
     scene = Scene()
     scene.db.put("k", b"old" * 10_000, bucket="b", w=3)
@@ -190,3 +192,18 @@ def test_a_write_of_three_copies_prefers_the_side_with_two_owners():
     scene.db.put("k", 1, bucket="b", w=3)
 
     assert scene.db.get("k", bucket="b", pr=2).value == 1
+
+
+@pytest.mark.slow
+def test_a_client_in_a_site_that_is_cut_off_still_writes_and_another_uses_the_majority():
+    zones = dict(zip("abcdef", "xxyyzz", strict=True))
+    scene = Scene(nodes=6, zones=zones, round_trips_ms=dict.fromkeys(combinations("xyz", 2), 80))
+    site = [name for name in zones if zones[name] == zones[scene.owners[0]]]
+    confined = scene.cluster.client(beside=site[0])
+    scene.cluster.split(site, zones.keys() - site)
+
+    scene.db.put("k", 1, bucket="b")
+    confined.put("other", 2, bucket="b")
+
+    assert scene.db.get("k", bucket="b", pr=2).value == 1
+    assert confined.get("other", bucket="b").value == 2

@@ -82,3 +82,18 @@ def test_each_element_keeps_its_last_write_and_ttl(bucket, expected):
     oracle.modify(key, {"x": 2}, removed=["z"], expiry=SOON)
 
     assert (oracle.value(key), oracle.expiry(key)) == (expected, LATER)
+
+
+@pytest.mark.parametrize(
+    ("returned", "wrong"), [("a", None), ("ac", None), ("", b"g/a"), ("ab", b"g/b"), ("az", b"g/z")]
+)
+def test_a_range_must_return_exactly_the_known_keys_of_its_group(returned, wrong):
+    oracle = Oracle()
+    for name in (b"g/a", b"g/b", b"g/c", b"h/a"):
+        oracle.put((DEFAULT, name), "v", NEVER)
+    oracle.delete((DEFAULT, b"g/b"))
+    oracle.unknown.add((DEFAULT, b"g/c"))
+
+    violation = oracle.judge_range(DEFAULT, b"g/", {f"g/{name}".encode(): Value(["v"], b"") for name in returned})
+
+    assert (violation and violation.key[1]) == wrong

@@ -7,8 +7,9 @@ from support.nodes import PARTITIONS, LoneNode, get, put, request_id, responses,
 from zdynamo.core.events import PeerUnreachable, Send, Tick
 from zdynamo.core.ring.layout import build_layout
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import Absent, Done, QuorumNotMet
+from zdynamo.protocol.client import Absent, Done, OutcomeUnknown, QuorumNotMet
 from zdynamo.protocol.cluster import LayoutMember
+from zdynamo.protocol.levels import NEWEST, OWNERS_FIRST_LEVEL, FeatureLevel
 from zdynamo.protocol.peer import (
     FetchReplica,
     FetchReplicas,
@@ -24,12 +25,12 @@ PUTS = [put(number, key) for number, key in enumerate(KEYS)]
 GETS = [get(number, key) for number, key in enumerate(KEYS)]
 
 
-def busy_node(me="a", *, down="", placement="neighbours", moves=()):
+def busy_node(me="a", *, down="", placement="neighbours", moves=(), level=NEWEST):
     """Return a node of a cluster in which a, b and c own every partition, and d and e are fallbacks."""
     members = tuple(LayoutMember(name, "", 1) for name in "abcde")
     layout = build_layout(1, "taking" if moves else "rest", members, ((0, 1, 2),) * PARTITIONS, moves)
     seen = view(me, "abcde".replace(me, ""), down=down, layout=replace(layout, placement=placement))
-    return LoneNode(seen, limits=NodeLimits(full_reads_per_s=0))
+    return LoneNode(replace(seen, level=level), limits=NodeLimits(full_reads_per_s=0))
 
 
 def messages(effects):
@@ -126,3 +127,33 @@ def test_a_batch_of_moving_partitions_needs_a_quorum_of_the_new_owners_too():
 
     assert sorted(to for to, _ in batches) == list("bbccd")
     assert (outcomes(old), outcomes(new)) == ([Done] * (len(KEYS) - moving), [Done] * moving)
+
+
+OWNERS_ONLY = [replace(each, owners_only=True) for each in PUTS]
+
+
+@pytest.mark.parametrize(("is_owner_silent", "outcome"), [(False, Done), (True, OutcomeUnknown)])
+def test_a_batch_with_owners_only_awaits_the_second_owner_until_its_timeout(is_owner_silent, outcome):
+    node = busy_node(down="c")
+    ((_, hints),) = sent(node.submit(*OWNERS_ONLY), StoreHints)
+    ((_, agreed),) = sent(busy_node("d", down="c").receive("a", hints), ReplicasAgreed)
+
+    after_fallback = node.receive("d", agreed)
+    node.monotonic_ms += node.limits.replica_timeout_ms if is_owner_silent else 1
+    after_owner = node.step(Tick()) if is_owner_silent else node.receive("b", agreed)
+
+    assert (outcomes(after_fallback), outcomes(after_owner)) == ([], [outcome] * len(PUTS))
+
+
+def test_a_put_with_owners_only_stores_nothing_if_the_other_owners_are_down():
+    node = busy_node(down="bc")
+
+    begun = node.submit(OWNERS_ONLY[0])
+
+    assert (outcomes(begun), messages(begun), node.record(KEYS[0])) == ([QuorumNotMet], [], b"")
+
+
+def test_owners_only_has_no_effect_before_its_feature_level():
+    node = busy_node(down="bc", level=FeatureLevel(active=OWNERS_FIRST_LEVEL - 1, prepared=OWNERS_FIRST_LEVEL))
+
+    assert messages(node.submit(OWNERS_ONLY[0])) == [("d", StoreHint), ("e", StoreHint)]

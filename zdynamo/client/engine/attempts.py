@@ -224,7 +224,7 @@ class Attempts:
             if call.link:  # With short deadlines, only a probe can find that the node is unresponsive or far.
                 self._health.ping(call.link, now_ms)
             return self._finish(call)
-        if call.missed_at:
+        if call.missed_at and call.can_resend:
             return self._ask_owners(call, now_ms)
         match call.state:
             case "parked":
