@@ -150,7 +150,8 @@ def test_a_put_with_owners_only_stores_nothing_if_the_other_owners_are_down():
 
     begun = node.submit(OWNERS_ONLY[0])
 
-    assert (outcomes(begun), messages(begun), node.record(KEYS[0])) == ([QuorumNotMet], [], b"")
+    assert (outcomes(begun), messages(begun)) == ([QuorumNotMet], [])
+    assert not node.record(node.key(KEYS[0]))
 
 
 def test_owners_only_has_no_effect_before_its_feature_level():
