@@ -140,8 +140,11 @@ def test_a_write_that_no_replica_has_any_more_is_lost() -> None:
 @pytest.mark.slow
 def test_the_trace_of_a_key_shows_operations_versions_and_faults() -> None:
     plan = RunPlan(seed=3, nodes=3, seconds=8)
+    done = RandomRun(plan, None)
+    assert done.form() and done.work()
+    put = next(each for each in done.history().operations if (each.kind, each.outcome) == ("put", "ok"))
 
-    lines = story(plan, ("default", b"register-0"))
+    lines = story(plan, put.place)
 
     assert any("starts put" in line for line in lines)
     assert any("stores" in line and "; clock " in line for line in lines)

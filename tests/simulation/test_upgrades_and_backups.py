@@ -19,7 +19,7 @@ def test_runs_upgrade_from_every_level_and_restore_a_backup(kind):
     wanted |= {"upgrades from level 3", "upgrades from level 4"}
     reached = Counter()
 
-    for seed in range(1, 20):  # A few are enough.
+    for seed in range(1, 40):  # Usually, a few are enough.
         result = run(RunPlan(seed=seed, nodes=3, faults=("kill", "loss"), seconds=8, kind=kind))
         assert (result.violations, result.coverage["restores"]) == ([], 1)
         reached += result.coverage
@@ -35,7 +35,11 @@ def test_runs_upgrade_from_every_level_and_restore_a_backup(kind):
     [("eventual", 6, "no-lost-write"), ("linearizable", 6, "linearizable"), ("convergent", 12, "no-lost-update")],
 )
 def test_a_backup_that_lacks_acknowledged_writes_is_a_violation(kind, seconds, invariant):
-    seed = 3 if kind == "convergent" else 1  # These runs take their backup well before the last writes.
+    # Only some runs take their backup well before the last writes.
+    assert any(invariant in violated_by_a_misdated_backup(kind, seconds, seed) for seed in range(1, 10))
+
+
+def violated_by_a_misdated_backup(kind, seconds, seed):
     done = RUNS[kind](RunPlan(seed=seed, nodes=3, faults=(), seconds=seconds, kind=kind), None)
     assert done.form() and done.work()
     done.simulation.run_until(lambda: done.backup.made)
@@ -44,4 +48,4 @@ def test_a_backup_that_lacks_acknowledged_writes_is_a_violation(kind, seconds, i
     done.backup.began_ms = done.backup.ended_ms = done.simulation.time_ms  # Later than its checkpoints.
     done.begin_from_backup()
 
-    assert invariant in {violation.promise for violation in done.violations}
+    return {violation.promise for violation in done.violations}
