@@ -98,7 +98,8 @@ def test_real_nodes_return_the_last_write_and_the_saved_history_agrees(tmp_path)
     plan = tmp_path / "plan.toml"
     plan.write_text(
         "nodes = 5\nsteps = 1\ncalm_s = [0.2, 0.2]\nfault_s = [2, 2]\n"
-        "[sequential]\nwrites = 4_000\n[load]\nrate = 10\n[faults.split]\nweight = 2\n[faults.stutter]\n[faults.starve]\n"
+        "[sequential]\nwrites = 4_000\n[load]\nrate = 10\n"
+        "[faults.split]\nweight = 2\n[faults.stutter]\n[faults.starve]\n"
     )
     history = tmp_path / "history.jsonl"
 
