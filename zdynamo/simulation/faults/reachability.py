@@ -84,7 +84,9 @@ class Reachability:
         """Return the nodes in every replica set of a key, or none if a topology gave no reason to prefer them."""
         layouts = {digest: layout for each in samples for digest, layout in each.layouts.items()}.values()
         has_fallbacks = all(len(layout.members) > self._simulation.n for layout in layouts)
-        if not has_fallbacks or any(each.level < OWNERS_FIRST_LEVEL for each in samples):
+        buckets = (each for layout in layouts for each in layout.buckets if each.name == request.bucket)
+        was_linearizable = any(each.consistency == "linearizable" for each in buckets)
+        if not has_fallbacks or was_linearizable or any(each.level < OWNERS_FIRST_LEVEL for each in samples):
             return set()
         replica_sets = []
         for layout in layouts:
