@@ -127,7 +127,7 @@ def test_a_reboot_does_not_excuse_the_loss_of_a_synced_write(crashed, reboot, mo
 
 def test_a_short_log_needs_one_healthy_peer_and_no_salvage(crashed):
     folder = crashed("logged")
-    cut(min(folder.glob("*.log")), 1)
+    os.truncate(min(folder.glob("*.log")), 1)
 
     with pytest.raises(StoreDamaged, match="its log lacks committed writes"):
         keys_in(folder, is_replicated=True, ask_peers=lambda: {"b": False, "c": False})
@@ -135,6 +135,18 @@ def test_a_short_log_needs_one_healthy_peer_and_no_salvage(crashed):
     with opened(folder, is_replicated=True, ask_peers=lambda: {"b": False, "c": True}) as store:
         assert store.get(LOST_WRITES_KEY) is not None
         assert not store.damaged_stores.is_pending
+
+
+def test_a_replica_needs_no_peer_after_a_failed_fsync_has_dropped_unsynced_writes(crashed):
+    folder = crashed("logged")
+    log = min(folder.glob("*.log"))
+    size = log.stat().st_size
+    log.write_bytes(log.read_bytes()[: size // 2].ljust(size, b"\0"))
+
+    assert_refused_and_unchanged(folder)
+
+    with opened(folder, is_replicated=True, ask_peers=lambda: {"b": False}) as store:
+        assert store.get(b"a") and store.get(LOST_WRITES_KEY) is not None
 
 
 def test_a_lost_table_is_given_up_only_while_all_peers_are_healthy(crashed):

@@ -8,6 +8,7 @@ tables, plus the number of writes in the logs, must therefore equal the latest n
 import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Literal
 
 from rocksdict import Rdict
 
@@ -16,11 +17,13 @@ from zdynamo.storage.rocksdb_directory import has_rebooted, open_error, open_rea
 from zdynamo.storage.watermark import reaches_watermark
 from zdynamo.system.machine import machine_boot
 
+Writes = Literal["synced", "unsynced"]
 
-def check_complete(folder: Path, can_recover: Callable[[], bool] = lambda: False) -> None:
+
+def check_complete(folder: Path, can_recover: Callable[[Writes], bool] = lambda _: False) -> None:
     """Raise StoreDamaged if committed writes are missing, and ConfigError if the directory is unusable.
 
-    A store whose log merely ends early has nothing to salvage. It passes if the node `can_recover` from another one.
+    A store whose log merely ends early has nothing to salvage. It passes if the node `can_recover` the missing writes.
     """
     try:
         tables = _open_with_logs(folder, ())
@@ -30,7 +33,7 @@ def check_complete(folder: Path, can_recover: Callable[[], bool] = lambda: False
         open_read_only(folder, recovery="strict")  # Reports a damaged entry, even after a reboot.
         if unlisted := unlisted_tables(folder, tables):
             raise mark_damaged(folder, f"is damaged (its MANIFEST does not list {min(unlisted)})")
-        if sequence is None or not can_recover():
+        if sequence is None or not can_recover(_missing_writes(folder, sequence)):
             raise mark_damaged(folder, "is damaged (its log lacks committed writes, or its WATERMARK is unreadable)")
     except OSError as error:
         raise open_error(folder, error) from None
@@ -39,6 +42,10 @@ def check_complete(folder: Path, can_recover: Callable[[], bool] = lambda: False
 def unlisted_tables(folder: Path, database: Rdict) -> set[str]:
     """Return the table files that the MANIFEST does not list. An interrupted flush or compaction also leaves some."""
     return {file.name for file in folder.glob("*.sst")} - {Path(table["name"]).name for table in database.live_files()}
+
+
+def _missing_writes(folder: Path, sequence: int) -> Writes:
+    return "unsynced" if reaches_watermark(folder, boot="", sequence=sequence) else "synced"
 
 
 def _last_consecutive_write(folder: Path, flushed: int) -> int | None:

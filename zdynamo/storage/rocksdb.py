@@ -22,7 +22,7 @@ from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, SalvageBlocked
 from zdynamo.errors import CheckpointFailed, StoreError, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
-from zdynamo.storage.completeness import check_complete
+from zdynamo.storage.completeness import Writes, check_complete
 from zdynamo.storage.damage import DamagedDirectories, mark_damaged
 from zdynamo.storage.reads.paging import PageScan
 from zdynamo.storage.reads.reader import Reader
@@ -65,7 +65,7 @@ class RocksStore(StagingStore):
         memory_bytes: int = MEMORY_BYTES_MIN,
         space: FreeSpace | None = None,
         clock: Callable[[], float] = time.monotonic,
-        can_recover: Callable[[], bool] = lambda: True,
+        can_recover: Callable[[Writes], bool] = lambda _: True,
     ) -> None:
         """Open or create the store. Raises ConfigError or StoreError.
 

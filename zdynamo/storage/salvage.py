@@ -29,7 +29,7 @@ from zdynamo.core.replica.damage import Damage
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
 from zdynamo.errors import StoreDamaged, StoreFailed, ZdynamoError
 from zdynamo.storage import watermark
-from zdynamo.storage.completeness import check_complete, unlisted_tables
+from zdynamo.storage.completeness import Writes, check_complete, unlisted_tables
 from zdynamo.storage.damage import HISTORY, MARKER, DamagedDirectories
 from zdynamo.storage.rocksdb_directory import (
     BOOT_FILE,
@@ -88,9 +88,13 @@ class Salvage:
         self._gaps: list[tuple[bytes, bytes]] = []
         self._copied_keys = 0
 
-    def can_recover(self) -> bool:
-        """Return True if the node has a healthy peer, or needs none because it owns no partition."""
-        return self._is_replicated and (any(self._ask_peers().values()) or not self._ask_peers())
+    def can_recover(self, missing: Writes) -> bool:
+        """Return True if the node may start without some writes. Synced ones need a healthy peer, if it has any.
+
+        Unsynced writes need none, because an outage that fails fsyncs can drop them on all nodes.
+        """
+        peers = self._ask_peers() if missing == "synced" else {}
+        return self._is_replicated and (not peers or any(peers.values()))
 
     def steps(self) -> Iterator[str]:
         """Salvage the store if it is marked as damaged and the damage persists. Describe each step.
