@@ -4,6 +4,8 @@ from itertools import combinations
 
 import pytest
 
+from zdynamo.client.engine.discovery import REFRESH_MS
+from zdynamo.client.engine.health import IGNORED_PROBE_MS
 from zdynamo.protocol.client import DataRequest
 from zdynamo.simulation.simulator import CLIENT
 from zdynamo.testkit import simulate
@@ -113,7 +115,7 @@ def test_a_confined_client_uses_fallbacks_and_soon_needs_only_one_attempt():
     confined.put("k", 0, bucket="b")
     scene.cut_off_first_owner(0)
 
-    assert scene.duration_ms(confined.put, "k", 1) < 1_000
+    confined.put("k", 1, bucket="b", deadline_ms=500)
     scene.cluster.run(DETECTED_MS)
     scene.attempts.clear()
     confined.put("k", 2, bucket="b")
@@ -207,3 +209,29 @@ def test_a_client_in_a_site_that_is_cut_off_still_writes_and_another_uses_the_ma
 
     assert scene.db.get("k", bucket="b", pr=2).value == 1
     assert confined.get("other", bucket="b").value == 2
+
+
+@pytest.mark.slow
+def test_a_client_that_was_idle_while_the_cluster_grew_excludes_fallbacks():
+    scene = Scene(nodes=3)
+    scene.cluster.join("d")
+    scene.cluster.run(2 * REFRESH_MS)
+
+    scene.db.put("k", 1, bucket="b")
+
+    assert {owners_only for _, owners_only in scene.attempts} == {True}
+
+
+@pytest.mark.slow
+def test_a_client_that_was_idle_since_a_partition_excludes_fallbacks_again():
+    scene = Scene()
+    confined = scene.cluster.client(beside=scene.owners[0])
+    confined.put("k", 0, bucket="b")
+    scene.cut_off_first_owner(0)
+    confined.put("k", 1, bucket="b")
+    scene.cluster.heal()
+    scene.cluster.run(IGNORED_PROBE_MS)
+
+    confined.put("k", 2, bucket="b")
+
+    assert scene.attempts[-1] == (scene.owners[0], True)

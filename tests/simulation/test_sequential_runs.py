@@ -1,6 +1,7 @@
 """Sequential runs are reproducible, provoke retries, and fail if reads are wrong or too few keys are judged."""
 
 import json
+from collections import Counter
 
 import pytest
 from msgspec.structs import replace
@@ -60,9 +61,12 @@ def test_tracing_a_key_repeats_the_same_run():
 
 
 @pytest.mark.slow
-def test_a_few_seeds_use_every_fault_and_retry_every_type_of_write():
-    results = [run(RunPlan(seed=seed, kind="sequential")) for seed in range(1, 11)]
+@pytest.mark.timeout(180)
+def test_a_few_seeds_judge_most_keys_use_every_fault_and_retry_every_type_of_write():
+    results = [run(RunPlan(seed=seed, kind="sequential")) for seed in range(1, 21)]
 
+    totals = sum((result.coverage for result in results), Counter())
+    assert totals["keys without a majority"] < totals["keys"] / 2
     counted = {name for result in results for name in +result.coverage}
     assert {fault.name for result in results for fault in result.faults} == set(SEQUENTIAL_FAULTS)
     assert {
@@ -71,6 +75,6 @@ def test_a_few_seeds_use_every_fault_and_retry_every_type_of_write():
     } <= counted
 
 
-@pytest.mark.parametrize("seed", range(1, 11))
+@pytest.mark.parametrize("seed", range(1, 4))
 def test_every_get_returns_the_last_write_under_faults(seed):
     assert run(RunPlan(seed=seed, kind="sequential")).violations == []

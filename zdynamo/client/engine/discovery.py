@@ -61,6 +61,8 @@ class Discovery:
 
     def refresh(self, now_ms: int) -> list[Effect]:
         """Request the topology, rotating through the nodes."""
+        if self._routes.topology and now_ms - self._refreshed_at_ms >= 2 * REFRESH_MS:
+            self._routes.can_exclude_fallbacks = True  # The cluster may have changed while the client was idle.
         self.was_refused = False
         self._refreshed_at_ms = now_ms
         self.refresh_at_ms = now_ms + REFRESH_RETRY_MS

@@ -11,7 +11,7 @@ from typing import Any
 
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.failover import MISSED_QUORUM_NODES_MAX, recheck_at_ms
-from zdynamo.client.engine.health import SILENCE_MS_MIN, HealthMonitor
+from zdynamo.client.engine.health import HealthMonitor
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.protocol.client import Delete, Get, Modify, Put, Touch
 
@@ -42,21 +42,25 @@ class OwnersFirst:
     def next_owner(self, call: Call[Any], now_ms: int) -> Link | int | None:
         """Return the owner to ask next, the time at which to decide again, or None if fallbacks must now count.
 
-        The owners have half of the time that remained at the first missed quorum, and each has the call's timeout.
+        The owners have half of the time that remained at the first missed quorum, or a quarter if all are silent.
+        Each has the call's timeout.
         """
         waited_ms = now_ms - call.first_missed_at_ms
         all_owners = self._routes.owners(call.request)
-        if waited_ms >= call.due_ms - now_ms or not self.applies_to(call, all_owners, now_ms):
+        available_ms = call.due_ms - call.first_missed_at_ms
+        if waited_ms >= available_ms // 2 or not self.applies_to(call, all_owners, now_ms):
             return None
         owners = [link for link in all_owners if _may_complete(link, call, now_ms)]
         if (self._routes.topology and not owners) or len(call.missed_at) >= MISSED_QUORUM_NODES_MAX:
             return None
         # An attempt that is lost would make the outcome unknown, so a quiet owner must first respond to a probe.
-        quiet = [link for link in owners if link.is_unresponsive or now_ms - link.received_at_ms >= SILENCE_MS_MIN]
+        quiet = [link for link in owners if link.is_unresponsive or link.received_at_ms < call.started_at_ms]
         for link in owners:
             if link.up and (link in quiet or call.id in link.outstanding):
                 self._health.ping(link, now_ms)
         ready = [link for link in owners if link.up and link not in quiet]
+        if not ready and waited_ms >= available_ms // 4:
+            return None
         if not ready or any(call.id in link.outstanding for link in ready):
             return recheck_at_ms(waited_ms, now_ms)
         return min(ready, key=lambda link: call.tried.index(link) if link in call.tried else -1)

@@ -217,6 +217,6 @@ def _bucket_sections(owners: int) -> tuple[Section, ...]:
 
 
 def _judged_enough(coverage: Counter[str]) -> Iterator[Violation]:
-    """Check that most keys were judged until their final read, so that failing calls cannot make a run pass."""
+    """Check that few calls with a majority have failed, because a failure ends the checks of its key."""
     if coverage["keys retired"] >= RETIRED_RATIO_MAX * coverage["keys"]:
         yield Violation("judged-enough", f"calls failed on {coverage['keys retired']} of {coverage['keys']} keys")

@@ -1,6 +1,7 @@
 """The sessions of a sequential run. Each key belongs to one session, which makes one call at a time."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any, NamedTuple
@@ -133,7 +134,8 @@ class KeyUser:
             yield Pause(random.randint(0, think_ms))
             if random.random() < read_ratio:
                 is_range = self._bucket in GROUPED and random.random() < RANGE_RATIO
-                yield from self._range() if is_range else self._get()
+                with suppress(NoMajority):  # A read changes nothing, so later calls can still be judged.
+                    yield from self._range() if is_range else self._get()
         if self._bucket in (DEFAULT, LWW) and random.random() < SHORT_TTL_RATIO:
             yield from self._expire(SHORT_TTL_MS)
             self._oracle.delete(self._key)  # The value expires before the final read.
