@@ -7,7 +7,7 @@ from pathlib import Path
 
 from benchmarks import bookkeeping, reclaim
 from benchmarks.tables.table import Figures, Sample, Table, repeated
-from benchmarks.volume import expiry, scrub, volume
+from benchmarks.volume import compaction, expiry, scrub, volume
 from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.protocol.cluster import Consistency
 
@@ -31,6 +31,12 @@ def expiry_backlog(seconds: float) -> Sample:
             "Backlog at the end": rows[-1].backlog,
         }
     return sample
+
+
+@repeated
+def compaction_latency(_seconds: float) -> Sample:
+    runs = (compaction.Options(), compaction.Options(rate=6_000, seconds=30))
+    return {f"{options.rate:,.0f}": {"p99, ms": compaction.run(options).p99_ms} for options in runs}
 
 
 def scrub_latency(rounds: int, seconds: float) -> Figures:
@@ -82,6 +88,19 @@ TABLES = {
         corner="Measurement",
         measure=ten_million_keys,
         seconds=4.0,
+    ),
+    "compaction": Table(
+        title="Compaction",
+        description="""`tools/bench.py compaction` makes three nodes compact one million keys each at the same time,
+        while a client sends gets and puts at a fixed rate. It measures the next 24 s, or 30 s at the higher rate, which
+        can saturate two cores. Automatic compactions are several times rarer than one in such a period.
+
+        Release 0.4 compacts at the lowest CPU priority, so that a busy process can stall it. Its columns come from the
+        same tool in a checkout of that release, in alternating pairs, and the command below omits them. Failed requests
+        are summed over the rounds.""",
+        corner="Requests per second",
+        measure=compaction_latency,
+        rounds=5,
     ),
     "expiry": Table(
         title="Expiry",
