@@ -17,6 +17,7 @@ class RealStore(RocksStore):
     has_staged = SimulatedStore.has_staged
     staged_changes = SimulatedStore.staged_changes
     discard_staged = SimulatedStore.discard_staged
+    will_sync = awaits_background_sync = False  # Its fsyncs take no simulated time.
 
     def __init__(self, folder, space=None, *, is_replicated=True, **options):
         """`options` are those of `Salvage`."""
@@ -31,7 +32,7 @@ class RealStore(RocksStore):
             self._database.cancel_all_background(True)
         self.close()
 
-    def reopen(self, now_ms, *, sync_ms):
+    def reopen(self, now_ms, *, draw_sync_ms, delay_ms):
         self.syncs.now_ms = now_ms
 
 
