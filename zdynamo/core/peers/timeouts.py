@@ -101,6 +101,10 @@ class PeerTimeouts(Component):
         self._budget -= 1
         return True
 
+    def refund(self, replacements: int) -> None:
+        """Return the cost of fallbacks that were not allowed to count, so that the client's retry can use them."""
+        self._budget += replacements
+
 
 def path_lost(placement: Placement, member: NodeId, cause: Literal["lost", "timeouts"]) -> list[Effect]:
     """Report to the router that a member is unreachable. Further reports have no effect while it is suspect."""
