@@ -77,7 +77,7 @@ def run_cell(cell, seed, parent):
         position = random.choice((0, random.random(), 1))
         for index, name in enumerate(victims):
             if cell.nodes == "all" and cell.file == "table" and cell.fault in ("junk", "zeros") and position < 1:
-                position = (0.15, 0.45, 0.75)[index]  # "Survives unless all W copies are lost" (durability.md).
+                position = (0, 0.35, 0.75)[index]  # The unreadable ranges must not overlap (disk-damage.md).
             _inject(cell, cluster.data[name], position, Random(f"{cell} {seed}"), faults)
 
         _run_with_fault(cluster, started, is_running=moment == "running")
