@@ -147,7 +147,9 @@ CHAPTERS = {  # The sections of each chapter, in the order of the page.
         "capacity-model", "capacity",
     ),
     "Sites": ("sites",),
-    "Data size": ("volume", "ten-million", "throttle", "compaction", "expiry", "scrub", "reclaim", "large-values", "large-counters"),
+    "Data size": (
+        "volume", "ten-million", "throttle", "compaction", "expiry", "scrub", "reclaim", "large-values", "large-counters",
+    ),
     "Redis": ("sentinel", "redis", "import"),
     "Resources": ("idle-memory", "key-memory", "members", "monitoring"),
 }  # fmt: skip
