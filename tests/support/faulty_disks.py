@@ -77,7 +77,7 @@ class FaultyCluster:
                     self.errors[name] = str(error)
                     if CONSENT in str(error) or "more free space" in str(error):
                         assert _essential_files(self.data[name]) == before, f"a refusal changed the store: {error}"
-                    self.disks[name].store.abandon()
+                    self.kill(name)
         if self.errors:
             gc.collect()  # Releases the lock of a store that failed to open, as the exit of a process does.
         self._survive(lambda: self.sim.run(for_ms))

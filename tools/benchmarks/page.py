@@ -148,7 +148,8 @@ CHAPTERS = {  # The sections of each chapter, in the order of the page.
     ),
     "Sites": ("sites",),
     "Data size": (
-        "volume", "ten-million", "throttle", "compaction", "expiry", "scrub", "reclaim", "large-values", "large-counters",
+        "volume", "ten-million", "throttle", "compaction", "expiry", "scrub", "reclaim", "large-values",
+        "large-counters",
     ),
     "Redis": ("sentinel", "redis", "import"),
     "Resources": ("idle-memory", "key-memory", "members", "monitoring"),
