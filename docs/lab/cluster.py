@@ -5,12 +5,12 @@ import inspect
 import random
 import re
 import selectors
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import cache
 from typing import Any
 
 import zmq
-from bus import Bus, Call, now
+from bus import Bus, Call, Failed, now
 
 CALLS_MAX = 10_000  # In one check. A further call raises an error.
 VERSION = re.compile(r"Version\(value=(\S+), dot=Dot\(writer='(\S+)', counter=(\d+)\), seen=(.*?)\)")
@@ -78,19 +78,20 @@ class FaultyBus(Bus):
         self.cluster.buses[peer].receive()  # Blocks, so the speed of the machine cannot reorder events.
 
     async def handle(self, method: str, arguments: list[object]) -> object:
-        if method in ("store", "fetch") and self.name in self.cluster.storage_faults:
-            await self.cluster.storage_faults[self.name]()
+        if method in ("store", "fetch") and self.name == self.cluster.broken:
+            raise Failed("broken storage")
         return await super().handle(method, arguments)
 
 
 class Cluster:
-    def __init__(self, node_class: type, context: "zmq.Context[Any]") -> None:
-        self.node_class = node_class
-        self.context = context
+    def __init__(self, code: dict[str, Any]) -> None:
+        self.code = code  # The globals of the student's file.
+        self.context: zmq.Context[Any] = zmq.Context()
         self.buses = {"client": FaultyBus("client", self)}
         self.cut: set[str] = set()  # These nodes reach only each other and the client.
         self.slow: set[str] = set()  # A call to these nodes waits before it is sent.
-        self.storage_faults: dict[str, Callable[[], Call[None]]] = {}  # Each runs before a node's stores and fetches.
+        self.broken: str | None = None  # This node refuses stores and fetches.
+        self.roles = ""  # Which nodes are owners and fallbacks, for the report.
         self.calls = 0
         self.topics: dict[str, str] = {}  # The method of each call, by its ID.
         self.messages: list[tuple[float, str, str]] = []  # Time, method and description.
@@ -107,7 +108,7 @@ class Cluster:
             if name not in self.buses:
                 self.buses[name] = FaultyBus(name, self)
                 asyncio.create_task(self.buses[name].tick())
-            self.buses[name].node = self.node_class(self.buses[name], seeds, n=n, r=r, w=w)
+            self.buses[name].node = self.code["Node"](self.buses[name], seeds, n=n, r=r, w=w)
             await asyncio.sleep(0.017)  # No two nodes tick at the same time.
         await asyncio.sleep(4)
 
@@ -115,18 +116,24 @@ class Cluster:
         self.cut = set(names)
         self.log(f"cut off only {', '.join(sorted(self.cut))}" if self.cut else "reconnect all nodes")
 
+    def delay(self, node: str) -> None:
+        self.log(f"delay the calls to {node}")
+        self.slow.add(node)
+
+    def break_storage(self, node: str | None) -> None:
+        self.log(f"make {node} refuse stores and fetches" if node else f"let {self.broken} accept stores and fetches")
+        self.broken = node
+
     async def ask(self, node: str, method: str, *arguments: object) -> Any:
         self.log(f"ask {node}: {method}({', '.join(map(repr, arguments))})")
         return await self.buses["client"].call(node, method, *arguments, timeout_s=5)
 
-    async def copies(self, key: str = "cart") -> dict[str, list[str]]:
-        """Return the values on each node that stores the key."""
-        stored = {name: await bus.node.on_fetch(key) for name, bus in self.buses.items() if bus.node}
-        return {name: sorted(each.value for each in versions) for name, versions in stored.items() if versions}
+    async def stored(self, node: str) -> Any:
+        return await self.buses[node].node.on_fetch("cart")
 
     def history(self, *, with_gossip: bool) -> str:
-        """Describe the last actions and messages."""
+        """Describe the actions and the last messages."""
         times = {text: at for at, method, text in sorted(self.messages) if with_gossip or method != "gossip"}
         lines = sorted(f"{at:8.3f} " + VERSION.sub(r"<\1 \2:\3 seen \4>", text) for text, at in times.items())
         heading = "\nLast messages (-x is lost; of equal messages, only the last is shown):"
-        return "\n".join(["Last actions:", *self.actions[-16:], heading, *lines[-20:]])
+        return "\n".join([f"Actions{self.roles}:", *self.actions, heading, *lines[-20:]]) if self.actions else ""

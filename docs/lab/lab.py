@@ -22,6 +22,7 @@ from cluster import Cluster, VirtualClock
 from steps import STEPS, Mismatch
 
 EVENTS_MAX = 1_000_000  # More lines and calls than this, while the virtual clock stands, count as an endless loop.
+STUCK_AFTER_S = 2  # A report shows where older tasks wait.
 EXERCISE = re.compile(r'(?P<head>def (?P<name>\w+).*\n(?P<indent> +)"""Step (?P<step>\d)[^"]+"""\n)((?P=indent).*\n)+')
 PLACEHOLDERS = {  # Just enough for the earlier steps. Other functions receive `pass`.
     "clockwise": "return sorted(token.member for token in tokens)",
@@ -42,6 +43,13 @@ def starter(solved: int = 0) -> str:
             body = PLACEHOLDERS.get(match["name"], "pass")
             source = source.replace(match[0], f"{match['head']}{match['indent']}{body}\n")
     return source
+
+
+def unwritten(file: str, step: int) -> str:
+    """Name the functions of a step that still have their placeholders, or return an empty string."""
+    mine = {match[0] for match in EXERCISE.finditer(Path(file).read_text(encoding="utf-8"))}
+    names = [match["name"] for match in EXERCISE.finditer(starter()) if match[0] in mine and match["step"] == str(step)]
+    return f"Still to write: {', '.join(names)}. See step {step} in docs/lab/index.md.\n\n" if names else ""
 
 
 def lines_in(file: str, frames: traceback.StackSummary) -> str:
@@ -81,20 +89,22 @@ def stop_endless_loops(file: str) -> None:
 
 def run_check(file: str, check: Callable[[Cluster], Call[None]], seed: int = 0) -> str:
     """Run one check on the node in `file`. Return a report of its failure, or an empty string."""
-    tasks: list[asyncio.Task[Any]] = []
+    tasks: dict[asyncio.Task[Any], float] = {}  # The time at which each started.
 
     def create_task(loop: Any, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
-        tasks.append(asyncio.Task(coroutine, loop=loop, **options))
-        return tasks[-1]
+        task = asyncio.Task(coroutine, loop=loop, **options)
+        tasks[task] = loop.time()
+        return task
 
     random.seed(seed)
-    cluster = Cluster(runpy.run_path(file)["Node"], zmq.Context())
+    cluster = Cluster(runpy.run_path(file))
     with asyncio.Runner(loop_factory=VirtualClock().new_loop) as runner:
         runner.get_loop().set_task_factory(create_task)
         runner.get_loop().set_exception_handler(report_bug)
         runner.run(asyncio.wait([runner.get_loop().create_task(check(cluster))]))
         verdict, *errors = [task.exception() for task in tasks if task.done() and not task.cancelled()]
-        waiting = dict.fromkeys(waiting_line(file, task.get_coro()) for task in tasks if not task.done())
+        stuck = [task for task, started_at in tasks.items() if runner.get_loop().time() - started_at > STUCK_AFTER_S]
+        waiting = dict.fromkeys(waiting_line(file, task.get_coro()) for task in stuck)
     cluster.context.destroy(linger=0)
     for error in [*errors, verdict]:
         if error and not isinstance(error, Failed | Mismatch | TimeoutError):
@@ -120,12 +130,11 @@ def check_steps(file: str) -> None:
         sys.exit(subprocess.call([sys.executable, *sys.argv], env=os.environ | {"PYTHONHASHSEED": "0"}))
     stop_endless_loops(file)
     for number, (title, checks) in enumerate(STEPS.items(), start=1):
-        print(f"Step {number}, {title}: ", end="", flush=True)
         for check in checks:
             if report := run_check(file, check):
-                print(f"FAILED\n\n{report}")
+                print(f"Step {number}, {title}: FAILED\n\n{unwritten(file, number)}{report.rstrip()}")
                 sys.exit(1)
-        print("passed")
+        print(f"Step {number}, {title}: passed", flush=True)
     print('Your node is complete. Continue with "Run your cluster" in docs/lab/index.md.')
 
 

@@ -129,7 +129,7 @@ class Node:
         self.hints: dict[tuple[str, str], list[Version]] = {}  # Undelivered versions, by (owner, key).
 
     async def gossip(self) -> None:
-        """Step 1: Increment this node's heartbeat, and exchange `heartbeats` with one random member or seed."""
+        """Step 1: Increment this node's heartbeat. Exchange `heartbeats` with a random member or seed, up or down."""
         self.heartbeats[self.name] += 1
         peers = sorted({*self.heartbeats, *self.seeds} - {self.name})
         if peers:
@@ -164,7 +164,7 @@ class Node:
         await self.call(coordinator, "coordinate", key, value, context, timeout_s=3)
 
     async def on_coordinate(self, key: str, value: str, context: Vector) -> None:
-        """Step 2: Create a Version with the `next_dot` of `self.writer`. Store it here, then `replicate` the key."""
+        """Step 2: Create a Version with the `next_dot` of `self.writer`. Pass it to `on_store`, then `replicate`."""
         dot = next_dot(self.writer, self.data.get(key, []))
         await self.on_store(key, [Version(value, dot, seen=context)])
         await self.replicate(key)
@@ -216,5 +216,6 @@ class Node:
                 continue
             with suppress(Failed):
                 await self.call(owner, "store", key, versions)
-                if self.hints.get((owner, key)) == versions:  # The hint may have changed during the call.
+                # A hint that changed during the call stays for the next round.
+                if self.hints.get((owner, key)) == versions:
                     del self.hints[owner, key]

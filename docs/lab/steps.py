@@ -6,8 +6,6 @@ from collections import Counter
 from bus import Failed, now
 from cluster import Cluster
 
-KEYS = [f"key-{number}" for number in range(100)]
-
 
 class Mismatch(Exception):
     """A node broke the rule of a check."""
@@ -29,7 +27,7 @@ async def expect_get(cluster: Cluster, node: str, values: list[str], *, exactly:
 
 async def expect_copy(cluster: Cluster, node: str, values: list[str], *, after_s: float = 4) -> None:
     await sleep(after_s)
-    stored = (await cluster.copies()).get(node, [])
+    stored = [version.value for version in await cluster.stored(node)]
     expect(sorted(set(stored)) == values, f"{node} stores {values} after {after_s} s", stored)
 
 
@@ -42,53 +40,33 @@ async def expect_refusal(cluster: Cluster, node: str, method: str, *arguments: o
     expect(is_refused, f"the {method} raises Failed, because it has no quorum", outcome or "success")
 
 
-async def place(cluster: Cluster, key: str, copies: int = 3) -> list[str]:
-    """Put a key, and return the nodes that store it."""
-    await cluster.ask("a", "put", key, "tea", {})
-    nodes = list(await cluster.copies(key))
-    expect(len(nodes) == copies, f"{key} is on {copies} different nodes", nodes)
-    return nodes
-
-
-def break_storage(cluster: Cluster, node: str) -> None:
-    async def refuse() -> None:
-        raise Failed("broken storage")
-
-    cluster.log(f"make {node} refuse stores and fetches")
-    cluster.storage_faults[node] = refuse
-
-
-def repair_storage(cluster: Cluster, node: str) -> None:
-    cluster.log(f"let {node} accept stores and fetches")
-    del cluster.storage_faults[node]
-
-
 async def membership(cluster: Cluster) -> None:
-    """Nodes find each other, and notice a failure, a return and a restart. Old gossip does not revive a node."""
+    """Nodes keep trying their seeds and down members, and notice each change. Old gossip does not revive a node."""
 
     async def expect_members(*, after_s: float) -> None:
         await sleep(after_s)
         expected = {name: "down" if name in cluster.cut else "up" for name in "abcde"}
-        for node in "ae":
+        for node in "de":
             members = await cluster.ask(node, "members")
             expect(members == expected, str(expected), members)
 
+    cluster.cut_off("ab")
     await cluster.start("abcde")
     old_heartbeats = dict(cluster.buses["b"].node.heartbeats)
-    await expect_members(after_s=2)
-    cluster.cut_off("c")
-    await expect_members(after_s=9)
-    await cluster.ask("a", "gossip", old_heartbeats)
-    await expect_members(after_s=1)
     cluster.cut_off("")
-    await expect_members(after_s=4)
+    await expect_members(after_s=6)
+    for down in "ab":  # While b is down, no seed connects a to the others.
+        cluster.cut_off(down)
+        await expect_members(after_s=9)
+        await cluster.ask("e", "gossip", old_heartbeats)
+        await expect_members(after_s=1)
     await cluster.start("c")
     await expect_members(after_s=5)
 
 
 async def put_and_get(cluster: Cluster) -> None:
     """A put reaches the owners, and a get through any node returns its value. Here, the owners are a and b."""
-    await cluster.start("abc")
+    await cluster.start("abc", n=2)
     for name in "abc":
         cluster.buses[name].node.owners = lambda key: ["a", "b"]  # A mistake in the ring belongs to a later step.
     await expect_get(cluster, "a", [])
@@ -100,23 +78,27 @@ async def put_and_get(cluster: Cluster) -> None:
 
 
 async def hashing(cluster: Cluster) -> None:
-    """Every key has an owner, the nodes divide the keys, and a join moves keys only to the new node."""
-    await cluster.start("abcd", n=1, r=1, w=1)
-    before = {key: await place(cluster, key, copies=1) for key in KEYS}
-    load = Counter(nodes[0] for nodes in before.values())
-    expect(len(load) >= 3, "at least 3 of the 4 nodes store keys", f"the keys per node are {dict(load)}")
-    await cluster.start("f", n=1, r=1, w=1)
-    for key in KEYS:
-        await cluster.ask("f", "put", key, "tea", {})
-        moved_to = set(await cluster.copies(key)) - set(before[key])
-        expect(moved_to <= {"f"}, f"{key} stays on {before[key][0]} or moves to f", f"it moved to {moved_to}")
+    """A walk begins with the first token at or after its start, continues upwards, and wraps around."""
+    for start, expected in {5: "abc", 50: "bca", 60: "cab", 95: "abc"}.items():
+        tokens = [cluster.code["Token"](*token) for token in [(50, "b"), (10, "a"), (90, "c")]]
+        walk = cluster.code["clockwise"](tokens, start)
+        expect(walk == list(expected), f"{list(expected)} from {start}, with a at 10, b at 50 and c at 90", walk)
 
 
 async def replicas(cluster: Cluster) -> None:
-    """Each key has three different owners, and many tokens per member even out the load."""
-    await cluster.start("abcde", w=3)
-    load = Counter([node for key in KEYS for node in await place(cluster, key)])
-    expect(all(30 <= load[node] <= 90 for node in "abcde"), "each node stores 30 to 90 of 100 keys", dict(load))
+    """A preference list has every member once, a join keeps their order, and many tokens even out the load."""
+    preference_list = cluster.code["preference_list"]
+    for members in map(list, ["abcd", "efgh", "ijkl", "mnop", "qrst"]):
+        load: Counter[str] = Counter()
+        for number in range(200):
+            key = f"key-{number}"
+            order = preference_list(members, key)
+            expect(isinstance(order, list) and sorted(order) == members, f"{key} lists each of {members} once", order)
+            load[order[0]] += 1
+            await sleep(0.001)  # A long computation would count as an endless loop.
+        expect(all(15 <= load[each] <= 90 for each in members), f"{members} each head 15 to 90 of 200 lists", load)
+        joined = preference_list(["z", *reversed(members)], key)
+        expect([each for each in joined if each != "z"] == order, f"{key} keeps the order {order} if z joins", joined)
 
 
 async def overlap(cluster: Cluster) -> None:
@@ -136,14 +118,15 @@ async def overlap(cluster: Cluster) -> None:
 async def stragglers(cluster: Cluster) -> None:
     """A slow owner still receives a put. A get fails only if fewer than R calls succeed."""
     await cluster.start("abc", w=1)
-    cluster.log("delay the calls to b")
-    cluster.slow = {"b"}
+    cluster.delay("b")
     await cluster.ask("a", "put", "cart", "tea", {})
     await expect_copy(cluster, "b", ["tea"], after_s=1)
-    break_storage(cluster, "c")
+    cluster.break_storage("c")
     await expect_get(cluster, "a", ["tea"], exactly=False)
     cluster.cut_off("b")
     await expect_refusal(cluster, "a", "get", "cart")
+    await cluster.start("a", r=1)
+    await cluster.ask("a", "get", "cart")
 
 
 async def siblings(cluster: Cluster) -> None:
@@ -155,10 +138,13 @@ async def siblings(cluster: Cluster) -> None:
         await gather(*(cluster.ask(node, "put", "cart", value, context) for value, node in puts.items()))
         await expect_copy(cluster, "c", list(puts), after_s=0.1)
         context = await expect_get(cluster, "c", list(puts))
+    await gather(*(cluster.ask("a", "put", "cart", "salt", context) for _ in range(2)))
+    dots = [version.dot for version in await cluster.stored("a")]
+    expect(len(set(dots)) == 2, "a stores two different dots for two simultaneous puts of the same value", dots)
 
 
 async def history(cluster: Cluster) -> None:
-    """A replaced version never returns, and a dot is never used twice, even after a restart."""
+    """Replaced versions never return, a restart reuses no dot, and each context and each copy covers all siblings."""
     await cluster.start("abc")
     context: object = {}
     for node, value in zip("caba", ["tea", "milk", "eggs", "rice"], strict=True):
@@ -170,22 +156,29 @@ async def history(cluster: Cluster) -> None:
     cluster.cut_off("")
     await cluster.start("a")
     await cluster.ask("a", "put", "cart", "salt", {})
-    await expect_get(cluster, "b", ["rice", "salt"])
+    cluster.cut_off("c")
+    cluster.delay("b")
+    context = await expect_get(cluster, "a", ["rice", "salt"])
+    for missing, value in [("c", "jam"), ("b", "oil")]:
+        cluster.cut_off(missing)
+        await cluster.ask("a", "put", "cart", value, context)
+    await expect_copy(cluster, "c", ["jam", "oil"], after_s=0.1)
 
 
 async def fallbacks(cluster: Cluster) -> None:
     """A put succeeds if it reaches W different nodes. The fallbacks deliver every version that an owner has missed."""
     await cluster.start("abcde", w=3)
-    first, second, third = owners = await place(cluster, "cart")
-    others = sorted(set("abcde") - set(owners))
-    break_storage(cluster, third)
+    first, second, third, *others = cluster.code["preference_list"](list("abcde"), "cart")
+    cluster.roles = f" (the owners are {first}, {second} and {third}; the fallbacks are {' and '.join(others)})"
+    await cluster.ask(first, "put", "cart", "tea", {})
+    cluster.break_storage(third)
     for down, value in zip([*others, second], ["eggs", "milk", "rice"], strict=True):
         cluster.cut_off(down)
         await cluster.ask(first, "put", "cart", value, {})
         cluster.cut_off("")
         await cluster.start(first, w=3)  # The next hint will not contain this value.
     cluster.cut_off([first, second])
-    repair_storage(cluster, third)
+    cluster.break_storage(None)
     await expect_copy(cluster, third, ["eggs", "milk", "rice", "tea"], after_s=5)
     for fallback in others:
         cluster.cut_off("")
@@ -194,35 +187,28 @@ async def fallbacks(cluster: Cluster) -> None:
         await expect_refusal(cluster, first, "put", "cart", "salt", {})
 
 
-async def local_hints(cluster: Cluster) -> None:
-    """Without a fallback, the coordinator keeps the hints. An owner that stays down does not block the others."""
-    await cluster.start("abc", w=1)
-    cluster.cut_off("c")
-    for values in (["tea"], ["milk", "tea"]):
-        break_storage(cluster, "b")
-        await cluster.ask("a", "put", "cart", values[0], {})
-        await sleep(2)
-        repair_storage(cluster, "b")
-        await expect_copy(cluster, "b", values)
-
-
 async def delivery(cluster: Cluster) -> None:
-    """A hint remains until its owner has stored all of it, including versions that were added during a delivery."""
+    """Without a fallback, the coordinator keeps each hint until its owner has stored all of it, and no longer."""
 
-    async def put_during_delivery() -> None:
-        cluster.log("let c accept one store, which takes 0.1 s")
-        break_storage(cluster, "c")
-        await gather(cluster.ask("a", "put", "cart", "milk", {}), sleep(0.1))
+    async def store_during_a_put(key: str, versions: object) -> None:
+        owner.on_store = store
+        cluster.log("b begins a store, which takes 0.1 s")
+        cluster.break_storage("b")
+        await gather(store(key, versions), cluster.ask("a", "put", "cart", "tea", {}), sleep(0.1))
 
-    await cluster.start("abc")
-    break_storage(cluster, "c")
-    await gather(cluster.ask("a", "put", "cart", "tea", {}), sleep(1))
-    cluster.storage_faults["c"] = put_during_delivery
-    await expect_copy(cluster, "c", ["tea"])
-    repair_storage(cluster, "c")
-    await expect_copy(cluster, "c", ["milk", "tea"])
-    await sleep(2)
-    late = [text for at, method, text in cluster.messages if method == "store" and at > now() - 2]
+    await cluster.start("abc", w=1)
+    cluster.cut_off("c")  # Its hint must not block those for b.
+    await cluster.ask("a", "put", "list", "eggs", {})
+    await sleep(6)
+    cluster.break_storage("b")
+    await gather(cluster.ask("a", "put", "cart", "milk", {}), sleep(1))
+    owner = cluster.buses["b"].node
+    store = owner.on_store
+    owner.on_store = store_during_a_put
+    for values in (["milk"], ["milk", "tea"]):
+        cluster.break_storage(None)
+        await expect_copy(cluster, "b", values)
+    late = [text for at, _, text in cluster.messages if "-> b store" in text and at > now() - 1]
     expect(not late, "a delivered hint is not sent again", f"{len(late)} more messages")
 
 
@@ -233,5 +219,5 @@ STEPS = {
     "Replicas": [replicas],
     "Quorums": [overlap, stragglers],
     "Versions": [siblings, history],
-    "Hinted handoff": [fallbacks, local_hints, delivery],
+    "Hinted handoff": [fallbacks, delivery],
 }

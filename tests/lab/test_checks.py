@@ -37,6 +37,7 @@ def test_a_step_fails_until_it_is_solved(solved, first_failure):
     step, report = first_failure(starter(solved))
 
     assert step == (solved + 1 if solved < 7 else None), report
+    assert "Still waiting" not in report
 
 
 @pytest.mark.slow
@@ -44,12 +45,14 @@ def test_a_step_fails_until_it_is_solved(solved, first_failure):
 def test_a_mistake_fails_at_the_step_that_teaches_it(mistake, first_failure):
     source = starter(solved=mistake["step"])
     assert source.count(mistake["right"]) == 1
-    skipped = (1, 3, 4) if mistake["step"] > 4 else ()  # These mistakes affect neither gossip nor the ring.
+    skipped = [step for step in (1, 4) if step < mistake["step"]]  # Later mistakes affect neither gossip nor the ring.
 
     step, report = first_failure(source.replace(mistake["right"], mistake["wrong"]), skipped)
 
     assert step == mistake["step"], report
-    assert re.search(r"Expected: .+Got: .+Last actions:.+ ask .+Last messages.+ -[>x] ", report, re.DOTALL)
+    assert re.search(r"Expected: .+\nGot: ", report)
+    if step not in (3, 4):  # The ring's functions send no messages.
+        assert re.search(r"Actions.+ n=.+ ask .+Last messages.+ -[>x] ", report, re.DOTALL)
 
 
 @pytest.mark.slow

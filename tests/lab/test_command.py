@@ -38,7 +38,9 @@ def test_the_first_run_creates_the_starter_and_the_second_checks_it(tmp_path):
     assert path.read_text() == starter()
 
     path.write_text(starter(solved=1), encoding="utf-8-sig", newline="\r\n")
-    assert lab(path, code=1).startswith("Step 1, Membership: passed\nStep 2, Put and get: FAILED")
+    assert lab(path, code=1).startswith(
+        "Step 1, Membership: passed\nStep 2, Put and get: FAILED\n\nStill to write: on_coordinate, on_get, on_store."
+    )
 
 
 @pytest.mark.parametrize("system", ["macos", "windows"])
@@ -72,10 +74,11 @@ def test_a_report_does_not_depend_on_the_order_of_sets(tmp_path):
 )
 def test_a_bug_is_reported_briefly_with_its_line(line, message, tmp_path):
     path = tmp_path / "mine.py"
-    before, anchor, after = starter(solved=2).partition("        fetches = ")
+    before, anchor, after = starter().partition("        return {member: ")  # The first request of step 1 runs this.
+    before += "        key = 'cart'\n"
     path.write_text(f"{before}        {line}\n{anchor}{after}")
 
-    report = lab(path, code=1).partition("Last actions")[0]
+    report = lab(path, code=1).partition("Actions")[0]
 
     assert message in report
     assert f'mine.py", line {len(before.splitlines()) + 1}' in report
