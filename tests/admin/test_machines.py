@@ -1,13 +1,15 @@
-"""What `status`, `safe`, `upgrade` and the metrics report when nodes share machines."""
+"""What `status`, `plan`, `safe`, `upgrade` and the metrics report when nodes share machines."""
 
 import pytest
 from msgspec.structs import replace
 from support.nodes import layout_owned_by, on_hosts
 from support.snapshots import description, zoned_snapshot
 
+from zdynamo.admin.plans import plan_rebalance
 from zdynamo.admin.snapshot import expand_hosts
 from zdynamo.admin.upgrades import find_obstacles
 from zdynamo.admin.zones import zone_warning
+from zdynamo.cli.commands.plan import owners_after
 from zdynamo.cli.commands.safe import summarize_survivors
 from zdynamo.http.routes.metrics import exposition
 from zdynamo.protocol.levels import NEWEST_LEVEL
@@ -38,6 +40,16 @@ def test_two_sites_are_warned_of_both_their_machines_and_their_zones():
 
     assert WARNING in warning
     assert "third zone" in warning
+
+
+@pytest.mark.parametrize(("leaving", "warnings"), [("b", [f"in this plan, {WARNING} 16 of 16 partitions"]), ("d", [])])
+def test_plan_warns_if_replicas_would_share_a_machine_after_the_change(leaving, warnings):
+    seen = zoned_snapshot(**{"": "abcd"})
+    topology = replace(seen.topology, members=on_hosts(seen.topology.members, "xyzx"))
+
+    plan = plan_rebalance(seen._replace(topology=topology), owners_after("leave", [leaving], topology))
+
+    assert [warning.partition(":")[0] for warning in plan.warnings] == warnings
 
 
 def test_a_host_selects_its_nodes_unless_a_member_has_its_name():
