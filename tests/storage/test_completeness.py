@@ -149,6 +149,29 @@ def test_a_replica_needs_no_peer_after_a_failed_fsync_has_dropped_unsynced_write
         assert store.get(b"a") and store.get(LOST_WRITES_KEY) is not None
 
 
+def test_a_replica_needs_no_peer_if_that_outage_has_also_interrupted_a_flush(crashed):
+    folder = crashed("flushing")
+    os.truncate(max(folder.glob("*.log")), 0)
+    cut(min(folder.glob("*.log")), 1)
+    cut(max(folder.glob("*.sst")), 100)
+
+    with opened(folder, is_replicated=True, ask_peers=lambda: {"b": False}) as store:
+        assert store.get(b"a") and store.get(LOST_WRITES_KEY) is not None
+
+
+def test_an_unlisted_table_that_may_have_a_synced_write_is_not_a_leftover(tmp_path):
+    with opened(tmp_path / "live") as store:
+        for key in (b"a", b"b"):
+            store.put(key, bytes(100), synced=True)
+            store.commit()
+        folder = shutil.copytree(tmp_path / "live", tmp_path / "store")
+    shutil.copy(min(tmp_path.glob("live/*.sst")), folder)
+    cut(min(folder.glob("*.log")), 1)
+
+    with pytest.raises(StoreDamaged, match="its MANIFEST does not list"):
+        keys_in(folder, is_replicated=True)
+
+
 def test_a_lost_table_is_given_up_only_while_all_peers_are_healthy(crashed):
     folder = crashed("flushed")
     min(folder.glob("*.sst")).unlink()

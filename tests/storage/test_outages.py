@@ -1,8 +1,14 @@
 """A salvage does not turn an outage of the device into a loss, whenever the outage begins or ends."""
 
+import shutil
+from contextlib import closing
+
 import pytest
 from support.io_errors import needs_compiler
-from support.outages import OUTAGES, salvage_during
+from support.outages import OUTAGES, VALUES, salvage_during, start_on_broken_disk
+from support.real_stores import RealStore
+
+from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS
 
 pytestmark = [pytest.mark.slow, needs_compiler]
 
@@ -26,3 +32,16 @@ def test_healthy_peers_do_not_justify_giving_up_an_unreadable_disk(call_with_io_
 
     assert "over 16 blocks cannot be read: repair the disk" in refusal
     assert has_all_keys
+
+
+def test_a_store_that_is_not_writable_has_all_keys_after_either_remedy(call_with_io_errors, tmp_path):
+    repaired = tmp_path / "data"
+    refusal = call_with_io_errors(start_on_broken_disk, repaired / "store")
+    assert "is not writable (Input/output error): repair the disk, or copy the data directory" in refusal
+
+    copied = shutil.copytree(repaired, tmp_path / "new disk")
+
+    for data in (repaired, copied):
+        with closing(RealStore(data / "store", is_replicated=False)) as store:
+            assert dict(store.scan(b"", OWN_KEYS)) == VALUES
+            assert store.get(LOST_WRITES_KEY) is None

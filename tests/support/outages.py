@@ -1,11 +1,11 @@
-"""A salvage that an outage interrupts. It runs in the process of `io_errors.faulty_process`."""
+"""Starts and salvages during an outage. They run in the process of `io_errors.faulty_process`."""
 
 from contextlib import ExitStack, closing, contextmanager
 from random import Random
 
 import pytest
 
-from support.io_errors import unreadable
+from support.io_errors import SYNC, failing, unreadable
 from support.real_stores import RealStore
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.core.store import OWN_KEYS
@@ -30,12 +30,24 @@ OUTAGES = {
 }
 
 
-def salvage_during(folder, outage, begins_after, *, are_peers_up):
-    """Return the salvage's refusal, and whether the store has all keys after the outage."""
+def _fill(folder):
     with closing(RealStore(folder)) as store:
         for key, value in VALUES.items():
             store.put(key, value)
         store.commit()
+
+
+def start_on_broken_disk(folder):
+    """Return the refusal of a start that can neither read a table nor mark the store as damaged."""
+    _fill(folder)
+    with unreadable(min(folder.glob("*.sst"))), failing(SYNC, folder), pytest.raises(StoreDamaged) as refusal:
+        RealStore(folder, is_replicated=False)
+    return str(refusal.value)
+
+
+def salvage_during(folder, outage, begins_after, *, are_peers_up):
+    """Return the salvage's refusal, and whether the store has all keys after the outage."""
+    _fill(folder)
     (folder / "CURRENT").unlink()  # Real damage, which costs no key.
     (folder / "DAMAGED").touch()
     peers = {"is_replicated": True, "ask_peers": lambda: {"b": are_peers_up}}

@@ -27,11 +27,14 @@ def check_complete(folder: Path, can_recover: Callable[[Writes], bool] = lambda 
     """
     try:
         tables = _open_with_logs(folder, ())
-        sequence = _last_consecutive_write(folder, flushed=tables.latest_sequence_number())
+        flushed = tables.latest_sequence_number()
+        sequence = _last_consecutive_write(folder, flushed)
         if sequence is not None and reaches_watermark(folder, machine_boot(), sequence):
             return
         open_read_only(folder, recovery="strict")  # Reports a damaged entry, even after a reboot.
-        if unlisted := unlisted_tables(folder, tables):
+        # If the log continues the listed tables up to the last fsync, other tables are from interrupted work.
+        is_leftover = sequence is not None and sequence > flushed and _missing_writes(folder, sequence) == "unsynced"
+        if not is_leftover and (unlisted := unlisted_tables(folder, tables)):
             raise mark_damaged(folder, f"is damaged (its MANIFEST does not list {min(unlisted)})")
         if sequence is None or not can_recover(_missing_writes(folder, sequence)):
             raise mark_damaged(folder, "is damaged (its log lacks committed writes, or its WATERMARK is unreadable)")
