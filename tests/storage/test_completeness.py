@@ -149,6 +149,45 @@ def test_a_replica_needs_no_peer_after_a_failed_fsync_has_dropped_unsynced_write
         assert store.get(b"a") and store.get(LOST_WRITES_KEY) is not None
 
 
+def zero_log_within(folder, *, entry):
+    """Replace the end of a log of two equal entries with zeros, from just after the header of one."""
+    log = min(folder.glob("*.log"))
+    size = log.stat().st_size
+    log.write_bytes(log.read_bytes()[: entry * size // 2 + 10].ljust(size, b"\0"))
+
+
+def test_a_replica_needs_no_peer_if_the_dropped_bytes_begin_within_an_entry(crashed):
+    folder = crashed("logged")
+    zero_log_within(folder, entry=1)
+
+    assert_refused_and_unchanged(folder)
+
+    with opened(folder, is_replicated=True, ask_peers=lambda: {"b": False}) as store:
+        assert store.get(b"a") and store.get(LOST_WRITES_KEY) is not None
+
+
+@pytest.mark.parametrize("has_watermark", [True, False])
+def test_zeros_within_a_synced_entry_are_damage(crashed, has_watermark):
+    folder = crashed("logged")
+    zero_log_within(folder, entry=0)
+    if not has_watermark:
+        (folder / "WATERMARK").unlink()
+    before = files(folder)
+
+    for message in ("restart this node", "other owners are down"):
+        with pytest.raises(StoreDamaged, match=message):
+            keys_in(folder, is_replicated=True, ask_peers=lambda: {"b": False})
+
+    assert files(folder) == before
+
+
+def test_an_unsynced_value_that_ends_with_zeros_is_kept(crashed):
+    folder = crashed("logged")
+    (folder / "DAMAGED").touch()
+
+    assert keys_in(folder, is_replicated=True) == [b"a", b"b"]
+
+
 def test_a_replica_needs_no_peer_if_that_outage_has_also_interrupted_a_flush(crashed):
     folder = crashed("flushing")
     os.truncate(max(folder.glob("*.log")), 0)

@@ -47,13 +47,18 @@ def unlisted_tables(folder: Path, database: Rdict) -> set[str]:
     return {file.name for file in folder.glob("*.sst")} - {Path(table["name"]).name for table in database.live_files()}
 
 
+def list_logs(folder: Path) -> list[Path]:
+    """Return the write-ahead logs, oldest first."""
+    return sorted(folder.glob("[0-9]*.log"), key=lambda log: (len(log.name), log.name))
+
+
 def _missing_writes(folder: Path, sequence: int) -> Writes:
     return "unsynced" if reaches_watermark(folder, boot="", sequence=sequence) else "synced"
 
 
 def _last_consecutive_write(folder: Path, flushed: int) -> int | None:
     """Return the sequence number up to which no write is missing, or None for a gap that no crash explains."""
-    logs = sorted(folder.glob("[0-9]*.log"), key=lambda log: (len(log.name), log.name))
+    logs = list_logs(folder)
     database = open_read_only(folder)
     while flushed + _count_logged(database) < database.latest_sequence_number():
         if len(logs) <= 1 or not has_rebooted(folder):

@@ -29,7 +29,7 @@ from zdynamo.core.replica.damage import Damage
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
 from zdynamo.errors import StoreDamaged, StoreFailed, ZdynamoError
 from zdynamo.storage import watermark
-from zdynamo.storage.completeness import Writes, check_complete, unlisted_tables
+from zdynamo.storage.completeness import Writes, check_complete, list_logs, unlisted_tables
 from zdynamo.storage.damage import HISTORY, MARKER, DamagedDirectories
 from zdynamo.storage.rocksdb_directory import (
     BOOT_FILE,
@@ -118,7 +118,10 @@ class Salvage:
 
     def _verify_or_replace(self) -> Iterator[str]:
         yield "verifying"
-        if self._count_bad_blocks() or not self._is_intact():
+        has_bad_blocks = self._count_bad_blocks() > 0
+        if self._is_replicated and not has_bad_blocks:
+            self._trim_zeroed_log()
+        if has_bad_blocks or not self._is_intact():
             yield from self._replace_store()
         else:
             (self._folder / CONSENT).unlink(missing_ok=True)
@@ -131,6 +134,26 @@ class Salvage:
         if count > BAD_BLOCKS_MAX:
             self._require_consent(OUTAGE)
         return count
+
+    def _trim_zeroed_log(self) -> None:
+        """Remove the zeros that a failed fsync can leave at the end of the log, if they replace only unsynced writes.
+
+        RocksDB takes the entry in which they begin for damage. The trimmed log merely ends early.
+        """
+        logs = list_logs(self._folder)
+        content = logs[-1].read_bytes() if logs else b""
+        if not content.endswith(b"\0"):
+            return
+        trimmed = content.rstrip(b"\0")
+        links = self._link_files()
+        if self._try_open(links, "usual") is None:  # Otherwise the zeros may belong to a value.
+            (links / logs[-1].name).unlink()
+            (links / logs[-1].name).write_bytes(trimmed)
+            with suppress(StoreDamaged):
+                check_complete(links, can_recover=lambda missing: missing == "unsynced")
+                if not _is_complete(links):  # Only a loss that the watermark shows starts a recovery.
+                    os.truncate(logs[-1], len(trimmed))
+        shutil.rmtree(self._draft)
 
     def _is_intact(self) -> bool:
         try:
@@ -228,7 +251,7 @@ class Salvage:
     def _link_files(self) -> Path:
         """Link the essential files, so that they stay unchanged and damage to the others has no effect."""
         links = self._draft / "source"
-        links.mkdir()
+        links.mkdir(parents=True)
         for pattern in ("*.sst", "*.log", "MANIFEST-*", BOOT_FILE, watermark.FILE):
             for file in self._folder.glob(pattern):
                 (links / file.name).symlink_to(file.absolute())
