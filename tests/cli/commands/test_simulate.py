@@ -83,20 +83,20 @@ def test_the_default_mix_includes_convergent_runs(capsys: pytest.CaptureFixture[
 @pytest.mark.slow
 def test_a_failure_reports_the_seed_invariant_trace_and_rerun_command(capsys: pytest.CaptureFixture[str]) -> None:
     result = run(RunPlan(seed=7, nodes=3, faults=(), seconds=2.0))
-    result.violations = [Violation("no-lost-write", "it is gone", ("default", b"register-0"))]
+    result.violations = [Violation("no-lost-write", "it is gone", ("default", b"register/0"))]
 
     _report_failures([result], ["none"])
 
     first, heading, *trace, again, verdict = capsys.readouterr().out.splitlines()
     assert first == "seed 7 violates no-lost-write: it is gone"
-    assert heading == "event trace of register-0 in bucket default (times in ms):"
+    assert heading == "event trace of register/0 in bucket default (times in ms):"
     assert any("starts put" in line for line in trace) and any("stores" in line for line in trace)
     assert again == "to reproduce: zdynamo simulate --seed 7 --seeds 1 --seconds 2 --nodes 3 --faults none"
     assert verdict == "1 seed violated an invariant"
     assert _document([result], [result], 1.0, ["none"])["failed"] == [
         {
             "seed": 7,
-            "broken": [{"promise": "no-lost-write", "what": "it is gone", "key": ["default", "register-0"]}],
+            "broken": [{"promise": "no-lost-write", "what": "it is gone", "key": ["default", "register/0"]}],
             "again": again.removeprefix("to reproduce: "),
         }
     ]
