@@ -51,12 +51,12 @@ from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "browser.playground",
-    "calls", "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "balance", "scale",
-    "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
+    "calls", "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.compaction",
+    "balance", "scale", "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
     "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow", "rebalance.refill",
     "rebalance.drain", "rebalance.throttle", "rebalance.backup", "redis_gateway.failover",
     "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
-    "redis_gateway.redis_import", "volume.compaction",
+    "redis_gateway.redis_import",
 ]  # fmt: skip
 
 if __name__ == "__main__":
