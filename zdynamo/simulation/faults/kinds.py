@@ -210,11 +210,11 @@ def _reweigh(faults: FaultSchedule) -> ActiveFault:
 
 
 def _staying_count(faults: FaultSchedule) -> int:
-    """Count the nodes that are not leaving. A new node that is down does not count, because layouts omit it."""
+    """Count the nodes that neither leave nor await removal. Layouts omit a new node that is down, and so does this."""
     simulation = faults.simulation
     placements = [node.node.placement for node in simulation.nodes.values() if node.node.placement]
     owners = {placement.name_of(member) for placement in placements for member in placement.layout_members}
-    return len(owners.union(simulation.nodes).intersection(simulation.disks) - faults.leaving)
+    return len(owners.union(simulation.nodes).intersection(simulation.disks).difference(faults.leaving, faults.gone))
 
 
 def _id_of(faults: FaultSchedule, name: str) -> NodeId:
