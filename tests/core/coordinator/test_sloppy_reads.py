@@ -386,3 +386,17 @@ def test_nothing_is_left_in_memory_when_all_have_answered() -> None:
         node.told(peer, RECORD, settled=peer in node.others)
 
     assert node.busy == {}
+
+
+@pytest.mark.parametrize("copy", [b"", RECORD], ids=["the fallback counts", "the coordinator counts"])
+@pytest.mark.parametrize("is_owner_first", [True, False])
+def test_a_fallback_that_joined_after_tombstone_gc_counts_unless_it_has_a_copy(copy, is_owner_first) -> None:
+    node = ScriptedRead(owning=False, down=2, has=b"")
+    owner, fallback = queried(node.begun)
+    arrivals = [(owner, RECORD, True, 4), (fallback, copy, False, 0)]
+
+    for peer, encoded, settled, round in arrivals if is_owner_first else reversed(arrivals):
+        effects = node.told(peer, encoded, settled=settled, round=round)
+
+    assert kinds(effects) == [Found]
+    assert node.node.counters["reads.old_copies"] == bool(copy)

@@ -325,6 +325,10 @@ class Reads(Service):
             read.buffered_bytes += len(response.record)
             self._pending.bytes_in_flight += len(response.record)
         responses[replica] = response
+        newest = max(each.round for each in responses.values())
+        for node, each in responses.items():
+            if not each.record and node not in quorum.owners:  # A fallback without a copy has nothing stale.
+                responses[node] = replace(each, round=max(each.round, newest - 1))
         if stale := drop_stale_replicas(responses):
             self._counters["reads.old_copies"] += stale
             entry.record = EMPTY
