@@ -456,8 +456,10 @@ class Reads(Service):
         needs_more = not read.answered and read.quorum.votes(read.waiting) < read.quorum.needed
         has_spare_owner = any(node in read.quorum.owners for node in read.spares)
         needs_fallback = unavailable and needs_more and not has_spare_owner
-        effects = self._query_fallback(read, placement, now) if needs_fallback else []
-        return effects + self._query_spares(read, placement, now) + self._advance(read, placement, now)
+        effects = self._query_spares(read, placement, now)
+        if needs_fallback:
+            effects += self._query_fallback(read, placement, now)
+        return effects + self._advance(read, placement, now)
 
     def on_timeout(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
         """Query more replicas in place of slow owners, fail the read at its deadline, or finish an answered read."""
