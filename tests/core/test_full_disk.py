@@ -6,7 +6,7 @@ from support.records import record_of, sibling
 from support.tombstones import KEY, PARTITION, TOMBSTONE, VALUE, digest
 
 from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
-from zdynamo.core.coordinator.put import FULL
+from zdynamo.core.coordinator.selection.writes import FULL
 from zdynamo.core.events import Reply, Send, Tick
 from zdynamo.core.store import DiskSpace
 from zdynamo.core.transfer.fetch import RETRY_MS

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from support.fallbacks import NodeOfFive
 from support.nodes import PARTITIONS, on_hosts, view
 
-from zdynamo.core.coordinator.preference_list import PreferenceList, WriteTargets
+from zdynamo.core.coordinator.selection.preference_list import PreferenceList, WriteTargets
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.ring.ring import Ring

@@ -18,11 +18,12 @@ from msgspec import Struct
 from zdynamo.core.buckets.types import type_of
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
-from zdynamo.core.coordinator.get import ReadResult, Reads, read_before
+from zdynamo.core.coordinator.get import Reads
 from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX, NEARLY_FULL, NO_EXPIRY, expiry_of
-from zdynamo.core.coordinator.put import WriteEntry, Writes
+from zdynamo.core.coordinator.put import Writes
 from zdynamo.core.coordinator.quorum import Quorum, quorum_of
 from zdynamo.core.coordinator.retries import TOO_MANY_RETRIES, Retries
+from zdynamo.core.coordinator.state import ReadResult, WriteEntry, read_before
 from zdynamo.core.events import Effect, LogEvent, Now, fields_of_key
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records import convergent

@@ -8,7 +8,8 @@ vote on a get coordinates it as usual.
 from zdynamo.core.component import Handlers
 from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.get import ReadEntry, response_for
+from zdynamo.core.coordinator.get import response_for
+from zdynamo.core.coordinator.state import ReadEntry
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.records.record import EMPTY, decode_stored, digest_of
 from zdynamo.core.ring.placement import Placement

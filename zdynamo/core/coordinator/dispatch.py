@@ -15,13 +15,15 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.convergent import ConvergentWrites
 from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
-from zdynamo.core.coordinator.get import ReadEntry, Reads
+from zdynamo.core.coordinator.get import Reads
 from zdynamo.core.coordinator.plain_lane import PlainLane
 from zdynamo.core.coordinator.plain_writes import PlainWrites
-from zdynamo.core.coordinator.preference_list import PreferenceList
-from zdynamo.core.coordinator.put import NEWLY_LINEARIZABLE, Write, Writes
+from zdynamo.core.coordinator.put import Writes
 from zdynamo.core.coordinator.quorum import Nodes, quorum_of
 from zdynamo.core.coordinator.retries import Retries
+from zdynamo.core.coordinator.selection.preference_list import PreferenceList
+from zdynamo.core.coordinator.selection.writes import NEWLY_LINEARIZABLE
+from zdynamo.core.coordinator.state import ReadEntry, Write
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.pending import Origin, answer

@@ -1,34 +1,32 @@
 """Quorum reads: query the owners, merge their records, and respond after R responses (paper 4.5).
 
-The coordinator sends the digest of its own record, so replicas that have the same record only confirm it. A replica
-more than one tombstone GC round behind another is stale and counts as missing, because it may return values whose
-tombstones have been purged.
+1. `Reads.send` reads the local copy, and queries the nodes that `selection/reads.py` chooses. It sends the digest of
+   its own record, so replicas that have the same record only confirm it.
+2. `Reads.on_response` merges each response into the result.
+3. After each response, failure or timeout, `ReadQuorum.verdict` decides whether to wait, ask another node, respond or
+   fail. `Reads._advance` carries that out.
 
 After responding, a read *lingers* briefly for the remaining replicas. The merged record is then sent to the replicas
 that are behind (read repair).
-
-A busy coordinator queries only the R nearest owners at first, and the *spare* owners and fallbacks if one of those
-differs, fails or is slow. The choice rotates among equally near owners, so repeated reads of a key repair each of them.
-An owner that is recovering stays a spare, because each of its responses would split a batch and cause a repair.
 """
 
 from collections.abc import Callable
 from operator import attrgetter
-from typing import Self
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.core.buckets.types import SIBLINGS, BucketType
 from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.batch import Batch, Batcher, Entry
-from zdynamo.core.coordinator.preference_list import PreferenceList
+from zdynamo.core.coordinator.batch import Batcher
 from zdynamo.core.coordinator.quorum import Nodes, Quorum, ReadQuorum
 from zdynamo.core.coordinator.read_repair import ReadRepair
+from zdynamo.core.coordinator.selection.preference_list import PreferenceList
+from zdynamo.core.coordinator.selection.reads import ReadSelection
+from zdynamo.core.coordinator.state import NO_LOCAL_COPY, Read, ReadEntry, ReadResult
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.timeouts import timed_out
-from zdynamo.core.pending import answer, drop_stale_replicas
+from zdynamo.core.pending import answer
 from zdynamo.core.records.context import encode_context, encode_data_type_context
 from zdynamo.core.records.convergent import encode_value
 from zdynamo.core.records.hybrid_clock import wall_ms_of
@@ -52,54 +50,6 @@ from zdynamo.protocol.peer import BatchedKey, FetchReplica, FetchReplicas, Repli
 LINGER = 10  # How long a read lingers, as a multiple of `replica_timeout_ms`.
 LINGERING_MAX = 1000  # Beyond this many lingering reads, a read repairs immediately from the responses it has.
 HEALS_MAX = 256  # Maximum number of concurrent repair-only reads. Further ones are skipped.
-HEDGE_MS = 20  # How long a read waits beyond the round trip before it queries its spare owners.
-HEDGED_DEADLINE_MS_MIN = 5 * HEDGE_MS  # With less time remaining, a read queries all owners immediately.
-RECOVERING_MS = 1_000  # How long an owner stays a spare after a response has shown that it is recovering.
-NO_LOCAL_COPY = ReplicaFetched(0, False, 0, b"")
-
-
-class ReadResult(Struct, frozen=True):
-    """The record merged from R replicas."""
-
-    record: Record
-    reaping_round: int  # The lowest among the replicas.
-
-
-Continuation = Callable[[ReadResult, Placement, Now], list[Effect]]
-
-
-class ReadEntry(Entry):
-    """One get, or the read that precedes a write."""
-
-    continuation: Continuation | None = None  # Receives the merged record, including its expired values.
-    needed_min: int = 0  # If not 0, this many responses from any nodes suffice when the others are unavailable.
-    expects_difference: bool = False  # The client's direct read failed, so all owners are queried for repair.
-    local: ReplicaFetched = NO_LOCAL_COPY  # This node's copy, as an owner or fallback, when the batch was sent.
-    record: Record = EMPTY  # The merge of all responses so far.
-
-
-def read_before(write: Entry, quorum: Quorum, continuation: Continuation) -> ReadEntry:
-    """Return the read that precedes a write. If the read fails, the write's client receives the error."""
-    header = write.origin, write.request, write.key, write.partition, write.deadline_at_ms
-    return ReadEntry(*header, quorum, write.bucket_type, write.may_be_stored, continuation=continuation)
-
-
-class Read(Batch[ReadEntry]):
-    """A batch of reads in progress."""
-
-    answer_type = ReplicaFetched
-    quorum: ReadQuorum
-    placement: Placement  # The placement under which the owners were queried.
-    is_repair_only = False  # No client waits, and a dead record is also sent to replicas without a copy.
-    expects_difference = False  # True if any entry does.
-    buffered_bytes = 0
-    spares: Nodes = ()  # Owners and fallbacks beyond the quorum that have not been queried.
-
-    def split(self, index: int) -> Self:
-        part = super().split(index)
-        part.buffered_bytes = len(part.entry.local.record)
-        self.buffered_bytes -= part.buffered_bytes
-        return part
 
 
 class Reads(Service):
@@ -112,15 +62,12 @@ class Reads(Service):
         flush_writes: Callable[[Placement, Now], list[Effect]],
     ) -> None:
         super().__init__(context)
-        self._preference_list = preference_list
+        self._selection = ReadSelection(context, preference_list)
         self._flush_writes = flush_writes
         self._read_repair = ReadRepair(context)
         self._linger_ms = LINGER * self._limits.replica_timeout_ms
         self._lingering = 0  # Reads that have responded and still wait for replicas.
         self._healing = 0
-        self._recovering: dict[NodeId, int] = {}  # The peers to keep as spares, and until when.
-        self._window_ends_at_ms = 0
-        self._full_reads: float = 0  # How many more gets query all owners in the current one-second window.
         self.batcher: Batcher[Read] = Batcher(Read, self, self._pending, self._limits, self._peer_timeouts)
 
     def begin(self, entry: ReadEntry, placement: Placement, now: Now) -> list[Effect]:
@@ -148,11 +95,9 @@ class Reads(Service):
         self._healing += 1
         deadline_at_ms = now.monotonic_ms + max(self._linger_ms, timeout_ms)
         read = Read(ReadEntry(b"", b"", key, partition, deadline_at_ms, Quorum(0), SIBLINGS))
-        read.entries[0], read.quorum, read.is_repair_only = (
-            read.entry,
-            ReadQuorum(0, placement.writers[partition]),
-            True,
-        )
+        read.entries[0] = read.entry
+        read.quorum = ReadQuorum(needed=0, owners=placement.writers[partition])
+        read.is_repair_only = True
         self._read_locally(read, placement)
         effects = self._query(read, others, read.deadline_at_ms, now)
         self._pending.mark_answered(read)
@@ -166,20 +111,15 @@ class Reads(Service):
         if not read.entries:
             return effects
         read.entry = read.entries[0]
-        replicas = self._choose_replicas(read, placement)
+        replicas = self._selection.choose(read, placement, now.monotonic_ms)
         if isinstance(replicas, QuorumNotMet):
             self._pending.bytes_in_flight -= read.buffered_bytes
             for entry in read.entries.values():
                 effects += entry.reject(replace(replicas, request=entry.request))
             return effects
-        if read.entry.is_batchable and not read.expects_difference:
-            replicas, read.spares = self._reserve_spares(read, replicas, now.monotonic_ms)
         if read.quorum.fallbacks and replicas and not read.spares:
             self._counters["reads.sloppy"] += len(read.entries)
-        is_hedged = read.spares and read.spares[0] not in self._recovering
-        timeout_ms = HEDGE_MS if is_hedged else self._limits.replica_timeout_ms
-        if read.spares and self._round_trips.far_ms:
-            timeout_ms += self._round_trips.longest_ms(replicas)
+        timeout_ms = self._selection.timeout_ms(read, replicas)
         effects += self._query(read, replicas, now.monotonic_ms + timeout_ms, now)
         if read.quorum.agreed and read.quorum.needed > 1:
             return effects
@@ -196,7 +136,7 @@ class Reads(Service):
             if not (is_get and entry.origin in budget.exhausted):
                 local = self._replica.read_as_coordinator(entry.key, placement) or NO_LOCAL_COPY
                 if entry.needed_min and local is NO_LOCAL_COPY:  # A fallback counts even before it has a copy.
-                    local = self._empty_copy(entry)
+                    local = self._selection.empty_copy(entry)
                 size = len(local.record)
                 if size <= SMALL_BYTES or not is_get or budget.reserve(entry.origin, size, free_bytes):
                     entry.local, entry.record = local, decode_stored(local.record) if size else EMPTY
@@ -207,63 +147,10 @@ class Reads(Service):
         self._pending.bytes_in_flight += read.buffered_bytes
         return effects
 
-    def _empty_copy(self, entry: ReadEntry) -> ReplicaFetched:
-        """Return this node's response as a fallback that does not have the key."""
-        return ReplicaFetched(0, False, self._partitions[entry.partition].round, b"")
-
     def shed(self, entry: ReadEntry) -> list[Effect]:
         """Ask the client to retry a get that exceeds a budget."""
         self._counters["requests.overloaded"] += 1
         return answer(entry.origin, Overloaded(entry.request, RETRY_READ_MS))
-
-    def _choose_replicas(self, read: Read, placement: Placement) -> Nodes | QuorumNotMet:
-        """Return the other owners and fallbacks to query, or an error if they cannot form a quorum."""
-        entry = read.entry
-        partition = entry.partition
-        owners, others = placement.readers[partition], placement.readers_up[partition]
-        needed, is_strict = min(entry.quorum.needed, len(owners)), entry.quorum.primary > 0
-        is_owner, has_copy = placement.me in owners, entry.local is not NO_LOCAL_COPY
-        fallbacks: Nodes = ()
-        reaches_all = len(others) + is_owner == len(owners) and self._peer_timeouts.lost.isdisjoint(others)
-        if not is_strict and not reaches_all:
-            others, fallbacks = self._preference_list.read_targets(entry.key, placement, has_copy=has_copy)
-        available = len(others) + (is_owner if is_strict else len(fallbacks) + has_copy)
-        is_last_fallback = others and available + 1 == needed and not (has_copy or is_strict)
-        if is_last_fallback and not placement.machines.is_colocated(placement.me, others + fallbacks):
-            entry.local, available = self._empty_copy(entry), needed
-        if 0 < entry.needed_min <= available < needed:
-            needed = available
-        read.quorum = ReadQuorum(needed, owners, is_strict, fallbacks, entry.needed_min > 0)
-        if available < needed:
-            return QuorumNotMet(entry.request, needed, available, f"down: {placement.names_of_down(owners)}")
-        if needed == 1 and (entry.local.settled or (not is_strict and self._has_value(entry))):
-            return ()
-        return others + fallbacks
-
-    def _reserve_spares(self, read: Read, replicas: Nodes, now_ms: int) -> tuple[Nodes, Nodes]:
-        """Return the replicas to query now and those kept for a speculative retry. Keep none if any is unhealthy."""
-        if now_ms >= self._window_ends_at_ms:
-            self._window_ends_at_ms, self._full_reads = now_ms + 1_000, self._limits.full_reads_per_s
-        is_full_read, self._full_reads = self._full_reads > 0, self._full_reads - len(read.entries)
-        fallbacks = read.quorum.fallbacks
-        peers = tuple(sorted({*replicas} - {*fallbacks})) if read.entry.local.settled else ()
-        is_healthy = peers and self._peer_timeouts.lost.isdisjoint(peers) and read.placement.suspects.isdisjoint(peers)
-        if not is_healthy or read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN:
-            return replicas, ()
-        start, count = now_ms % len(peers), read.quorum.needed - 1  # The reads of one turn share their frames.
-        rotated = peers[start:] + peers[:start]
-        recovering: Nodes = ()
-        if self._recovering:
-            self._recovering = {peer: until_ms for peer, until_ms in self._recovering.items() if until_ms > now_ms}
-            recovering = tuple(peer for peer in peers if peer in self._recovering)
-            rotated = tuple(peer for peer in rotated if peer not in recovering)
-        if len(rotated) < count or (is_full_read and not recovering):
-            return replicas, ()
-        if self._round_trips.far_ms:
-            rotated = self._round_trips.nearest_first(rotated)
-            if read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN + 2 * self._round_trips.longest_ms(rotated):
-                return replicas, ()
-        return rotated[:count], rotated[count:] + fallbacks + recovering
 
     def _query(self, read: Read, replicas: Nodes, timeout_at_ms: int, now: Now) -> list[Effect]:
         """Count the local copy and send the request to the other replicas."""
@@ -271,11 +158,20 @@ class Reads(Service):
         if entry.local.settled:
             quorum.agreed = (me,)
         elif entry.local is not NO_LOCAL_COPY:
-            quorum.responses, quorum.has_value = {me: entry.local}, self._has_value(entry)
+            quorum.responses = {me: entry.local}
+            quorum.has_value = entry.has_value(self._clock.wall_ms)
         read.waiting, read.commits = set(replicas), self._replica.store.commits
         self.batcher.track(read, timeout_at_ms)
         message = _request(read, read.placement, now)
         return [Send(node, message) for node in replicas]
+
+    def _query_more(self, read: Read, nodes: Nodes, placement: Placement, now: Now) -> list[Effect]:
+        """Query the read's spares, or a fallback after those."""
+        read.spares = ()
+        read.waiting.update(nodes)
+        if nodes and read.quorum.fallbacks:
+            self._counters["reads.sloppy"] += 1
+        return [Send(node, _request(read, placement, now)) for node in nodes]
 
     # Step 2: count and merge the responses.
 
@@ -291,9 +187,8 @@ class Reads(Service):
         encoded = local.record if message.same else message.record
         if message.settled and local.settled and message.round == local.round and encoded == local.record:
             return self.on_agreed(replica, read, placement, now)
-        is_recovering = not message.settled and replica in read.quorum.owners
-        if is_recovering and (encoded != local.record or not self._round_trips.far_ms):  # A match may save a far trip.
-            self._recovering[replica] = now.monotonic_ms + RECOVERING_MS
+        if not message.settled and replica in read.quorum.owners:
+            self._selection.on_recovering(replica, now.monotonic_ms, differs=encoded != local.record)
         if len(message.record) > LARGE_BYTES and self._is_over_budget(read):
             self._drop(read)
             return self.shed(read.entry)
@@ -301,7 +196,7 @@ class Reads(Service):
             self._merge(replica, replace(message, record=encoded), read)
         except Malformed:
             return self.on_failure(replica, read, placement, now)
-        return self._query_spares(read, placement, now) + self._on_counted(replica, read, placement, now)
+        return self._query_more(read, read.spares, placement, now) + self._on_counted(replica, read, placement, now)
 
     def on_agreed(self, replica: NodeId, read: Read, placement: Placement, now: Now) -> list[Effect]:
         """Count a fully recovered owner that matches the coordinator's records and tombstone GC rounds for a batch."""
@@ -324,20 +219,12 @@ class Reads(Service):
             entry.record = merge(entry.record, decode_record(response.record))
             read.buffered_bytes += len(response.record)
             self._pending.bytes_in_flight += len(response.record)
-        responses[replica] = response
-        newest = max(each.round for each in responses.values())
-        for node, each in responses.items():
-            if not each.record and node not in quorum.owners:  # A fallback without a copy has nothing stale.
-                responses[node] = replace(each, round=max(each.round, newest - 1))
-        if stale := drop_stale_replicas(responses):
+        if stale := quorum.replace_responses({**responses, replica: response}):
             self._counters["reads.old_copies"] += stale
             entry.record = EMPTY
-            for kept in responses.values():
+            for kept in quorum.responses.values():
                 entry.record = merge(entry.record, decode_record(kept.record) if kept.record else EMPTY)
-        quorum.agreed, quorum.responses, quorum.has_value = (), responses, self._has_value(entry)
-
-    def _has_value(self, entry: ReadEntry) -> bool:
-        return bool(entry.bucket_type.visible(entry.record, self._replica.clock.wall_ms))
+        quorum.has_value = entry.has_value(self._clock.wall_ms)
 
     def _is_over_budget(self, read: Read) -> bool:
         """Return True for a get that would buffer its first large record while the node is at its byte limit."""
@@ -351,48 +238,31 @@ class Reads(Service):
             self._peer_timeouts.answered(replica, latency_ms)
         return self._advance(read, placement, now)
 
-    # Step 3: respond, linger and repair.
+    # Step 3: decide, respond, linger and repair.
 
     def _advance(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Respond if the quorum is reached or has become unreachable, and finish after the last response."""
+        """Carry out the quorum's verdict after a response, failure or timeout. Repair after the last response."""
         if read.answered:
             return [] if read.waiting else self._finish(read, now)
-        if read.quorum.votes(read.waiting) >= read.quorum.needed:
-            if not (read.quorum.responses and read.entry.quorum.owners_only and read.quorum.lacks_owners()):
+        match read.quorum.verdict(read.waiting):
+            case "respond":
                 return self._respond(read, placement, now)
-            has_failed = read.quorum.has_timed_out or read.quorum.lacks_owners(assuming=read.waiting)
-            return self._fail(read) if has_failed else []
-        if read.quorum.is_reachable(read.waiting):
-            return []
-        if 0 < read.entry.needed_min < read.quorum.needed:
-            read.quorum.needed -= 1
-            return self._advance(read, placement, now)
-        if self._has_become_last_fallback(read, placement):
-            self._count_self(read, placement)
-            return self._advance(read, placement, now)
-        return self._fail(read)
+            case "wait":
+                return []
+            case "ask":
+                return self._ask_another(read, placement, now) + self._advance(read, placement, now)
+            case "fail":
+                return self._fail(read)
 
-    def _count_self(self, read: Read, placement: Placement) -> None:
-        read.entry.local = self._empty_copy(read.entry)
-        self._merge(placement.me, read.entry.local, read)
-
-    def _end_at_deadline(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Fail a read, unless this node completes its quorum in place of an owner that has stayed silent."""
-        if self._has_become_last_fallback(read, placement) and not read.entry.quorum.owners_only:
-            self._count_self(read, placement)
-            if read.quorum.votes(read.waiting) >= read.quorum.needed:
-                return self._respond(read, placement, now)
-        return self._fail(read)
-
-    def _has_become_last_fallback(self, read: Read, placement: Placement) -> bool:
-        """Return True if this node has not counted itself, and may replace an owner that failed during the read."""
-        if read.quorum.is_strict or read.entry.local is not NO_LOCAL_COPY:
-            return False
-        reachable = set(placement.readers_up[read.entry.partition]) - self._peer_timeouts.lost
-        if read.quorum.has_timed_out:
-            reachable -= read.waiting
-        is_counted = placement.machines.is_colocated(placement.me, (*reachable, *read.quorum.responses))
-        return 0 < len(reachable) < read.quorum.needed and not is_counted
+    def _ask_another(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
+        """Query a fallback, which may be this node."""
+        node = self._selection.another(read, placement)
+        if node == placement.me:
+            self._merge(placement.me, read.entry.local, read)
+        elif node is not None:
+            read.quorum.fallbacks += (node,)
+            return self._query_more(read, (node,), placement, now)
+        return []
 
     def _respond(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
         self._pending.mark_succeeded(read)
@@ -453,38 +323,28 @@ class Reads(Service):
         if replica not in read.waiting:
             return []
         read.waiting.remove(replica)
-        needs_more = not read.answered and read.quorum.votes(read.waiting) < read.quorum.needed
-        has_spare_owner = any(node in read.quorum.owners for node in read.spares)
-        needs_fallback = unavailable and needs_more and not has_spare_owner
-        effects = self._query_spares(read, placement, now)
-        if needs_fallback:
-            effects += self._query_fallback(read, placement, now)
-        return effects + self._advance(read, placement, now)
+        if unavailable and not any(node in read.quorum.owners for node in read.spares):
+            read.quorum.vacancies = (replica,)
+        return self._query_more(read, read.spares, placement, now) + self._advance(read, placement, now)
 
     def on_timeout(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Query more replicas in place of slow owners, fail the read at its deadline, or finish an answered read."""
+        """Handle a read's timer: its deadline, the end of the wait for spares or for owners, or of its lingering."""
         unresponsive = sorted(read.waiting.difference(read.quorum.fallbacks))
         if not read.answered:
             if now.monotonic_ms >= read.deadline_at_ms:
-                return self._end_at_deadline(read, placement, now)
+                read.quorum.has_expired = True
+                return self._advance(read, placement, now)
             if read.spares:
-                self._window_ends_at_ms, self._full_reads = now.monotonic_ms + 1_000, float("inf")  # A peer is slow.
+                self._selection.start_window(now.monotonic_ms, full_reads=float("inf"))  # A peer is slow.
                 self._pending.wait_until(read, now.monotonic_ms + self._limits.replica_timeout_ms)
-                return self._query_spares(read, placement, now)
-            if self._pending.wait_until(read, read.began_ms + self._peer_timeouts.timeout_ms(unresponsive, 0)):
+                return self._query_more(read, read.spares, placement, now)
+            if self._pending.wait_until(read, read.began_ms + self._peer_timeouts.timeout_ms(unresponsive, size=0)):
                 return []
         effects = timed_out(unresponsive, read.began_ms, self._peer_timeouts, placement, now)
         if read.answered:
             return effects + self._finish(read, now)
-        read.quorum.has_timed_out = True
-        if 0 < read.entry.needed_min < read.quorum.needed:
-            read.quorum.needed = read.entry.needed_min
-        if read.quorum.votes(read.waiting) >= read.quorum.needed:
-            return effects + self._advance(read, placement, now)
-        for owner in unresponsive if not read.quorum.is_strict else ():
-            if self._peer_timeouts.may_replace(suspect=owner in placement.suspects):
-                effects += self._query_fallback(read, placement, now)
-        return effects
+        read.quorum.time_out(unresponsive)
+        return effects + self._advance(read, placement, now)
 
     def restart(self, outdated: Read, placement: Placement, now: Now) -> list[Effect]:
         """Restart a read under a new ring layout, which may have changed the key's owners."""
@@ -492,25 +352,6 @@ class Reads(Service):
         if placement.is_misplaced(outdated.entry.key):
             return outdated.entry.reject(Refused(outdated.entry.request, REGROUPED, retry=True))
         return self.begin(outdated.entry, placement, now)
-
-    def _query_fallback(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Query the next fallback in place of an unresponsive owner, unless only owners count (PR > 0)."""
-        expected = read.waiting.intersection(read.quorum.fallbacks) if read.quorum.has_timed_out else read.waiting
-        occupants = (*read.quorum.agreed, *read.quorum.responses, *expected)
-        node = self._preference_list.next_fallback(read.key, placement, read.quorum.fallbacks, occupants)
-        if node is None or read.quorum.is_strict:
-            return []
-        read.quorum.fallbacks += (node,)
-        read.waiting.add(node)
-        self._counters["reads.sloppy"] += 1
-        return [Send(node, _request(read, placement, now))]
-
-    def _query_spares(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
-        spares, read.spares = read.spares, ()
-        read.waiting.update(spares)
-        if spares and read.quorum.fallbacks:
-            self._counters["reads.sloppy"] += 1
-        return [Send(node, _request(read, placement, now)) for node in spares]
 
 
 def _request(read: Read, placement: Placement, now: Now) -> FetchReplica | FetchReplicas:

@@ -12,10 +12,11 @@ from operator import attrgetter
 from typing import Any
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.get import ReadEntry, Reads
+from zdynamo.core.coordinator.get import Reads
 from zdynamo.core.coordinator.overwrite import Overwrites
 from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX
-from zdynamo.core.coordinator.put import NO_DOT, WriteEntry, Writes
+from zdynamo.core.coordinator.put import Writes
+from zdynamo.core.coordinator.state import NO_DOT, ReadEntry, WriteEntry
 from zdynamo.core.events import Now
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import encode_context

@@ -4,15 +4,18 @@ The trackers replace their containers instead of modifying them, so a shallow co
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Protocol
+from typing import Literal, Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from zdynamo.core.pending import drop_stale_replicas
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.levels import OWNERS_FIRST_LEVEL
 from zdynamo.protocol.peer import ReplicaFetched
 
 Nodes = tuple[NodeId, ...]
+Verdict = Literal["wait", "ask", "respond", "fail"]
 
 
 class Quorum(Struct, frozen=True):
@@ -104,7 +107,7 @@ def owner_votes(responses: Mapping[NodeId, Response], owners: Nodes, assuming: C
 
 
 class ReadQuorum(Struct):
-    """Counts the responses to a read.
+    """Counts the responses to a read, and decides what the read does next.
 
     *Absent* requires R `owner_votes`, even if some responses contain a tombstone. A recovering owner may have lost the
     last write, and a fallback may never have received it. An empty response from either otherwise counts only if
@@ -115,17 +118,68 @@ class ReadQuorum(Struct):
     owners: Nodes
     is_strict: bool = False  # Only `owner_votes` count (PR > 0).
     fallbacks: Nodes = ()  # The nodes queried in place of unavailable owners.
-    is_partial: bool = False  # The result need not prove absence, so responses count as if one had a value.
+    owners_only: bool = False  # As in `Quorum`.
+    needed_min: int = 0  # If not 0, the result need not prove absence, and this many responses are the minimum.
+    has_last_fallback: bool = False  # The coordinator has no copy, and has not yet been considered as a fallback.
+    vacancies: Nodes = ()  # Replicas that are unavailable or late, and for which no fallback has been sought.
     agreed: Nodes = ()  # The settled owners that have the coordinator's record.
     responses: Mapping[NodeId, ReplicaFetched] = {}  # Replaces `agreed` after the first other response.
     has_value: bool = False  # The merge of `responses` has a visible value.
     has_timed_out: bool = False  # The owners have exceeded their replica timeout.
+    has_expired: bool = False  # The request's deadline has passed.
+
+    def verdict(self, waiting: set[NodeId]) -> Verdict:
+        """Return the read's next step while the replicas in `waiting` have not responded."""
+        if self.votes(waiting) >= self.needed:
+            if not (self.owners_only and self.responses and self.lacks_owners()):
+                return "respond"
+            # Only fallbacks complete the quorum, and the client may reach more owners than this node does.
+            is_late = self.has_timed_out or self.has_expired
+            return "fail" if is_late or self.lacks_owners(assuming=waiting) else "wait"
+        if self.has_expired:  # Only the coordinator itself can still respond in time.
+            return "ask" if self.has_last_fallback and not self.owners_only else "fail"
+        if self.vacancies and not self.is_strict:
+            return "ask"
+        if self.is_reachable(waiting):
+            return "wait"
+        if self.settle_for(self.needed - 1):
+            return self.verdict(waiting)
+        return "ask" if self.has_last_fallback else "fail"
+
+    def settle_for(self, count: int) -> bool:
+        """Lower the quorum to `count` responses, and return True, if `needed_min` allows that."""
+        is_allowed = 0 < self.needed_min <= count < self.needed
+        if is_allowed:
+            self.needed = count
+        return is_allowed
+
+    def time_out(self, late_owners: Iterable[NodeId]) -> None:
+        """Let fallbacks replace the owners that have exceeded their replica timeout. Late responses still count."""
+        self.has_timed_out = True
+        self.vacancies = tuple(late_owners)
+        self.settle_for(self.needed_min)
+
+    def take_vacancy(self) -> NodeId | None:
+        """Remove and return the next replica to replace, if any."""
+        replica = next(iter(self.vacancies), None)
+        self.vacancies = self.vacancies[1:]
+        return replica
+
+    def replace_responses(self, responses: dict[NodeId, ReplicaFetched]) -> int:
+        """Count these responses, except those of stale replicas. Return the number of the latter."""
+        newest = max(each.round for each in responses.values())
+        for node, each in responses.items():
+            if not each.record and node not in self.owners:  # A fallback without a copy has nothing stale.
+                responses[node] = replace(each, round=max(each.round, newest - 1))
+        self.agreed = ()
+        self.responses = responses
+        return drop_stale_replicas(responses)
 
     def votes(self, waiting: set[NodeId]) -> int:
         """Return the number of responses that count while the replicas in `waiting` have not responded."""
         if not self.responses:
             return len(self.agreed)
-        if self.is_strict or not (self.has_value or self.is_partial):
+        if self.is_strict or not (self.has_value or self.needed_min):
             return owner_votes(self.responses, self.owners)
         if self.has_timed_out or waiting.issubset(self.fallbacks):
             return len(self.responses)

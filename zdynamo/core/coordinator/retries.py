@@ -13,9 +13,10 @@ from msgspec.structs import replace
 from zdynamo.core import legacy_retries
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import LATE
-from zdynamo.core.coordinator.get import Continuation, ReadResult, Reads, read_before
-from zdynamo.core.coordinator.put import Write, WriteEntry, Writes
+from zdynamo.core.coordinator.get import Reads
+from zdynamo.core.coordinator.put import Writes
 from zdynamo.core.coordinator.quorum import Quorum
+from zdynamo.core.coordinator.state import Continuation, ReadResult, Write, WriteEntry, read_before
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import context_after

@@ -1,0 +1,1 @@
+"""The choice of the nodes that receive a read or write."""

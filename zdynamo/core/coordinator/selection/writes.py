@@ -1,0 +1,117 @@
+"""Which nodes receive a write: at its start, and when a replica fails or is slow (paper 4.5, 4.6).
+
+A fallback in the coordinator's zone responds sooner than a distant owner, but would be lost together with the
+coordinator. A quorum that fallbacks *confine* to one zone therefore waits until the other zones have failed
+or timed out.
+"""
+
+from collections.abc import Sequence
+
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
+from zdynamo.core.coordinator.quorum import Nodes, WriteQuorum
+from zdynamo.core.coordinator.selection.preference_list import PreferenceList
+from zdynamo.core.coordinator.state import Write
+from zdynamo.core.records.record import EMPTY
+from zdynamo.core.ring.placement import REGROUPED, Placement
+from zdynamo.keyspace import GROUP_END, partition_of_storage_key
+from zdynamo.protocol.client import Overloaded, QuorumNotMet, Refused
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import (
+    DataAnswer,
+)
+
+FULL = "the disk is full: retry later or on another node"
+NEWLY_LINEARIZABLE = "the bucket has just become linearizable: retry"
+CANNOT_STORE_HINTS = "this node lost its state for the key's partition and cannot be a fallback: retry on another node"
+
+
+class WriteSelection(Service):
+    """Chooses the replicas of the writes that this node coordinates."""
+
+    def __init__(self, context: NodeContext, preference_list: PreferenceList) -> None:
+        super().__init__(context)
+        self._preference_list = preference_list
+
+    def choose(self, write: Write, placement: Placement) -> DataAnswer | None:
+        """Select the available owners and fallbacks for the rest. Return an error if the write cannot proceed."""
+        if self._buckets.register_buckets and self._buckets.is_linearizable_key(write.entry.key):
+            return Refused(write.entry.request, NEWLY_LINEARIZABLE, retry=True)
+        entry, me = write.entry, placement.me
+        if GROUP_END in entry.key and placement.is_misplaced(entry.key):  # The write began under an earlier layout.
+            return Refused(entry.request, REGROUPED, retry=True)
+        if self._replica.store.disk_space == "none":  # The disk may have filled up since the request arrived.
+            return Refused(entry.request, FULL, retry=True)
+        if self._replica.store.is_saturated:
+            return Overloaded(entry.request, RETRY_AFTER_MS)
+        partition = entry.partition
+        owners, peers = placement.writers[partition], placement.peers[partition]
+        needed, primary = min(entry.quorum.needed, len(owners)), min(entry.quorum.primary, len(owners))
+        write.quorum = WriteQuorum(needed, primary, (owners,), stored=(me,))
+        backlogs = map(self._pending.bytes_to.__getitem__, peers)
+        if peers and self._peer_timeouts.lost.isdisjoint(peers) and max(backlogs) < self._limits.peer_bytes_max:
+            write.other_owners, write.waiting = placement.writers_up[partition], set(peers)  # All owners are available.
+            return None
+        return self._choose_fallbacks(write, placement)
+
+    def _choose_fallbacks(self, write: Write, placement: Placement) -> DataAnswer | None:
+        """Continue `choose` for a key that is moving or has an unavailable owner."""
+        entry = write.entry
+        quorum = write.quorum
+        me = placement.me
+        partition = entry.partition
+        owners = placement.writers[partition]
+        needed = quorum.needed
+        targets = self._preference_list.write_targets(entry.key, placement)
+        if me not in owners and (reason := self._hint_refusal(entry.key, targets.own_hints, placement)):
+            return Refused(entry.request, reason, retry=True)
+        write.other_owners, write.waiting = targets.owners, {*targets.owners, *targets.hints}
+        quorum.hints = targets.hints | {me: targets.own_hints} if targets.own_hints else targets.hints
+        if partition in placement.changing:
+            quorum.replica_sets = placement.readers[partition], placement.changing[partition]
+        available, available_owners = 1 + len(write.waiting), (me in owners) + len(write.other_owners)
+        if available >= needed and available_owners < quorum.primary:
+            needed, available = quorum.primary, available_owners
+        if available >= needed and quorum.is_reached(assuming=write.waiting):
+            can_move = entry.is_repeatable or entry.staged is EMPTY
+            if not (entry.quorum.owners_only and can_move and quorum.lacks_owners(assuming=write.waiting)):
+                return None
+        elif targets.is_backlogged:
+            return Overloaded(entry.request, RETRY_AFTER_MS)
+        reason = f"down: {placement.names_of_down(owners)}"
+        return QuorumNotMet(entry.request, needed, min(available, needed - 1), reason)
+
+    def _hint_refusal(self, key: bytes, targets: Nodes, placement: Placement) -> str:
+        """Return the reason why this non-owner cannot store a hint for any of `targets`, or "" if it can."""
+        if not any(self._replica.hints.has_capacity(target, key) for target in targets):
+            return f"this node has reached its hint limit for {placement.names(targets)}: retry on another node"
+        return "" if self._replica.partitions.can_store_hints(partition_of_storage_key(key)) else CANNOT_STORE_HINTS
+
+    def fallback_for(
+        self, owner: NodeId, write: Write, placement: Placement, avoided: Sequence[NodeId]
+    ) -> NodeId | None:
+        """Return a fallback for an owner that has failed or is late, or None.
+
+        Avoid the zones of the `avoided` nodes, by default those that have a copy or are expected to store one.
+        """
+        if placement.has_zones and not avoided:
+            late = write.other_owners if write.has_timed_out else ()
+            avoided = (*write.quorum.stored, *write.waiting.difference(late))
+        occupants = {*placement.writers_of(write.key), *write.quorum.stored, *write.waiting, *write.saturated} - {owner}
+        return self._preference_list.next_fallback(write.key, placement, write.quorum.hints, occupants, avoided)
+
+    def wait_for_other_zones(self, write: Write, placement: Placement) -> bool:
+        """Wait, and return True, if the write is confined to one zone and a replica in another may still respond."""
+        awaited = awaited_in_other_zones(write, placement)
+        if not awaited or not write.has_timed_out:
+            return bool(awaited)
+        asked_ms = max(write.began_ms, write.other_zone_asked_ms)
+        return self._pending.wait_until(write, asked_ms + self._peer_timeouts.timeout_ms(awaited, write.size))
+
+
+def awaited_in_other_zones(write: Write, placement: Placement) -> list[NodeId]:
+    """Return the awaited replicas outside the zone to which a write is confined, or [] if it is not confined."""
+    zones = placement.zones
+    if not write.quorum.is_confined(zones):
+        return []
+    return sorted(node for node in write.waiting if zones.get(node) != zones.get(write.quorum.stored[0]))

@@ -1,0 +1,115 @@
+"""The state of the reads and writes that a node coordinates: an entry for each request, and the batches of entries."""
+
+from collections.abc import Callable, Sequence
+from typing import Self
+
+from msgspec import Struct
+
+from zdynamo.core.coordinator.batch import Batch, Entry
+from zdynamo.core.coordinator.quorum import Nodes, Quorum, ReadQuorum, WriteQuorum
+from zdynamo.core.events import Effect, Now
+from zdynamo.core.records.record import (
+    EMPTY,
+    NOTHING_SEEN,
+    Record,
+    Sibling,
+    VersionVector,
+)
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.client import (
+    Done,
+    Modified,
+)
+from zdynamo.protocol.cluster import NodeId, Succession
+from zdynamo.protocol.peer import (
+    BatchedRecord,
+    ReplicaFetched,
+    ReplicaStored,
+)
+
+NO_LOCAL_COPY = ReplicaFetched(0, False, 0, b"")
+NO_DOT = (0, 0, 0)
+NO_DRAFT = Sibling(NO_DOT, 0, 0, False, "", b"", b"")
+
+
+class ReadResult(Struct, frozen=True):
+    """The record merged from R replicas."""
+
+    record: Record
+    reaping_round: int  # The lowest among the replicas.
+
+
+Continuation = Callable[[ReadResult, Placement, Now], list[Effect]]
+
+
+class ReadEntry(Entry):
+    """One get, or the read that precedes a write."""
+
+    continuation: Continuation | None = None  # Receives the merged record, including its expired values.
+    needed_min: int = 0  # If not 0, this many responses from any nodes suffice when the others are unavailable.
+    expects_difference: bool = False  # The client's direct read failed, so all owners are queried for repair.
+    local: ReplicaFetched = NO_LOCAL_COPY  # This node's copy, as an owner or fallback, when the batch was sent.
+    record: Record = EMPTY  # The merge of all responses so far.
+
+    def has_value(self, wall_ms: int) -> bool:
+        return bool(self.bucket_type.visible(self.record, wall_ms))
+
+
+def read_before(write: Entry, quorum: Quorum, continuation: Continuation) -> ReadEntry:
+    """Return the read that precedes a write. If the read fails, the write's client receives the error."""
+    header = write.origin, write.request, write.key, write.partition, write.deadline_at_ms
+    return ReadEntry(*header, quorum, write.bucket_type, write.may_be_stored, continuation=continuation)
+
+
+class Read(Batch[ReadEntry]):
+    """A batch of reads in progress."""
+
+    answer_type = ReplicaFetched
+    quorum: ReadQuorum
+    placement: Placement  # The placement under which the owners were queried.
+    is_repair_only = False  # No client waits, and a dead record is also sent to replicas without a copy.
+    expects_difference = False  # True if any entry does.
+    buffered_bytes = 0
+    spares: Nodes = ()  # Owners and fallbacks beyond the quorum that have not been queried.
+
+    def split(self, index: int) -> Self:
+        part = super().split(index)
+        part.buffered_bytes = len(part.entry.local.record)
+        self.buffered_bytes -= part.buffered_bytes
+        return part
+
+
+class WriteEntry(Entry):
+    """One put, delete or touch, or one update of a counter, set or map."""
+
+    draft: Sibling = NO_DRAFT  # The new version, without its dot and timestamp.
+    seen: VersionVector | None = None  # The versions to replace. None for a put without a context.
+    started_at_ms: int = 0  # Once it has read, such a put replaces the versions written by this wall time.
+    time_max: int = 0  # If not zero, the latest timestamp that the new version may get.
+    needs_receipt: bool = False  # The write is a retry whose client relies on its receipt.
+    is_repeatable: bool = True  # False for an increment without an ID, which cannot be sent again once it is stored.
+    has_read: bool = False
+    has_conflict: bool = False  # The write has been counted as a last-write-wins conflict.
+    staged: Record = EMPTY
+    sibling_count: int = 0  # Of the staged record, or 0 if the write created no version.
+    succession: Succession | None = None  # Describes the staged record, until it is submitted.
+    unsent: BatchedRecord | None = None  # The staged record, until it is sent.
+    context: VersionVector = NOTHING_SEEN  # This and the next field are returned to the client.
+    changed: bool = True
+    response: Modified | Done | None = None  # Set for a counter, set or map.
+    reports: tuple[ReplicaStored, ...] = ()  # From the replicas that have versions outside the staged record.
+    on_reported: "Callable[[Write, Placement, Now], list[Effect]] | None" = None  # Runs at W if there are reports.
+
+
+class Write(Batch[WriteEntry]):
+    """One attempt to replicate a batch of writes to W replicas."""
+
+    answer_type = ReplicaStored
+    quorum: WriteQuorum
+    other_owners: Sequence[NodeId] = ()  # Those that receive the write.
+    revoked: Nodes = ()  # Replicas that must acknowledge again, and are awaited even if down.
+    resent: Nodes = ()  # Replicas to which the write was resent under a later reaping round.
+    saturated: Nodes = ()  # Replicas that refused the write because their disks are behind, and may be asked again.
+    unwritable: Nodes = ()  # Replicas that refused the write because their disks are full or behind.
+    has_timed_out = False  # The owners have exceeded their replica timeout.
+    other_zone_asked_ms = 0  # When a fallback in another zone last replaced a replica.
