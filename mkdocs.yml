@@ -118,6 +118,7 @@ nav:
       - reference/logs.md
       - reference/protocol.md
       - reference/limits.md
+      - reference/rare-conditions.md
       - reference/compatibility.md
       - reference/glossary.md
       - reference/benchmarks.md

@@ -1,12 +1,14 @@
-"""Each operation in the table of docs/consistency.md survives the stated number of failed nodes, and no more."""
+"""The tables of docs/consistency.md hold: how each type of bucket behaves, and how many nodes may fail."""
 
 import re
+import tomllib
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
 import pytest
 
-from zdynamo.errors import RequestError
+from zdynamo.errors import ConditionFailed, RequestError
 from zdynamo.testkit import simulate
 
 PAGE = Path(__file__).parents[2] / "docs" / "consistency.md"
@@ -87,11 +89,17 @@ BUCKET_CHANGES = {
 }
 
 
-def read_table():
-    """Return the tolerated failures in the page's first table, by cluster and operation."""
-    text = re.search(r"(^\|.*\n)+", PAGE.read_text(), re.MULTILINE)[0]
+def table_under(heading):
+    """Return the cells of a section's table, by row and without links."""
+    section = PAGE.read_text().split(f"\n## {heading}\n")[1]
+    text = re.search(r"(^\|.*\n)+", section, re.MULTILINE)[0]
     text = re.sub(r"\[(.*?)\]\(.*?\)", r"\1", text)
-    header, _, *rows = (line.strip("| ").split(" | ") for line in text.splitlines())
+    return [line.strip("| ").split(" | ") for line in text.splitlines() if not line.startswith("|-")]
+
+
+def read_table():
+    """Return the tolerated failures, by cluster and operation."""
+    header, *rows = table_under("Availability")
     return {
         cluster: {name: int(row[column]) for row in rows for name in row[0].lower().split(", ")}
         for column, cluster in enumerate(header[2:], start=2)
@@ -163,3 +171,92 @@ def test_each_operation_tolerates_exactly_the_stated_failures(cluster, fault):
             wrong.append(f"{name} with {failures} failed nodes: {error or 'succeeded'}")
 
     assert wrong == []
+
+
+def bucket_choices(column):
+    """Return the settings of each bucket under "Choose a bucket", with its cell in `column`."""
+    header, *rows = table_under("Choose a bucket")
+    choices = []
+    for row in rows:
+        cell = row[header.index(column)]
+        options = [tomllib.loads(text.replace(", ", "\n")) for text in re.findall("`(.+?)`", row[1])]
+        if row[1].startswith("Also"):
+            choices += [(settings | options[0], above if cell == "As above" else cell) for settings, above in choices]
+        else:
+            choices += [(settings, cell) for settings in options]
+    return choices
+
+
+def write(db, settings, number, context=None):
+    """Store `number` with the operation that suits the bucket."""
+    match settings.get("conflict"):
+        case "counter":
+            db.counter_add("key", number, id=str(number))
+        case "set":
+            db.set_update("key", add=[number])
+        case "map":
+            db.map_update("key", {str(number): number})
+        case _:
+            db.put("key", number, context=context)
+
+
+def start_with(settings):
+    return simulate(nodes=5, partitions=PARTITIONS, buckets={"chosen": settings})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("settings", "stated"), bucket_choices("Two concurrent writes"), ids=str)
+def test_two_writes_after_the_same_read_have_the_stated_result(settings, stated):
+    sim = start_with(settings)
+    first, second, reader = (sim.client(via=name).bucket("chosen") for name in sim.owners("key", bucket="chosen"))
+    context = reader.get("key").context
+
+    write(first, settings, 1, context)
+    with suppress(ConditionFailed):
+        write(second, settings, 2, context)
+
+    allowed = {
+        "One wins, and the other is lost": [[2]],
+        "Are merged": [[3], [[1, 2]], [{"1": 1, "2": 2}]],
+        "Both remain, if each passes the context of its read": [[1, 2]],
+        "Take effect one at a time": [[1]],
+    }
+    assert list(reader.get("key").siblings) in allowed[stated]
+
+
+def split_off_one_owner(sim):
+    """Separate an owner and a non-owner from the rest. Return a client on their side, and one on the other."""
+    owners = sim.owners("key", bucket="chosen")
+    others = [name for name in sim.names if name not in owners]
+    sides = ([owners[0], others[0]], [*owners[1:], *others[1:]])
+    sim.split(*sides)
+    return [sim.client(beside=side[0]).bucket("chosen") for side in sides]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("settings", "stated"), bucket_choices("A read during a failure"), ids=str)
+def test_a_read_without_two_owners_is_stale_or_fails_as_stated(settings, stated):
+    sim = start_with(settings)
+    write(sim.client().bucket("chosen"), settings, 1)
+    sim.run(100)  # The write reaches the remaining owner.
+    minority, majority = split_off_one_owner(sim)
+    old = majority.get("key").value
+
+    write(majority, settings, 2)
+
+    assert majority.get("key").value != old
+    if stated == "Can be stale":
+        assert minority.get("key").value == old
+    else:
+        with pytest.raises(RequestError):
+            minority.get("key")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("settings", "stated"), bucket_choices("A write without two owners"), ids=str)
+def test_a_write_without_two_owners_succeeds_or_fails_as_stated(settings, stated):
+    minority, _ = split_off_one_owner(start_with(settings))
+
+    error = first_error(lambda db, number: write(db, settings, number), minority, [1])
+
+    assert (error is None) == stated.endswith("succeeds on any two nodes")

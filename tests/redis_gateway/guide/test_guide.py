@@ -120,8 +120,9 @@ def test_the_express_settings_store_sessions_in_the_cluster(port: int, tmp_path:
     check_sessions("Express", EXPRESS_VISITS, "node", tmp_path / "example.mjs", port)
 
 
-def test_redis_cli_prints_the_output_in_the_readme(port: int) -> None:
-    examples = re.findall(r"^\$ redis-cli (.*)\n(.*\n)", (ROOT / "README.md").read_text(), re.MULTILINE)
+def test_redis_cli_prints_the_output_in_the_guide(port: int) -> None:
+    section = GUIDE.split("\n## Start a gateway\n")[1].split("\n## ")[0]
+    examples = re.findall(r"^\$ redis-cli (.*)\n(.*\n)", section, re.MULTILINE)
 
     assert examples
     for arguments, output in examples:
