@@ -74,7 +74,7 @@ options: $(INSTALLED)
 metrics: $(INSTALLED)
 	$(BIN)/python tools/generate/metrics.py
 
-# Generate docs/vectors.json and the tables of docs/reference/protocol.md from zdynamo/protocol/ and tools/generate/protocol.py.
+# Generate docs/vectors.json, docs/admin-messages.json and the tables of docs/reference/protocol.md from zdynamo/protocol/ and tools/generate/protocol.py.
 protocol: $(INSTALLED)
 	$(BIN)/python tools/generate/protocol.py
 

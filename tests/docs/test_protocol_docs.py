@@ -44,6 +44,19 @@ def test_the_page_is_up_to_date(generator: dict[str, Any]) -> None:
     assert page == generator["page"](page), "run `make protocol`"
 
 
+def test_the_schema_is_up_to_date(generator: dict[str, Any]) -> None:
+    assert generator["SCHEMA"].read_text() == generator["admin_schema"](), "run `make protocol`"
+
+
+@pytest.mark.parametrize("family", DECODE)
+def test_each_message_is_on_the_page_or_in_the_schema(family: str, generator: dict[str, Any]) -> None:
+    page = generator["PAGE"].read_text()
+    schema = json.loads(generator["SCHEMA"].read_text())[family]
+    arrays = {each["message"]: each["array"] for each in VECTORS[family] if f"### {each['message']}:" not in page}
+
+    assert {name: each["tag"] for name, each in schema.items()} == {name: array[0] for name, array in arrays.items()}
+
+
 def test_the_vectors_are_up_to_date(generator: dict[str, Any]) -> None:
     assert (ROOT / "docs" / "vectors.json").read_text() == generator["vectors"](), "run `make protocol`"
 

@@ -12,7 +12,7 @@ import typer
 from zdynamo.cli.main import SECTIONS, app
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "cli.md"
-COMMON_MIN = 10  # An option that is identical in this many commands is described once.
+COMMON_MIN = 4  # An option that is identical in this many commands is described once.
 EXAMPLE = "Example: "
 ALTERNATIVE = re.compile(r"; ([a-z ]+): ")  # As in "zdynamo status; for one node: zdynamo status b".
 MARKUP = re.compile(r"(`[^`]*`)|(?<![\w-])(--[a-z][a-z-]*)|\*")

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Generate `docs/vectors.json` and the tables of `docs/reference/protocol.md` from `zdynamo/protocol/`."""
+"""Generate `docs/vectors.json`, `docs/admin-messages.json` and the tables of `docs/reference/protocol.md`."""
 
 import ast
 import inspect
@@ -102,14 +102,17 @@ from zdynamo.security.tokens import Grant, credentials_of, token_for
 
 ROOT = Path(__file__).resolve().parents[2]
 VECTORS = ROOT / "docs" / "vectors.json"
+SCHEMA = ROOT / "docs" / "admin-messages.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "admin", "client")]
-# The messages that every client needs. The page lists the others as administrative messages.
+# The messages that every client needs. `SCHEMA` describes the others.
 DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, Modify, DescribeCluster, ListKeys, SurveyKeys, GetDigest, PollChanges)
 DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, Topology, KeysListed, KeysSurveyed, Vote, Changes)
 ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale)
 KEY_FIELDS = ["deadline_ms", "bucket", "key"]  # The page describes these fields once, for all requests that share them.
 COLUMNS = ("Index", "Field", "Type", "Default", "Notes")
+MARKUP = re.compile(r"\[(\w+)\]\(#[\w-]+\)|`")  # A link around the name of a type, or a backtick.
+FIELD_OBJECT = re.compile(r'\{\n +"index".*?\n +\}', re.DOTALL)
 
 ID = bytes(range(16))
 A, B = "0123456789abcdef", "fedcba9876543210"
@@ -307,14 +310,39 @@ def blocks() -> dict[str, str]:
     """Render the generated blocks of the protocol reference, by marker name."""
     responses = (*DATA_RESPONSES, *ERROR_RESPONSES)
     nested = parts((*DATA_REQUESTS, *responses))
-    messages = [*typing.get_args(ClientRequest), *typing.get_args(ClientAnswer)]
-    others = [kind for kind in (*messages, *parts(messages)) if kind not in (*DATA_REQUESTS, *responses, *nested)]
     return {
         "requests": "\n".join(section(kind, common_fields=2) for kind in DATA_REQUESTS),
         "responses": "\n".join(section(kind, common_fields=1) for kind in responses),
         "structures": "\n".join(section(kind) for kind in nested),
-        "administration": "\n".join(section(kind) for kind in others),
     }
+
+
+def admin_schema() -> str:
+    """Render the messages and structures that the page omits as JSON, with one field per line."""
+    requests = typing.get_args(ClientRequest)
+    responses = typing.get_args(ClientAnswer)
+    data_messages = (*DATA_REQUESTS, *DATA_RESPONSES, *ERROR_RESPONSES)
+    on_page = {*data_messages, *parts(data_messages)}
+    families = {"requests": requests, "answers": responses, "structures": parts((*requests, *responses))}
+    schema = {
+        family: {kind.__name__: schema_of(kind) for kind in kinds if kind not in on_page}
+        for family, kinds in families.items()
+    }
+    return FIELD_OBJECT.sub(lambda match: json.dumps(json.loads(match[0])), json.dumps(schema, indent=2)) + "\n"
+
+
+def schema_of(kind: type) -> dict[str, Any]:
+    """Describe a struct for `admin_schema`. A required field has no `default`."""
+    tag = kind.__struct_config__.tag  # type: ignore[attr-defined]
+    described = []
+    for index, field in enumerate(fields(kind), start=0 if tag is None else 1):
+        entry = {"index": index, "name": field.name, "type": MARKUP.sub(r"\1", field.kind)}
+        if field.default:
+            entry["default"] = json.loads(field.default.strip("`"))
+        if field.meaning:
+            entry["notes"] = field.meaning
+        described.append(entry)
+    return {"tag": tag, "description": " ".join((inspect.getdoc(kind) or "").split()), "fields": described}
 
 
 def section(kind: type, common_fields: int = 0) -> str:
@@ -407,4 +435,5 @@ def page(before: str) -> str:
 
 if __name__ == "__main__":
     VECTORS.write_text(vectors(), encoding="utf-8")
+    SCHEMA.write_text(admin_schema(), encoding="utf-8")
     PAGE.write_text(page(PAGE.read_text(encoding="utf-8")), encoding="utf-8")

@@ -6,7 +6,7 @@ import inspect
 import re
 import textwrap
 from collections.abc import Iterator
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,8 @@ from zdynamo.testkit.cluster import InProcessCluster
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "python.md"
 WIDTH = 100  # A longer signature has one parameter per line.
 INDEX_MIN = 8  # A class with this many methods starts with a table of them.
+# These items of `Client.get` and `Client.put` are described once. A method repeats one only if its text differs.
+COMMON = ("key", "bucket", "r", "w", "pr", "pw", "resolver", "ttl_ms", "deadline_ms", "RequestError")
 SECTION = re.compile(r"^(Args|Attributes|Example|Raises|Returns|Yields):\n((?:\n*    .*)+)", re.MULTILINE)
 ITEM = re.compile(r"^(\S[^:\n]*): ", re.MULTILINE)
 
@@ -40,6 +42,10 @@ This page is generated from the docstrings, which `help(zdynamo.Client)` also sh
 | `Resolver` | A function that merges a list of siblings into one value |
 | `Known` | The `known` attribute of an earlier watch |
 | `AnyEvent` | A `KeyEvent` or a `StatusEvent` |"""
+COMMON_INTRODUCTION = """\
+## Common arguments and errors
+
+These descriptions apply unless a method gives its own. Any call that sends a request can raise `RequestError`."""
 RESULTS = "`explain`, `topology`, `members` and `node_status` return messages of the [client protocol](protocol.md)."
 # The introduction and the contents of each section. A member that several classes share appears in the first one.
 SECTIONS: dict[str, tuple[str, list[Any]]] = {
@@ -76,7 +82,8 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
 
 def markdown() -> str:
     """Render the reference page."""
-    blocks, rendered = [HEAD], set[object]()
+    blocks = [HEAD, COMMON_INTRODUCTION, "\n".join(common_items())]
+    rendered = set[object]()
     for title, (introduction, contents) in SECTIONS.items():
         blocks += [f"## {title}", introduction]
         for each in contents:
@@ -87,6 +94,17 @@ def markdown() -> str:
             else:
                 blocks += [f"### {each.__name__}", signature(each.__name__, each), docstring(each)]
     return "\n\n".join(filter(None, blocks)) + "\n"
+
+
+@cache
+def common_items() -> list[str]:
+    """Return the Markdown list items of the names in `COMMON`."""
+    text = "\n\n".join(inspect.getdoc(method) or "" for method in (zdynamo.Client.put, zdynamo.Client.get))
+    described: dict[str, str] = {}
+    for title, body in SECTION.findall(text):
+        if title in ("Args", "Raises"):
+            described |= list_items(body)
+    return [described[name] for name in COMMON]
 
 
 def exception_table() -> str:
@@ -189,7 +207,8 @@ def annotation(node: ast.expr | None) -> str:
 
 def docstring(documented: Any) -> str:
     """Convert a docstring with Google-style sections to Markdown."""
-    return SECTION.sub(lambda match: section(match[1], match[2]), inspect.cleandoc(documented.__doc__ or ""))
+    text = SECTION.sub(lambda match: section(match[1], match[2]), inspect.cleandoc(documented.__doc__ or ""))
+    return re.sub(r"\n{3,}(?=\*\*)", "\n\n", text).rstrip()  # A section with only common items leaves a gap.
 
 
 def section(title: str, body: str) -> str:
@@ -197,10 +216,17 @@ def section(title: str, body: str) -> str:
         return f"**Example:**\n\n{code(body)}"
     if title in ("Returns", "Yields"):
         return f"**{title}:** {one_line(body)}"
-    preface, *parts = ITEM.split(textwrap.dedent(body))
-    assert not preface.strip(), f"each item under {title} needs the form `name: text`: {preface}"
-    items = [f"- `{name}`: {one_line(text)}" for name, text in zip(parts[::2], parts[1::2], strict=True)]
+    items = [item for item in list_items(body).values() if item not in common_items()]
+    if not items:
+        return ""
     return "\n".join([f"**{'Arguments' if title == 'Args' else title}:**\n", *items])
+
+
+def list_items(body: str) -> dict[str, str]:
+    """Convert the items of a docstring's section to Markdown, by name."""
+    preface, *parts = ITEM.split(textwrap.dedent(body))
+    assert not preface.strip(), f"each item needs the form `name: text`: {preface}"
+    return {name: f"- `{name}`: {one_line(text)}" for name, text in zip(parts[::2], parts[1::2], strict=True)}
 
 
 def summary(function: Any) -> str:
