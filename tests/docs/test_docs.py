@@ -2,11 +2,13 @@
 
 import re
 import runpy
+import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
+from harness.releases import COMMITS
 
 ROOT = Path(__file__).parents[2]
 ROOT_PAGES = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")
@@ -15,6 +17,7 @@ FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\[(?:`[^`]*`|[^\]`])*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 SOURCE_PATH = re.compile(r"`((?:zdynamo|tests|tools|configs|core|server|storage|system|simulation)/[\w/.-]*)")
+PAGE_ADDRESS = r"docs/[a-z0-9/_-]+\.md(#[a-z0-9_-]+)?"
 EXTERNAL = ("https://", "http://")
 
 
@@ -32,6 +35,14 @@ def anchors_of(page: Path, site: dict[str, Any]) -> set[str]:
     return {site["slug"](linked.sub(r"\1", heading)) for heading in HEADING.findall(prose_of(page))}
 
 
+def has_target(link: str, page: Path, site: dict[str, Any]) -> bool:
+    """Return True if a link on `page` leads to a file of the repository, and to its heading if the link names one."""
+    path, _, anchor = link.partition("#")
+    target = (page.parent / path).resolve() if path else page
+    found = target.exists() and target.is_relative_to(ROOT)
+    return found and (not anchor or anchor in anchors_of(target, site))
+
+
 def nav_of(part: object) -> list[str]:
     if isinstance(part, str):
         return [part]
@@ -40,17 +51,25 @@ def nav_of(part: object) -> list[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_every_link_leads_to_a_file_and_a_heading_that_exist(page: Path, site: dict[str, Any]) -> None:
-    broken = []
-    for link in LINK.findall(prose_of(page)):
-        if link.startswith(EXTERNAL):
-            continue
-        path, _, anchor = link.partition("#")
-        target = (page.parent / path).resolve() if path else page
-        found = target.exists() and target.is_relative_to(ROOT)
-        if not found or (anchor and anchor not in anchors_of(target, site)):
-            broken.append(link)
+    links = [link for link in LINK.findall(prose_of(page)) if not link.startswith(EXTERNAL)]
 
-    assert broken == []
+    assert [link for link in links if not has_target(link, page, site)] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("revisions", [*([commit] for commit in COMMITS.values()), []], ids=[*COMMITS, "current"])
+def test_the_pages_that_a_release_names_in_messages_and_alerts_exist(
+    revisions: list[str], site: dict[str, Any]
+) -> None:
+    search = ["git", "grep", "-IhoE", PAGE_ADDRESS, *revisions, "--", "zdynamo", "configs"]
+
+    links = subprocess.check_output(search, cwd=ROOT, text=True).split()
+
+    assert {link for link in links if not has_target(link, ROOT / "README.md", site)} == set()
+
+
+def test_the_section_that_the_restore_manifest_names_exists(site: dict[str, Any]) -> None:
+    assert "restore-a-backup" in anchors_of(ROOT / "docs" / "operations" / "kubernetes.md", site)
 
 
 def test_every_source_path_in_the_docs_exists() -> None:
@@ -68,7 +87,9 @@ def test_anchors_are_unique_within_a_page(site: dict[str, Any]) -> None:
 
 
 def test_every_page_is_in_the_navigation_once() -> None:
-    nav = nav_of(yaml.safe_load((ROOT / "mkdocs.yml").read_text())["nav"])
+    config = yaml.safe_load((ROOT / "mkdocs.yml").read_text())
+    forwarding = [name.removeprefix("/") for name in config["not_in_nav"].split()]
+    nav = [*nav_of(config["nav"]), *forwarding]
 
     missing = {str(page.relative_to(ROOT / "docs")) for page in PAGES if page.parent != ROOT} - set(nav)
     assert missing == set(), "add it to nav in mkdocs.yml"
