@@ -135,7 +135,6 @@ nav:
       - design/failure-handling.md
       - design/decisions.md
       - design/verification.md
-      - design/chaos.md
   - Project:
       - ARCHITECTURE.md
       - CONTRIBUTING.md

@@ -112,7 +112,8 @@ def test_the_help_names_every_fault(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_every_fault_is_documented() -> None:
     text = (Path(__file__).parents[3] / "docs" / "design" / "verification.md").read_text()
-    cells = re.findall(r"^\| ((?:`[a-z-]+` ?)+)\| [^|]+ \|$", text, re.MULTILINE)
+    tables = "".join(block + "\n" for block in text.split("\n\n") if block.startswith("| Fault |"))
+    cells = re.findall(r"^\| ((?:`[a-z-]+` ?)+)\| [^|]+ \|$", tables, re.MULTILINE)
 
     assert set(re.findall(r"`([a-z-]+)`", " ".join(cells))) == set(ALL_KINDS)
 

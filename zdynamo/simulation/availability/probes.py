@@ -1,4 +1,9 @@
-"""The calls that probe availability, and the clients that make them from different places."""
+"""The calls that probe availability, and the clients that make them from different places.
+
+Five production clients are up to 75 ms away from each node. One reaches all nodes, one only some, two share the links
+of a node, and one first connects during the fault. They make gets of stored and absent keys, puts, updates, listings,
+counter increments, and linearizable gets, writes and listings, with the default deadline. One also follows a watch.
+"""
 
 from collections.abc import Callable
 from functools import partial

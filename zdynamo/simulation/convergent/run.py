@@ -1,4 +1,9 @@
-"""A seeded run of watches, counters, sets and maps. It is short and has few partitions, so that seeds are cheap."""
+"""A seeded run of watches, counters, sets and maps. It is short and has few partitions, so that seeds are cheap.
+
+Watchers stall, are partitioned, and resume from saved state. The periodic resync is off. After the restore, every
+counter, set and map is read, updated and read again. Each run also adds a burst of members while an owner lags and then
+removes them, and creates counters during partitions.
+"""
 
 from collections.abc import Iterable, Iterator
 from functools import partial

@@ -1,4 +1,9 @@
-"""A seeded run in which buckets of every type are dropped and re-created."""
+"""A seeded run in which buckets of every type are dropped and re-created.
+
+Operators drop and re-create two buckets, each time with a random type and usually the other grouping, while clients use
+them and their neighbours. The operators abandon and resume some drops. Stale data directories are more frequent, some
+records are delayed for longer than a drop takes, and terms start far ahead of the clock.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,4 +1,10 @@
-"""A seeded run of eventually consistent buckets: default, strict, last-write-wins and expiring."""
+"""A seeded run of eventually consistent buckets: default, strict, last-write-wins and expiring.
+
+The seed chooses 3 to 9 nodes, and N, R and W. Some runs accept data before all nodes have joined, and some use very low
+limits for requests, hints or siblings. For 20 virtual seconds, clients read, write, merge and delete through many
+coordinators, while two faults act at a time. Some clients have wrong clocks, lose their connections, or send bursts
+that take the shortcuts.
+"""
 
 from collections import Counter
 from collections.abc import Iterator

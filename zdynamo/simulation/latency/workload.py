@@ -1,4 +1,7 @@
-"""The calls of a latency run, in every type of bucket."""
+"""The calls of a latency run, in every type of bucket.
+
+Three production clients together start 200 calls per second: gets, writes and deletes.
+"""
 
 from collections.abc import Callable
 from functools import partial

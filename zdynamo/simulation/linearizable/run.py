@@ -1,4 +1,9 @@
-"""A seeded run of a linearizable bucket. It is short and has few partitions, so that thousands of seeds are cheap."""
+"""A seeded run of a linearizable bucket. It is short and has few partitions, so that thousands of seeds are cheap.
+
+N is 3 or 5. Receipts expire early, so keys are reaped and recreated. Some runs also change bucket settings, or send
+many calls together to nodes with slow commits. Clients also rewrite keys as the Redis gateway does, keeping the expiry
+and requiring that nothing has changed since a read.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -2,6 +2,16 @@
 
 If the calls on a key do not overlap, all succeed, and their clients reach a connected majority of the key's owners,
 every read returns exactly the last write, however long any attempt is delayed.
+
+Runs have 3 to 9 nodes and the default quorums. A few instead have `pr` = `pw` = 2, and clients whose requests
+non-owners must forward. Each connection delivers in order. A run has some of these faults:
+
+- `pause` stops one node at a time for 30 to 900 ms, or starves all nodes of CPU. A resumed node reads its connections
+  in any order.
+- `delay` stalls one direction of a client's or node's connection for 30 ms to 12 s, often just as a retry is sent.
+- `skew` makes each node's clock wrong by up to 40 ms.
+- `halves` divides the nodes in two for up to 8 s. Most clients reach both sides.
+- `kill` stops a node for as long, and `join` adds one.
 """
 
 from collections import Counter

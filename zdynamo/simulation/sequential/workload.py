@@ -1,4 +1,11 @@
-"""The sessions of a sequential run. Each key belongs to one session, which makes one call at a time."""
+"""The sessions of a sequential run. Each key belongs to one session, which makes one call at a time.
+
+Up to twenty sessions share three clients, which have production routing and clocks that are up to 100 s off. The
+clients take turns on each key, with every kind of put and delete, `update`, `touch` and `expire`, in default and `lww`
+buckets, and with updates of counters, sets and maps. They also read ranges, and run bulk deletions that must delete or
+spare the key. Some keys get dozens of writes, and some a new client. Read repair can hide a fault, so half of the keys
+are read only when a write needs it. All keys are read after the last delayed message has arrived.
+"""
 
 from collections.abc import Callable
 from contextlib import suppress
