@@ -3,7 +3,7 @@
 `TEST_REDIS_COMMANDS` is the number of data commands for each protocol version, and `TEST_REDIS_SEED` is the seed. A
 long run also needs `--timeout 0`. Replies are compared with their types, error texts and order, with these exceptions:
 
-- The members in a reply to SMEMBERS or SSCAN are sorted, because Redis's order is arbitrary.
+- The members in a reply to SMEMBERS, SPOP or SSCAN are sorted, because Redis's order is arbitrary.
 - For ZRANDMEMBER, only the types and lengths are compared.
 - A time that depends on a server's clock may differ by five minutes. The generated expiries are days apart.
 """
@@ -102,7 +102,7 @@ def ordered(name: bytes, reply: object) -> object:
     match name, reply:
         case _, dict():
             return list(reply.items())
-        case b"smembers", SetReply(members) | [*members]:
+        case b"smembers" | b"spop", SetReply(members) | [*members]:
             return sorted(members)
         case b"sscan", [cursor, members]:
             return [cursor, sorted(members)]

@@ -38,6 +38,7 @@ SYNTAX = {
     "hgetall hlen hkeys hvals": "HASH",
     "hscan": "HASH CURSOR SCAN_OPTION*",
     "sadd srem smismember": "SET FIELD FIELD*",
+    "spop": "SET NONE_OR_ALL",
     "sismember": "SET FIELD",
     "smembers scard": "SET",
     "sscan": "SET CURSOR SCAN_OPTION*",
@@ -102,6 +103,8 @@ class Episode:
             words = words[: self._random.randint(1, len(words))]
         elif self._is_rare() and not COMMANDS[name.encode()].combine:
             words.append(JUNK)
+        if name == "spop" and len(words) == 2:  # Two servers would remove different members.
+            return self.request(only_key)
         encoded = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         if only_key and self.lex_key in encoded:
             return self.request(only_key)
@@ -119,6 +122,9 @@ class Episode:
 
     def _any_case(self, word):
         return self._pick(word.lower(), word.upper(), word.title())
+
+    def _none_or_all(self):
+        return self._pick(0, 100, HIGHEST, -1, self._pick(*NOT_INTEGERS))
 
     def _key(self):
         return self._pick(*self.keys)

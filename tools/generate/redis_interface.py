@@ -49,6 +49,7 @@ SESSIONS = (
     "PING; ECHO a; AUTH a; HELLO 4; CLIENT SETNAME a; CLIENT GETNAME; CONFIG GET databases; SET k v WRONG; QUIT",
     "ZADD z 1 a 2 b 3 c inf d; ZINCRBY z 0.5 a; ZREM z b; ZPOPMAX z; ZRANK z c; ZRANGE z 0 -1 WITHSCORES; TYPE z",
     "SET old v; RENAME old new; RENAME old new; RENAMENX new new; GET new",
+    "SADD p a; SPOP p 0; SPOP p; SPOP p; SADD p b; SPOP p 2",
 )
 STORED_KEYS = "sfnhlmz"  # Of SESSIONS: two strings, a counter, a hash, a list, a set and a sorted set.
 

@@ -179,3 +179,21 @@ def test_commands_never_modify_their_input_and_write_only_if_they_declare_it():
             assert after is before or (operation.writes and not isinstance(reply, Error))
             states[operation.key], writes = after, writes + (after is not before)
     assert writes > 500
+
+
+def test_spop_returns_each_member_once_and_keeps_the_expiry():
+    full = Entry(frozenset([b"a", b"b", b"c", b"d"]), NOW_MS + 5)
+
+    three, first = run(full, "SPOP k")
+    one, pair = run(three, "SPOP k 2")
+    empty, last = run(one, "SPOP k")
+
+    assert pair == SetReply(sorted(full.value - {first, last}))
+    assert (one, empty) == (Entry(frozenset([last]), NOW_MS + 5), DELETED)
+    assert run(None, "SPOP k") == (None, None)
+
+
+def test_spop_can_choose_any_member():
+    state = Entry(frozenset([b"a", b"b"]))
+
+    assert {run(state, "SPOP k")[1] for _ in range(100)} == state.value

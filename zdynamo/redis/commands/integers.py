@@ -1,9 +1,10 @@
 """Signed 64-bit integers, which Redis accepts only in their shortest decimal form."""
 
 import re
+from collections.abc import Sequence
 
 from zdynamo.protocol.linearizable import INTEGER_MAX as INTEGER_MAX
-from zdynamo.redis.replies import CommandError
+from zdynamo.redis.replies import SYNTAX_ERROR, CommandError
 
 INTEGER_MIN = -INTEGER_MAX - 1
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
@@ -23,9 +24,13 @@ def parse_integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
     return int(text)
 
 
-def parse_count(text: bytes) -> int:
-    """Return the number of elements to pop, which may be zero. Raises: CommandError."""
-    if (count := parse_integer(text, NOT_A_COUNT)) < 0:
+def parse_count(options: Sequence[bytes]) -> int:
+    """Return the number of elements to pop, from the arguments after the key. It may be zero. Raises: CommandError."""
+    if not options:
+        return 1
+    if len(options) > 1:
+        raise CommandError(SYNTAX_ERROR)
+    if (count := parse_integer(options[0], NOT_A_COUNT)) < 0:
         raise CommandError(NOT_A_COUNT)
     return count
 

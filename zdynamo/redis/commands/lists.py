@@ -35,8 +35,8 @@ def rpop(state: State, arguments: Arguments, now_ms: int) -> Result:
 def _pop(state: State, arguments: Arguments, *, from_end: bool) -> Result:
     if len(arguments) > 3:
         raise arity_error(arguments[0].lower().decode())
-    has_count = len(arguments) == 3
-    count = parse_count(arguments[2]) if has_count else 1
+    has_count = len(arguments) > 2
+    count = parse_count(arguments[2:])
     items = _list_in(state)
     if not items:
         return state, NULL_ARRAY if has_count else None

@@ -1,8 +1,10 @@
 """The commands for sets."""
 
+import random
+
 from zdynamo.redis.commands.drafts import SetDraft
 from zdynamo.redis.commands.entry import Arguments, Result, State, collection_in, with_collection
-from zdynamo.redis.commands.integers import is_integer
+from zdynamo.redis.commands.integers import is_integer, parse_count
 from zdynamo.redis.commands.patterns import matches, parse_cursor, parse_scan_options
 from zdynamo.redis.replies import SetReply
 
@@ -26,6 +28,18 @@ def srem(state: State, arguments: Arguments, now_ms: int) -> Result:
     members = _set_in(state)
     removed = members.remove(arguments[2:])
     return with_collection(state, members) if removed else state, removed
+
+
+def spop(state: State, arguments: Arguments, now_ms: int) -> Result:
+    """Remove and return one random member, or up to `count` of them."""
+    has_count = len(arguments) > 2
+    count = parse_count(arguments[2:])
+    members = _set_in(state)
+    if not members or not count:
+        return state, SetReply([]) if has_count else None
+    popped = random.sample(list(members.visit_all()), min(count, len(members)))
+    members.remove(popped)
+    return with_collection(state, members), SetReply(_ordered(set(popped))) if has_count else popped[0]
 
 
 def smembers(state: State, arguments: Arguments, now_ms: int) -> Result:

@@ -96,10 +96,8 @@ def zremrange(order: Order, state: State, arguments: Arguments, now_ms: int) -> 
 
 
 def zpop(state: State, arguments: Arguments, now_ms: int, *, is_reversed: bool = False) -> Result:
-    if len(arguments) > 3:
-        raise CommandError(SYNTAX_ERROR)
-    has_count = len(arguments) == 3
-    count = parse_count(arguments[2]) if has_count else 1
+    has_count = len(arguments) > 2
+    count = parse_count(arguments[2:])
     members = _sorted_set_in(state)
     if not members or not count:
         return state, []

@@ -89,6 +89,7 @@ _TABLE = (
     Command("hscan", -3, hashes.hscan),
     Command("sadd", -3, sets.sadd, writes=True),
     Command("srem", -3, sets.srem, writes=True),
+    Command("spop", -2, sets.spop, writes=True),
     Command("smembers", 2, sets.smembers),
     Command("sismember", 3, sets.sismember),
     Command("smismember", -3, sets.smismember),
