@@ -10,6 +10,7 @@ from support.deadlines import SETUP_MS
 from support.redis_database import caller_of
 from support.scripted_redis import scripted_redis
 
+from zdynamo.redis.commands import Entry
 from zdynamo.redis.migration.check import unsupported_commands
 from zdynamo.redis.migration.copier import Copier
 from zdynamo.redis.migration.reader import Reader
@@ -167,3 +168,21 @@ def test_the_check_reports_the_features_of_a_newer_source(source, times, code, m
     done = as_text(zdynamo("import", source.url, "--check"))
 
     assert done.returncode == code and message in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(("times", "state"), [([-1, -2], Entry({b"name": b"a"})), ([-2, -2], None)])
+def test_a_field_that_expires_after_it_was_read_is_not_copied(source, times, state):
+    source.strings[b"login"] = b""
+    source.replies |= {
+        b"TYPE": lambda _: b"hash",
+        b"HLEN": lambda _: 2,
+        b"MEMORY": lambda *_: 100,
+        b"HGETALL": lambda _: [b"name", b"a", b"code", b"1"],
+        b"HPEXPIRETIME": lambda *_: times,
+    }
+
+    async def read():
+        async with open_source(parse_url(source.url), None) as opened:
+            return [each async for group in Reader(opened.connection, lambda: 1).read([b"login"]) for each in group]
+
+    assert asyncio.run(read()) == [(b"login", state)]

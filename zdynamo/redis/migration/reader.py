@@ -8,7 +8,7 @@ from zdynamo.redis.commands.entry import Value, check_size
 from zdynamo.redis.commands.expiry import EXPIRES_MS_MAX
 from zdynamo.redis.migration.connection import Command, Connection
 from zdynamo.redis.migration.sizes import Sized, measure
-from zdynamo.redis.migration.value_types import HASH, TYPES, ValueType
+from zdynamo.redis.migration.value_types import TYPES, ValueType
 from zdynamo.redis.replies import CommandError
 from zdynamo.system import monotonic
 
@@ -17,7 +17,7 @@ ATTEMPTS_MAX = 5  # A key is skipped if its type or expiry changes during this m
 READ_MS_MAX = 1_000  # A TTL that falls by more during the read of one value has been changed.
 PROBE_KEY = b"zdynamo:import:probe"  # Only read, and not expected to exist.
 FIELD_EXPIRY = "HPEXPIRETIME"  # Since Redis 7.4 and Valkey 9.
-ABSENT = -2  # The reply of PTTL for a missing key.
+ABSENT = -2  # The reply of PTTL for a missing key, and of HPEXPIRETIME for a missing field.
 EXPIRING_FIELDS = "the hash has fields with an expiry time: move them to separate keys, or run HPERSIST"
 
 
@@ -28,6 +28,7 @@ class Skipped(NamedTuple):
 
 
 Reading = tuple[bytes, Entry | Skipped | None]  # A key and its state, which is None if the key is absent.
+Hash = tuple[dict[bytes, bytes], int]  # The fields, and the expiry time of the key.
 
 
 class Reader:
@@ -91,20 +92,32 @@ class Reader:
                 readings[key] = None
             else:
                 expires_ms = 0 if ttl_ms < 0 else min(read_at_ms + ttl_ms, EXPIRES_MS_MAX)
-                readings[key] = _entry_of(value_type.convert(reply), expires_ms)
-                if value_type is HASH:
-                    hashes[key] = reply[::2]
-        for key in await self._find_expiring_fields(hashes):
-            readings[key] = Skipped(EXPIRING_FIELDS)
+                value = value_type.convert(reply)
+                readings[key] = _entry_of(value, expires_ms)
+                if isinstance(value, dict):
+                    hashes[key] = value, expires_ms
+        readings |= await self._check_fields(hashes)
         return list(readings.items()), changed
 
-    async def _find_expiring_fields(self, hashes: dict[bytes, list[bytes]]) -> list[bytes]:
-        """Return the keys of the hashes in which one of the given fields has an expiry time."""
+    async def _check_fields(self, hashes: dict[bytes, Hash]) -> dict[bytes, Entry | Skipped | None]:
+        """Return new states for the hashes that have fields with an expiry time, or have lost fields since the read.
+
+        A lost field may have expired, so it is omitted. Reading the hash again might never succeed if it is busy.
+        """
         commands: list[Command] = [
-            (FIELD_EXPIRY, key, "FIELDS", len(fields), *fields) for key, fields in hashes.items()
+            (FIELD_EXPIRY, key, "FIELDS", len(fields), *fields) for key, (fields, _) in hashes.items()
         ]
         replies = await self._connection.optional(commands)
-        return [key for key, times in zip(hashes, replies, strict=True) if isinstance(times, list) and max(times) > 0]
+        states: dict[bytes, Entry | Skipped | None] = {}
+        for (key, (fields, expires_ms)), times in zip(hashes.items(), replies, strict=True):
+            if not isinstance(times, list):
+                continue
+            if max(times) > 0:
+                states[key] = Skipped(EXPIRING_FIELDS)
+            elif ABSENT in times:
+                kept = {name: fields[name] for name, time in zip(fields, times, strict=True) if time != ABSENT}
+                states[key] = _entry_of(kept, expires_ms) if kept else None
+        return states
 
     def _convert_time(self, source_ms: int) -> int:
         """Convert a time that the source has just reported.
