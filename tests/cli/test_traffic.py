@@ -63,15 +63,16 @@ def test_rates_add_up_over_nodes_and_include_the_leaders_by_bytes():
 
 
 @pytest.mark.slow
-def test_top_escapes_keys_and_names_a_silent_node():
+def test_top_escapes_and_shortens_keys_and_names_a_silent_node():
     with ipc_cluster(3) as cluster:
         cluster.kill("b")
         cluster.wait_until_down("b")
         db = cluster.client()
 
-        with repeating(lambda: db.get_many([b"\x1b[2J", b"\xff"])):
-            text = output_with(['{"key": "\\u001b[2J"}', '"base64"'], lambda: cluster.run(*SAMPLE))
+        with repeating(lambda: db.get_many([b"\x1b[2J", b"\xff", b"k" * 4000 + b"end"])):
+            text = output_with(['{"key": "\\u001b[2J"}', '"base64"', "kend"], lambda: cluster.run(*SAMPLE))
 
+    assert "k...k" in text and max(map(len, text.splitlines())) < 120
     assert text.splitlines()[-1] == "b is not included: down"
 
 

@@ -23,6 +23,7 @@ from zdynamo.protocol.levels import TRAFFIC_LEVEL, level_required
 from zdynamo.system.daemons import start_daemon
 
 TOP = 10  # A table shows this many rows for their requests, and as many for their bytes.
+NAME_CHARS_MAX = 64  # A table omits the middle of a longer name.
 NAME_FIELDS = {
     "buckets": ("bucket",),
     "keys": ("bucket", "key"),
@@ -120,4 +121,9 @@ def _cells(row: Rates) -> tuple[str, ...]:
 def _text(name: bytes) -> str:
     """Format a name as `zdynamo keys` prints a key on a terminal. Bytes that are not UTF-8 also get the JSON form."""
     line = text_line(name, is_terminal=True) if isinstance(json_value(name), str) else json_line(name)
-    return line.decode().removesuffix("\n") or "-"
+    return _shorten(line.decode().removesuffix("\n")) or "-"
+
+
+def _shorten(text: str) -> str:
+    kept = (NAME_CHARS_MAX - len("...")) // 2
+    return text if len(text) <= NAME_CHARS_MAX else f"{text[:kept]}...{text[-kept:]}"

@@ -20,11 +20,13 @@ from zdynamo.protocol.client import (
     TrafficCount,
     Vote,
 )
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 
 def sample_of(requests, answers=(), only=None):
-    node = LoneNode(replace(view(), level=NEWEST))
+    layout = replace(view().layout, buckets=(ClusterBucket(Bucket("orders"), grouped=True),))
+    node = LoneNode(replace(view(layout=layout), level=NEWEST))
     node.submit(SampleTraffic(request_id(99), "", 1_000, only))
     node.node.traffic.on_requests(requests, "10.0.0.7", bytes.decode, began_us=100)
     node.node.traffic.on_responses(answers, now_us=350)
@@ -52,6 +54,16 @@ def test_a_range_counts_for_its_group_with_its_values():
     sample = sample_of([request], [KeysListed(request.request, (b"u/2026",), b"", False, values=(found,))])
 
     assert sample.keys == (TrafficCount((b"orders", b"u/"), 1, 0, 9, 250),)
+
+
+@pytest.mark.parametrize(("bucket", "for_group"), [("orders", 4), ("carts", 1)])
+def test_a_request_in_a_grouped_bucket_also_counts_for_its_group(bucket, for_group):
+    puts = [Put(request_id(1), "", 1, bucket, key, b"", "") for key in (b"u/1", b"u/2/a", b"u/", b"u")]
+    listings = [ListKeys(request_id(2), "", 1, bucket, 0, prefix) for prefix in (b"u/2", b"u")]
+
+    counts = {row.name[1]: row.gets + row.puts for row in sample_of(puts + listings).keys}
+
+    assert counts == {b"u/": for_group, b"u/1": 1, b"u/2/a": 1, b"u": 1}
 
 
 def test_a_direct_read_counts_once():

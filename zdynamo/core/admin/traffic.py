@@ -16,9 +16,8 @@ from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.records.record import CLIENT_BYTES
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.keyspace import BUCKET_BYTES_MAX, group_of
+from zdynamo.keyspace import BUCKET_BYTES_MAX, GROUP_END, group_of
 from zdynamo.protocol.client import (
-    GROUP,
     ClientAnswer,
     ClientRequest,
     DataRequest,
@@ -100,13 +99,16 @@ class HeavyHitters:
 class Sample:
     """The tables of one `SampleTraffic` request."""
 
-    def __init__(self, requester: bytes, request: SampleTraffic, began_ms: int, key_bytes_max: int) -> None:
+    def __init__(
+        self, requester: bytes, request: SampleTraffic, began_ms: int, key_bytes_max: int, grouped: frozenset[bytes]
+    ) -> None:
         self.ends_at_ms = began_ms + request.duration_ms
         self._requester = requester
         self._request = request.request
         self._only = None if request.only is None else frozenset(request.only)
         self._began_ms = began_ms
         self._key_bytes_max = key_bytes_max
+        self._grouped = grouped
         self._buckets = HeavyHitters()
         self._keys = HeavyHitters()
         self._clients = HeavyHitters()
@@ -119,8 +121,11 @@ class Sample:
         bucket = request.bucket.encode()[:BUCKET_BYTES_MAX]
         rows = [(self._buckets, (bucket,)), (self._clients, client)]
         if isinstance(request, DataRequest):
-            rows.append((self._keys, (bucket, request.key[: self._key_bytes_max])))
-        elif type(request) is ListKeys and request.partition == GROUP:
+            key = request.key[: self._key_bytes_max]
+            rows.append((self._keys, (bucket, key)))
+            if bucket in self._grouped and group_of(key) != key:  # A group can be busy although none of its keys is.
+                rows.append((self._keys, (bucket, group_of(key))))
+        elif bucket in self._grouped and GROUP_END in request.prefix:
             rows.append((self._keys, (bucket, group_of(request.prefix[: self._key_bytes_max]))))
         is_put = type(request) in WRITE_REQUESTS
         is_get = not is_put and not (type(request) is Get and request.follows_vote)  # A direct read counts once.
@@ -175,7 +180,7 @@ class Traffic(Service):
             return [Reply(client, Refused(request.request, WRONG_DURATION))]
         if len(self.samples) >= SAMPLES_MAX:
             return [Reply(client, Refused(request.request, TOO_MANY_SAMPLES, retry=True))]
-        sample = Sample(client, request, now.monotonic_ms, self._limits.key_bytes_max)
+        sample = Sample(client, request, now.monotonic_ms, self._limits.key_bytes_max, placement.grouped)
         self.samples.append(sample)
         self._timer.by(sample.ends_at_ms)
         return []
