@@ -61,8 +61,11 @@ class Limits:
         if kind in KEYED_REQUESTS:
             if (key_bytes := len(request.key)) > self._key_bytes_max:  # type: ignore[union-attr]
                 return f"the key has {key_bytes} bytes: use 1 to {self._key_bytes_max}"
-        elif type(request) is ListKeys and len(request.prefix) > self._key_bytes_max:
-            return f"the prefix has {len(request.prefix)} bytes: use at most {self._key_bytes_max}"
+        elif type(request) is ListKeys:
+            bounds = {"the prefix": request.prefix, "start": request.start, "end": request.end, "after": request.after}
+            for name, bound in bounds.items():
+                if len(bound) > self._key_bytes_max:
+                    return f"{name} has {len(bound)} bytes: use at most {self._key_bytes_max}"
         if value_bytes > self._value_bytes_max:
             bytes_max = self._value_bytes_max if self.known else self._in_flight_bytes_max
             return f"the value has {value_bytes} bytes: use at most {bytes_max}"
