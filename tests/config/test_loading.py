@@ -188,12 +188,14 @@ def test_buckets_have_their_own_settings(tmp_path: Path) -> None:
         ("[buckets.c]\nconflict = 'merge'", "{path}: buckets.c.conflict is 'merge': write it as merge:{form}"),
         (
             "[buckets.c]\nconsistency = 'linearizable'\nw = 1",
-            "{path}: [buckets.c] is linearizable, and accepts only expiry_ms: remove r, w, pr, pw and conflict",
+            "{path}: [buckets.c] is linearizable, and accepts only expiry_ms and grouped: "
+            "remove r, w, pr, pw and conflict",
         ),
         (
             "[buckets.default]\nconsistency = 'linearizable'",
             "{path}: [buckets.default] cannot be linearizable: choose another name",
         ),
+        ("[buckets.default]\ngrouped = true", "{path}: [buckets.default] cannot be grouped: choose another name"),
         ('[buckets.""]\nr = 1', '{path}: [buckets.""]: a bucket name must have 1 to 255 bytes'),
         (
             '[buckets."' + "ü" * 128 + '"]\nr = 1',
@@ -211,7 +213,7 @@ def test_an_invalid_bucket_is_named_in_a_one_line_error(tmp_path: Path, text: st
     assert str(caught.value) == line.format(
         path=path,
         form="MODULE:FUNCTION, such as zdynamo.merge:union",
-        rules="r, w, pr, pw, expiry_ms, conflict, consistency",
+        rules="r, w, pr, pw, expiry_ms, conflict, consistency, grouped",
         sections="[node], [cluster], [quorum], [storage], [repair], [membership], [limits], [log], [tracing], "
         "[security], [redis], [compat], [buckets.NAME]",
     )

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from support.scenarios import request_id, send_request
 
 from zdynamo import errors
+from zdynamo.core.buckets.catalog import table_digest
 from zdynamo.core.events import ViewChanged
 from zdynamo.core.membership.events import NewView
 from zdynamo.core.records.terms import LEAP_TERMS, clock_term
@@ -13,6 +14,7 @@ from zdynamo.core.ring.placement import REGROUPED
 from zdynamo.core.tombstone_gc.reaping_pass import find_obstacle
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import ChangeBucket, Done, Get, OutcomeUnknown, Put
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
@@ -277,3 +279,39 @@ def test_versions_rise_although_a_re_creation_moves_the_key_to_another_partition
     db.create_bucket("shop", consistency="linearizable", grouped=grouped)
 
     assert db.compare_and_set(OLD, "new", version=0, bucket="shop") > before
+
+
+@pytest.mark.parametrize("consistency", ["eventual", "linearizable"])
+def test_a_section_creates_a_grouped_bucket(consistency):
+    _, db = cluster(nodes=1, buckets={"shop": {"consistency": consistency, "grouped": True}})
+
+    db.put(NEW, 1, bucket="shop")
+
+    assert list(db.range("g/", bucket="shop", limit=5)) == [NEW]
+
+
+def test_a_section_creates_no_grouped_bucket_below_feature_level_4():
+    simulation = Simulation(1, partitions=2)
+    simulation.bootstrap_level = FeatureLevel(3, 3)
+    simulation.buckets = (ClusterBucket(Bucket("shop"), state="creating", grouped=True),)
+    simulation.start("a")
+    simulation.run(1_000)
+
+    refusal = send_request(simulation, "a", ChangeBucket(request_id(), "", 1_000, "shop", "set", r=1))
+
+    assert "feature level 4" in refusal.reason
+    assert simulation.nodes["a"].view.layout.buckets == ()
+
+
+def test_a_section_that_differs_only_in_its_grouping_is_reported():
+    sim, db = cluster(nodes=1)
+    db.create_bucket("shop")
+    section = ClusterBucket(Bucket("shop"), state="creating", grouped=True)
+    sim.simulation.buckets = (section,)
+
+    sim.stop("a")
+    sim.start("a")
+    sim.wait_until_ready()
+
+    assert "override" in core(sim, "a").buckets.notices(sim.time_ms)[0]
+    assert table_digest([section]) != table_digest([section.settings])

@@ -126,11 +126,13 @@ def _sentinel_problems(redis: RedisSettings) -> Iterator[str]:
 def _bucket_problems(table: str, name: str, rules: BucketSettings, n: int) -> Iterator[str]:
     if not 0 < len(name.encode()) <= BUCKET_BYTES_MAX:
         yield f"[{table}]: a bucket name must have 1 to {BUCKET_BYTES_MAX} bytes"
+    if rules.grouped and name == DEFAULT_BUCKET:
+        yield f"[{table}] cannot be grouped: choose another name"
     if rules.consistency == "linearizable":
         if name == DEFAULT_BUCKET:
             yield f"[{table}] cannot be linearizable: choose another name"
-        if rules != BucketSettings(expiry_ms=rules.expiry_ms, consistency="linearizable"):
-            yield f"[{table}] is linearizable, and accepts only expiry_ms: remove r, w, pr, pw and conflict"
+        if rules != BucketSettings(expiry_ms=rules.expiry_ms, consistency="linearizable", grouped=rules.grouped):
+            yield f"[{table}] is linearizable, and accepts only expiry_ms and grouped: remove r, w, pr, pw and conflict"
     for key in ("r", "w", "pr", "pw"):
         yield from _quorum_problems(f"{table}.{key}", getattr(rules, key), n)
     mode, _, function = rules.conflict.partition(":")

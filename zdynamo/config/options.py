@@ -368,10 +368,14 @@ class BucketSettings(Section):
     consistency: Consistency = "eventual"
     """With `linearizable`, the node creates the bucket in the cluster, and refuses its requests until then."""
 
+    grouped: bool = False
+    """If true, keys that are equal up to their first slash have the same owners, and can be read as a range. The node
+    creates the bucket in the cluster, and refuses its requests until then."""
+
     def to_section(self, name: str) -> Bucket | ClusterBucket:
         """Return the settings in the form that the core uses."""
         settings = Bucket(name, self.r, self.w, self.pr, self.pw, self.expiry_ms, self.conflict)
-        declared = ClusterBucket(settings, self.consistency, "creating")
+        declared = ClusterBucket(settings, self.consistency, "creating", grouped=self.grouped)
         return declared if declared.must_start_empty else settings
 
 

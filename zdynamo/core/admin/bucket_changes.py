@@ -100,8 +100,6 @@ class BucketChanges(Service):
         """Start a change, or direct the response of a change in progress to its latest attempt."""
         if request.deadline_ms - (due_ms - now.monotonic_ms) >= WRITE_WAIT_MS_MAX:  # Its client may have given up.
             return [Reply(client, Refused(request.request, LATE, retry=True))]
-        if request.grouped and placement.level < GROUPS_LEVEL:
-            return [Reply(client, Refused(request.request, level_required("a grouped bucket", GROUPS_LEVEL)))]
         if change := self._changes.get(request.request):
             change.client, change.due_ms = client, due_ms
         elif len(self._changes) >= CHANGES_MAX:
@@ -211,6 +209,8 @@ class BucketChanges(Service):
         entry = requested_entry(request, self._buckets, placement.view.constants.n)
         if isinstance(entry, str):
             return Refused(request.request, entry)
+        if entry.grouped and placement.level < GROUPS_LEVEL:
+            return Refused(request.request, level_required("a grouped bucket", GROUPS_LEVEL))
         if current and current.state == "creating":
             return self._activate(change, current, placement, now_ms)
         if request.action == "set" and entry != current and (refusal := _revision_refusal(request, placement)):

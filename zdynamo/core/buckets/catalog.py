@@ -142,7 +142,8 @@ class Buckets:
             name
             for name, section in self._sections.items()
             if (entry := self.entries.get(name))
-            and (entry.settings, entry.consistency) != (section.settings, section.consistency)
+            and (entry.settings, entry.consistency, entry.grouped)
+            != (section.settings, section.consistency, section.grouped)
         ]
         notices = (
             (recent, "recent writes used unconfigured buckets: {} (compare the names in zdynamo bucket list)"),
@@ -169,7 +170,9 @@ class Buckets:
 def table_digest(sections: Iterable[Section]) -> int:
     """Return a 64-bit hash with which nodes compare their sections. Release 0.2 computes the same hash."""
     entries = map(_as_entry, sorted(sections, key=lambda section: section.name))
-    table = [each.settings if each.consistency == "eventual" else each.digested for each in entries]
+    table = [
+        each.settings if each.consistency == "eventual" and not each.grouped else each.digested for each in entries
+    ]
     return xxhash.xxh3_64_intdigest(msgpack.encode(table))
 
 
