@@ -28,7 +28,10 @@ class BucketDump:
         """Start the listing. Lines have `element_expires_ms`, which release 0.3 cannot load, if `lists_expiries`."""
         self._lists_expiries = lists_expiries
         self.cursor = after
-        self._client, self._bucket, self._r = client, bucket, r
+        self.bucket = bucket
+        self.count = 0  # The lines that `batches` has yielded.
+        self._client = client
+        self._r = r
         self._keys = client.keys(prefix=prefix, bucket=bucket, after=after or None, r=r)
 
     @property
@@ -40,6 +43,7 @@ class BucketDump:
         batch_keys, started = FIRST_BATCH_KEYS, time.monotonic()
         while keys := [key for _ in range(batch_keys) if (key := await anext(self._keys, None))]:
             lines = await self._read(keys)
+            self.count += len(lines)
             yield lines
             self.cursor = self._keys.cursor
             batch_keys = min(BATCH_KEYS, BATCH_BYTES // max(map(len, lines), default=1) + 1)
@@ -48,7 +52,7 @@ class BucketDump:
 
     async def _read(self, keys: list[bytes]) -> list[bytes]:
         """Return the lines of the keys, except those deleted since they were listed and those of lock waiters."""
-        client, bucket = self._client, self._bucket
+        client, bucket = self._client, self.bucket
         outcomes = zip(keys, await client.ask_many([make_get(key, bucket, r=self._r) for key in keys]), strict=True)
         found = {key: answer_of(outcome, Found) for key, outcome in outcomes if not isinstance(outcome, Absent)}
         mixed = [key for key, each in found.items() if self._lists_expiries and has_mixed_expiries(each)]

@@ -1,7 +1,7 @@
-"""The marks by which `load` recognizes a file of `dump --all` that ends early.
+"""The marks by which `load` recognizes a dump that ends early.
 
 They are whitespace at the end of the first and the last line, which every JSON parser ignores. A new field or kind of
-line would break existing readers, including the `load` of earlier releases.
+line would break existing readers, including the `load` of earlier releases. An empty dump therefore has no marks.
 """
 
 from collections.abc import Iterable, Iterator
@@ -13,14 +13,15 @@ END = b"\t  \t \t"
 class MarkWriter:
     """Marks the lines of one dump. It withholds the latest line, which may be the last."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, resumes: bool = False) -> None:
+        self._begin = b"" if resumes else BEGIN  # A resumed dump is complete only together with its first part.
         self._withheld = b""  # Without its line ending.
 
     def add(self, lines: Iterable[bytes]) -> Iterator[bytes]:
         """Accept lines with their line endings, and yield those that can be written."""
         for line in lines:
             previous = self._withheld
-            self._withheld = line.removesuffix(b"\n") + (b"" if previous else BEGIN)
+            self._withheld = line.removesuffix(b"\n") + (b"" if previous else self._begin)
             if previous:
                 yield previous + b"\n"
 

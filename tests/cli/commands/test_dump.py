@@ -13,6 +13,7 @@ from msgspec import msgpack
 from zdynamo.backup.convergent import replacing_updates
 from zdynamo.backup.jsonl import Stored, format_bucket_line, format_line, parse_key_line, parse_line
 from zdynamo.backup.loader import load_lines
+from zdynamo.backup.marks import MarkReader
 from zdynamo.cli.commands.dump import write_keys
 from zdynamo.client import BucketInfo
 from zdynamo.client.api.fairness import RESERVATION_PREFIX
@@ -36,10 +37,12 @@ def cluster() -> Iterator[InProcessCluster]:
         yield cluster
 
 
-def written(cluster: InProcessCluster, bucket: str, prefix: bytes, capfdbinary: pytest.CaptureFixture[bytes]) -> bytes:
+def written(
+    cluster: InProcessCluster, bucket: str, prefix: bytes, capfdbinary: pytest.CaptureFixture[bytes], after: str = ""
+) -> bytes:
     async def write() -> None:
         async with LoopClient(*cluster.addresses, context=cluster.context) as client:
-            await write_keys(client, bucket, prefix, "", throttle=False)
+            await write_keys(client, bucket, prefix, after, throttle=False)
 
     capfdbinary.readouterr()
     asyncio.run(write())
@@ -177,3 +180,34 @@ def test_a_dump_with_a_read_quorum_of_one_needs_only_one_owner(capfdbinary: pyte
         asyncio.run(dump(cluster, running))
 
         assert parse_line(capfdbinary.readouterr().out).key == b"key"
+
+
+def marks_of(dump: bytes) -> MarkReader:
+    marks = MarkReader()
+    list(marks.observe(enumerate(dump.splitlines())))
+    return marks
+
+
+def test_an_interrupted_dump_is_complete_only_with_its_resumed_part(
+    cluster: InProcessCluster, capfdbinary: pytest.CaptureFixture[bytes]
+) -> None:
+    async def interrupt() -> bytes:
+        async with LoopClient(*cluster.addresses, context=cluster.context) as client:
+            dump = asyncio.create_task(write_keys(client, "parts", prefix=b"", after="", throttle=False))
+            while not (start := capfdbinary.readouterr().out) and not dump.done():
+                await asyncio.sleep(0)
+            dump.cancel()
+            await asyncio.wait([dump])
+        return start + capfdbinary.readouterr().out
+
+    with cluster.client() as db:
+        db.put_many({f"k{number}": number for number in range(20)}, bucket="parts")
+        first = asyncio.run(interrupt())
+        keys = db.keys(bucket="parts")
+        for _ in first.splitlines():
+            next(keys)
+    rest = written(cluster, "parts", b"", capfdbinary, after=keys.cursor)
+
+    assert marks_of(first).ends_early and not marks_of(rest).is_complete
+    assert marks_of(first + rest).is_complete
+    assert first + rest == written(cluster, "parts", b"", capfdbinary)

@@ -3,8 +3,8 @@
 import os
 import shlex
 import sys
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from difflib import get_close_matches
 from typing import TYPE_CHECKING, Annotated
 
@@ -28,6 +28,7 @@ from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:
+    from zdynamo.backup.dumper import BucketDump
     from zdynamo.client import BucketInfo
     from zdynamo.client.io.loop import LoopClient
 
@@ -82,15 +83,9 @@ async def write_buckets(client: "LoopClient", prefix: bytes, *, throttle: bool, 
         if not buckets:
             raise NotAllowed("the token cannot read any existing bucket: use a token with read access", unknown=False)
         note("warning: the token cannot read all buckets, so the dump omits any others")
-    marks = MarkWriter()
-    is_complete = False
-    try:
+    with _marked_output() as marks:
         _print_lines((format_bucket_line(each) for each in buckets if each.source != "defaults"), marks)
         written = await _write_all_keys(client, buckets, prefix, marks, throttle=throttle, r=r)
-        is_complete = True
-    finally:
-        sys.stdout.buffer.write(marks.finish(is_complete=is_complete))
-        sys.stdout.buffer.flush()
     note(f"{counted(written, 'key')} dumped from {counted(len(buckets), 'bucket')}")
 
 
@@ -101,14 +96,15 @@ async def _write_all_keys(
 
     A bucket that fails does not stop the others, which may need fewer owners. Its error is raised at the end.
     """
+    from zdynamo.backup.dumper import BucketDump
+
     remaining = [each.name for each in buckets if each.state == "active" or each.keys]
     failures: dict[str, RequestError] = {}
     written = 0
     for index, name in enumerate(remaining):
         try:
-            written += await write_keys(
-                client, name, prefix, "", throttle=throttle, r=r, lists_expiries=True, marks=marks
-            )
+            source = BucketDump(client, name, prefix, after="", r=r, lists_expiries=True)
+            written += await _print_keys(source, marks, throttle=throttle)
         except Unreachable as error:
             failures |= dict.fromkeys(remaining[index:], error)
             break
@@ -122,38 +118,47 @@ async def _write_all_keys(
 
 
 async def write_keys(
-    client: "LoopClient",
-    bucket: str,
-    prefix: bytes,
-    after: str,
-    *,
-    throttle: bool,
-    r: int = 0,
-    lists_expiries: bool = False,
-    marks: MarkWriter | None = None,
+    client: "LoopClient", bucket: str, prefix: bytes, after: str, *, throttle: bool, r: int = 0
 ) -> int:
-    """Print keys and values as JSON Lines and return the count. On RequestError, print a resume cursor and re-raise."""
+    """Print the dump of one bucket and return its key count. On RequestError, print a resume cursor and re-raise."""
     from zdynamo.backup.dumper import BucketDump
 
-    source, written = BucketDump(client, bucket, prefix, after, r, lists_expiries=lists_expiries), 0
+    source = BucketDump(client, bucket, prefix, after, r, lists_expiries=False)
     try:
-        with progress_bar(f"dumping {bucket}", unit="keys", is_shown=not sys.stdout.isatty()) as update:
-            async for lines in source.batches(throttle=throttle):
-                _print_lines(lines, marks)
-                written += len(lines)
-                update(completed=written, total=source.estimated_count)
+        with _marked_output(resumes=bool(after)) as marks:
+            return await _print_keys(source, marks, throttle=throttle)
     except RequestError:
-        if written:
-            note(f"{counted(written, 'key')} so far; resume with --after {source.cursor}")
+        if source.count:
+            note(f"{counted(source.count, 'key')} so far; resume with --after {source.cursor}")
         raise
-    return written
 
 
-def _print_lines(lines: Iterable[bytes], marks: MarkWriter | None) -> None:
+@contextmanager
+def _marked_output(*, resumes: bool = False) -> Iterator[MarkWriter]:
+    """Print the last line of a dump when the block ends. Mark it as complete unless the block has raised."""
+    marks = MarkWriter(resumes=resumes)
+    is_complete = False
+    try:
+        yield marks
+        is_complete = True
+    finally:
+        sys.stdout.buffer.write(marks.finish(is_complete=is_complete))
+        sys.stdout.buffer.flush()
+
+
+async def _print_keys(source: "BucketDump", marks: MarkWriter, *, throttle: bool) -> int:
+    with progress_bar(f"dumping {source.bucket}", unit="keys", is_shown=not sys.stdout.isatty()) as update:
+        async for lines in source.batches(throttle=throttle):
+            _print_lines(lines, marks)
+            update(completed=source.count, total=source.estimated_count)
+    return source.count
+
+
+def _print_lines(lines: Iterable[bytes], marks: MarkWriter) -> None:
     from zdynamo.backup.jsonl import escape_for_terminal
 
     escaped = map(escape_for_terminal, lines) if sys.stdout.isatty() else lines
-    sys.stdout.buffer.writelines(marks.add(escaped) if marks else escaped)
+    sys.stdout.buffer.writelines(marks.add(escaped))
     sys.stdout.buffer.flush()
 
 

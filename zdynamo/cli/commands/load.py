@@ -35,8 +35,11 @@ if TYPE_CHECKING:
     from zdynamo.backup.loader import Line
 
 LINE_BYTES_MAX = 256 * 2**20  # JSON escapes can make a record of the default maximum size six times as long.
-ENDS_EARLY = "the file is incomplete: it lacks the last line of dump --all; unless you filtered it, export it again"
-UNMARKED = "the file may be incomplete: it is not the unedited output of dump --all from release 0.5 or later"
+ENDS_EARLY = "the file is incomplete: it lacks the last line of a dump; unless you filtered it, export it again"
+UNMARKED = (
+    "the file may be incomplete: it is empty, edited, only part of a dump, or from an earlier release; "
+    "export it again, or compare the number of keys with the number that dump reported"
+)
 NOT_BYTES = (
     '"value": {"base64": ...} is stored as an object, here and in any later line: '
     'to store bytes, write "siblings": [{"value": {"base64": ...}}]'
@@ -50,7 +53,7 @@ LineLimitOption = Annotated[
     int, Option("--line-bytes-max", metavar="SIZE", parser=size_parser, help="Stop at a line longer than this.")
 ]
 CompleteOption = Annotated[
-    bool, Option("--expect-complete", help="After loading, exit with 1 unless the input was a whole dump --all.")
+    bool, Option("--expect-complete", help="After loading, exit with 1 unless the input was a whole dump.")
 ]
 
 
@@ -75,7 +78,7 @@ def load(
     counter, set or map bucket first. In a linearizable bucket, keys get new versions and a line with siblings fails.
     A counter, set or map bucket accepts integers, lists or objects respectively.
 
-    A file of dump --all that ends early is loaded with a warning.
+    A dump that ends early is loaded with a warning.
 
     Example: zdynamo load carts.json
     """
