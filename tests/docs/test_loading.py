@@ -1,6 +1,7 @@
 """Run the conversions of docs/guide/loading.md on the samples in `exports`, and read the loaded values."""
 
 import gzip
+import json
 import os
 import re
 import shutil
@@ -11,6 +12,8 @@ from pathlib import Path
 import pytest
 from support import secured
 from support.cli import ENVIRONMENT, zdynamo
+from support.clusters import eventually
+from support.redis_server import connect, exchange, redis_server
 
 from zdynamo import Client
 from zdynamo.devtools.local_cluster import free_ports
@@ -22,7 +25,14 @@ EXPORTS = Path(__file__).parent / "exports"
 PAGE = (DOCS / "guide" / "loading.md").read_text()
 USERS = (EXPORTS / "users.csv").read_bytes()
 ITEMS = (EXPORTS / "dynamodb.jsonl").read_bytes()
+PRODUCTS = json.loads((EXPORTS / "products.json").read_bytes())
 LOADED = {
+    "JSON": {b"1": PRODUCTS[0], b"b2": PRODUCTS[1]},
+    "CSV time series": {
+        b"TEA/2026-03-01": {"symbol": "TEA", "date": "2026-03-01", "price": "3.10"},
+        b"TEA/2026-03-02": {"symbol": "TEA", "date": "2026-03-02", "price": "3.25"},
+        b"EUR%2FNOK/2026-03-01": {"symbol": "EUR/NOK", "date": "2026-03-01", "price": "11.40"},
+    },
     "CSV": {
         b"007": {"id": "007", "name": "Zoë", "balance": "19.90", "address": "1 Quay Road, Cork"},
         b"8": {"id": "8", "name": 'Bo "B" Li', "balance": "0.10", "address": "Flat 2\nLeeds"},
@@ -62,6 +72,20 @@ def convert(command, data):
     return subprocess.run(program, input=data, capture_output=True, check=False)
 
 
+def shell(script, folder, address):
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    environment = {**ENVIRONMENT, "PATH": path, "ZDYNAMO_NODES": address}
+    return subprocess.check_output(["sh", "-ec", script], cwd=folder, env=environment, text=True)
+
+
+def jq(program, data):
+    return subprocess.run(["jq", "-c", program], input=data, capture_output=True, check=False).stdout
+
+
+def advised_filters(refused):
+    return re.findall(r"jq -c '(.*?)'", refused.stderr.decode())
+
+
 @pytest.mark.parametrize("system", LOADED)
 def test_a_documented_conversion_keeps_every_value(system, address, tmp_path):
     shutil.copytree(EXPORTS, tmp_path, dirs_exist_ok=True)
@@ -71,10 +95,8 @@ def test_a_documented_conversion_keeps_every_value(system, address, tmp_path):
         (tmp_path / "data" / f"{number}.json.gz").write_bytes(gzip.compress(part))
     *commands, output = example_under(system).splitlines(keepends=True)
     script = "".join(command.removeprefix("$ ") for command in commands)
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    environment = {**ENVIRONMENT, "PATH": path, "ZDYNAMO_NODES": address}
 
-    assert subprocess.check_output(["sh", "-ec", script], cwd=tmp_path, env=environment, text=True) == output
+    assert shell(script, tmp_path, address) == output
     assert values_in(script.split()[-1], address) == LOADED[system]
 
 
@@ -98,6 +120,8 @@ def test_a_spreadsheets_csv_is_read_like_a_clean_file():
         ("from_csv.py /dev/stdin --key id", USERS + b"9,Eve,0,\n", "line 6: the key '9'"),
         ("from_csv.py /dev/stdin --key id", USERS + b"10,Eve\n", "line 6 has 2 cells"),
         ("from_csv.py /dev/stdin --key id", USERS.decode().encode("cp1252"), "--encoding"),
+        ("from_csv.py /dev/stdin --key id --key name", USERS + b"Total,,1220,\n", "line 6 has an empty cell"),
+        ("from_csv.py /dev/stdin", b"", "empty"),
         ("from_etcd.py", b'{"header": {}, "more": true}', "--limit"),
         ("from_consul.py", USERS, "consul kv export"),
         ("from_dynamodb.py --key user", ITEMS, "--sort-key"),
@@ -117,3 +141,88 @@ def test_a_file_argument_is_refused_instead_of_waiting_for_input(script):
     converted = convert(f"{script} export.json", b"")
 
     assert converted.returncode == 2 and f"{script} < ".encode() in converted.stderr
+
+
+@pytest.mark.parametrize(
+    ("bucket", "text"),
+    [("array", "\ufeff\r\n" + json.dumps(PRODUCTS, indent=2)), ("records", "\r\n".join(map(json.dumps, PRODUCTS)))],
+    ids=["array", "records"],
+)
+def test_the_advised_filter_loads_records_and_invents_no_key(bucket, text, address):
+    [program] = advised_filters(zdynamo("load", stdin=text.encode(), ZDYNAMO_NODES=address))
+
+    zdynamo("load", "--bucket", bucket, stdin=jq(program, text.encode()), ZDYNAMO_NODES=address)
+
+    assert values_in(bucket, address) == LOADED["JSON"]
+    assert jq(program, text.replace('"id"', '"sku"').encode()) == b""
+
+
+@pytest.mark.parametrize(
+    ("shape", "text"),
+    [
+        ("One record after another", '{\n"id": 0}'),
+        ("An array in a field", '{"count": 1, "rows": [{"id": 0}]}'),
+        ("An object of keys and values", '{"0": {"id": 0}}'),
+        ("An array without a unique field", '[{"id": 0}]'),
+        ("JSON Lines without a unique field", '{"id": 0}'),
+        ("An array of lines", '[{"key": "0", "value": {"id": 0}}]'),
+    ],
+)
+def test_the_command_for_each_shape_of_json_writes_the_line_format(shape, text):
+    command = re.search(rf"^# {shape}.*\n(.*)", PAGE, re.MULTILINE)[1]
+
+    assert subprocess.check_output(["sh", "-c", command], input=text, text=True) == '{"key":"0","value":{"id":0}}\n'
+
+
+def test_rows_without_a_key_are_numbered():
+    converted = convert("from_csv.py /dev/stdin", b"a;b\n1;2\n\n1;2\n")
+
+    lines = list(map(json.loads, converted.stdout.splitlines()))
+    assert lines == [{"key": key, "value": {"a": "1", "b": "2"}} for key in "12"]
+
+
+@pytest.mark.parametrize("indent", [None, 2])
+def test_the_advised_filters_convert_a_dynamodb_batch_and_scan_like_an_export(indent):
+    command = "from_dynamodb.py --key user --sort-key number"
+    lines = list(map(json.loads, ITEMS.splitlines()))
+    batch = json.dumps({"Purchases": [{"PutRequest": line} for line in lines]}, indent=indent).encode()
+    scan = json.dumps({"Items": [line["Item"] for line in lines], "Count": 3}, indent=indent).encode()
+
+    for_batch, for_scan = advised_filters(convert(command, batch))
+
+    assert for_batch in PAGE and for_scan in PAGE
+    assert jq(for_batch, batch) == jq(for_scan, scan) == jq(".", ITEMS) != b""
+
+
+def test_a_redis_snapshot_is_imported_by_following_the_linked_section(address, tmp_path):
+    with redis_server("--dir", str(tmp_path)) as path, connect(path) as redis:
+        exchange(redis, [[b"SET", b"greeting", b"a,b"], [b"HSET", b"user", b"name", b"Ada"], [b"SAVE"]])
+    port = str(free_ports(1))
+    start = re.search(r"`(redis-server .*?)`", PAGE)[1].replace("6390", port)
+    *commands, output = example_under("Redis snapshots").replace("6390", port).splitlines(keepends=True)
+
+    for command in ("load", "import"):
+        refused = zdynamo(command, str(tmp_path / "dump.rdb"), ZDYNAMO_NODES=address)
+        assert b"loading.md#redis-snapshots" in refused.stderr
+    with (
+        (tmp_path / "log").open("w") as log,
+        subprocess.Popen(["sh", "-c", f"exec {start}"], cwd=tmp_path, stdout=log) as server,
+    ):
+        try:
+            eventually(lambda: "Ready to accept connections" in (tmp_path / "log").read_text())
+            assert shell("".join(each.removeprefix("$ ") for each in commands), tmp_path, address) == output
+        finally:
+            server.kill()
+
+    assert values_in("redis0", address) == {b"greeting": b"a,b", b"user": {b"name": b"Ada"}}
+
+
+def test_a_dump_is_still_complete_after_the_documented_removal_of_its_type(address, tmp_path):
+    remove_type = re.search(r"`(sed .*?)`", (DOCS / "guide" / "buckets.md").read_text())[1]
+    with Client(address) as db:
+        db.create_bucket("maps", conflict="map")
+        db.map_update("ada", {"age": 1, "type": "map"}, bucket="maps")
+
+    shell(f"zdynamo dump -b maps | {remove_type} | zdynamo load -b dicts --expect-complete", tmp_path, address)
+
+    assert values_in("dicts", address) == {b"ada": {"age": 1, "type": "map"}}

@@ -12,7 +12,7 @@ from msgspec.structs import asdict, replace
 
 from zdynamo.backup.convergent import replacing_updates
 from zdynamo.backup.jsonl import SETTINGS_LINE, BucketLine, Stored, parse_line
-from zdynamo.backup.other_formats import EXPECTED, JSON_DOCUMENT, START_BYTES, describe_format, starts_json_document
+from zdynamo.backup.other_formats import START_BYTES, UNKNOWN_FORMAT, describe_format, starts_json_document
 from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.linearizable import make_compare_and_set
 from zdynamo.client.api.validation import make_get, make_put
@@ -101,7 +101,7 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
     try:
         for index, (number, text) in enumerate(lines):
             if index == 0 and starts_json_document(text):
-                yield Line(number, error=JSON_DOCUMENT)
+                yield Line(number, error=describe_format(text))
                 return
             try:
                 parsed = parse_line(text)
@@ -138,9 +138,9 @@ def _stop_at_other_format(lines: Iterator[Line]) -> Iterator[Line]:
         yield Line(first.number, error=description)
     elif len(invalid) == INVALID_LINES_MAX:
         reason = f"loading stopped because the first {INVALID_LINES_MAX} lines are invalid"
-        yield Line(first.number, error=f"{first.error}; {reason}: {EXPECTED}")
+        yield Line(first.number, error=f"{first.error}; {reason}; {UNKNOWN_FORMAT}")
     else:
-        first.error += f"; {EXPECTED}"
+        first.error += f"; {UNKNOWN_FORMAT}"
         yield from invalid
 
 

@@ -5,14 +5,20 @@ import re
 START_BYTES = 200  # Enough of a line to recognize its format.
 EXPECTED = 'expected JSON Lines, such as {"key": "a", "value": 1}'
 CONVERT = "convert it as in docs/guide/loading.md"
-FORMATS = {
+# Without the error, all records that lack the field would overwrite the key "null".
+RECORD_FILTER = '{key: (.id // error("no id") | tostring), value: .}'
+JQ_REMARKS = "with a unique field in place of id (jq before 1.7 rounds long integers), or see docs/guide/loading.md"
+FORMATS = {  # The first match applies.
     rb"\x1f\x8b": "the input is compressed with gzip: pass it through gzip -dc",
     rb"\{\x00|\x00\{": "the input is UTF-16 without a byte order mark: save it as UTF-8",
-    rb'\s*\{\s*"header"\s*:': f"the input looks like an etcd export: {CONVERT}",
-    rb'\s*\{\s*"Items?"\s*:': f"the input looks like a DynamoDB export: {CONVERT}",
-    rb"[^{\[\x00]*[,;\t|][^{\x00]*$": f"the input looks like CSV: {CONVERT}",
+    rb"REDIS\d{4}|VALKEY\d{3}": "the input is a Redis snapshot: import it as in docs/guide/loading.md#redis-snapshots",
+    rb'\s*\{\s*"header"\s*:': f"the input looks like an etcd export: {CONVERT}#etcd",
+    rb'\s*\{(\s*"Items?"|.*"PutRequest")\s*:': f"the input looks like a DynamoDB export: {CONVERT}#dynamodb",
+    rb"\s*\[\s*(\{|$)": f"the input is a JSON array: pass it through jq -c '.[] | {RECORD_FILTER}', {JQ_REMARKS}",
+    rb"\s*\{\s*$": f"the input has an object that spans several lines: {CONVERT}#json",
+    rb"[^{\[\x00]*[,;\t|][^{\x00]*$": f"the input looks like CSV: {CONVERT}#csv",
 }
-JSON_DOCUMENT = f"{EXPECTED}, one object per line: split an array with jq -c '.[]', or {CONVERT}"
+UNKNOWN_FORMAT = f"{EXPECTED}: pass records with other fields through jq -c '{RECORD_FILTER}', {JQ_REMARKS}"
 
 
 def starts_json_document(line: bytes) -> bool:

@@ -9,6 +9,10 @@ from typing import Any
 
 import msgpack
 
+OTHER_FORMATS = (
+    "split a file for batch-write-item with jq -c '.[][].PutRequest', or a scan with jq -c '{Item: .Items[]}'"
+)
+
 
 def to_plain(attribute: dict[str, Any]) -> Any:
     if len(attribute) != 1:
@@ -66,9 +70,9 @@ for number, line in enumerate(sys.stdin.buffer, 1):
         key = make_key(item, arguments.key, arguments.sort_key)
         packed = msgpack.packb(to_plain({"M": item}))  # Unlike JSON, MessagePack can hold binary attributes.
     except KeyError as error:
-        sys.exit(f"line {number} has no {error}: pass a full export, and the names of the table's keys")
+        sys.exit(f"line {number} has no {error}: pass a full export and the table's keys; {OTHER_FORMATS}")
     except (ValueError, TypeError, AttributeError, ArithmeticError) as error:
-        sys.exit(f"line {number} is invalid ({error}): pass decompressed DynamoDB JSON in UTF-8, one item per line")
+        sys.exit(f"line {number} is invalid ({error}): pass decompressed DynamoDB JSON in UTF-8; {OTHER_FORMATS}")
     if key in seen:
         sys.exit(f"line {number} repeats the key {key!r}: pass --sort-key, and only one export")
     seen.add(key)

@@ -8,7 +8,10 @@ from urllib.parse import unquote_to_bytes
 from zdynamo.system.addresses import joined, split
 
 DEFAULT_PORT = 6379
-MALFORMED = "the URL is malformed: write it as redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or with rediss://"
+MALFORMED = (
+    "the URL is malformed: write it as redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or with rediss://; "
+    "for a file such as dump.rdb, see docs/guide/loading.md#redis-snapshots"
+)
 
 _match_url = re.compile(
     r"(rediss?)://(?:(.*)@)?([\w-]{1,63}(?:\.[\w-]{1,63})*\.?|\[[0-9a-f:.]+\])(?::(\d{1,5}))?(?:/(\d{0,9}))?",
