@@ -1,4 +1,6 @@
-"""A small shop: sessions, carts, stock, an order history, a job lock and feature flags. See docs/guide/shop.md.
+"""A small shop: sessions, carts, stock, an order history, a job lock and feature flags.
+
+See "A complete example" in docs/guide/modelling.md.
 
 An operator runs `shop.py setup` once, with a token for all buckets. The application then needs a token for only its
 own six. Both read ZDYNAMO_NODES and ZDYNAMO_TOKEN.

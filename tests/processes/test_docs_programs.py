@@ -66,7 +66,7 @@ def test_the_minimal_client_routes_to_owners_and_interoperates_with_other_client
 
 
 def test_the_shop_runs_with_the_tokens_of_its_guide(tmp_path: Path) -> None:
-    guide = (EXAMPLES.parent / "guide" / "shop.md").read_text()
+    guide = (EXAMPLES.parent / "guide" / "modelling.md").read_text()
     [script] = re.findall(r"```sh\n(.*?)```", guide.replace("docs/examples", str(EXAMPLES)), re.DOTALL)
     zdynamo("keygen", str(tmp_path / "cluster.key"))
 

@@ -23,7 +23,6 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
         "docs/guide/typed.md",
         "docs/guide/modelling.md",
         "docs/guide/buckets.md",
-        "docs/guide/conflicts.md",
         "docs/guide/expiry.md",
         "docs/guide/ranges.md",
         "docs/guide/watch.md",
