@@ -12,9 +12,9 @@ from collections.abc import Iterator
 
 from zdynamo.core.anti_entropy.hashes import root_of
 from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, RecordExchange
-from zdynamo.core.background.task import Task
 from zdynamo.core.peers.response_times import ResponseTimes
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN, leaves_of
+from zdynamo.core.tasks.task import Task
 from zdynamo.keyspace import partition_of_storage_key, partition_range
 from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords
 from zdynamo.protocol.cluster import NodeId

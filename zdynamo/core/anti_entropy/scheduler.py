@@ -18,7 +18,6 @@ from zdynamo.core.anti_entropy.hashes import ALL, decode_roots, hashes_for, is_s
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Comparison, RepairSessions, partition_error
 from zdynamo.core.anti_entropy.runner import Exchanges
-from zdynamo.core.background.task import NO_RESPONSE
 from zdynamo.core.background.throttle import SCAN_DISCOUNT
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
@@ -26,6 +25,7 @@ from zdynamo.core.events import Effect, Now, Reply, Send
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.tasks.task import NO_RESPONSE
 from zdynamo.core.timers import NEVER
 from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords
 from zdynamo.protocol.client import RebuildProgress, RebuildTrees, Refused, Repair

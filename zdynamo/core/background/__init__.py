@@ -1,1 +1,1 @@
-"""The mechanics that background protocols share: tasks, bounded scans and the throttle."""
+"""The limits of background work: bounded scans and the throttle."""

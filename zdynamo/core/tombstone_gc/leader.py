@@ -6,13 +6,13 @@ share frames and their rounds share an fsync.
 
 from collections.abc import Iterable
 
-from zdynamo.core.background.task import WakeUp
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Randomness
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.tasks.task import WakeUp
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.core.tombstone_gc.backlog import Backlog
 from zdynamo.core.tombstone_gc.pace import Pace, Work

@@ -10,13 +10,13 @@ from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Now
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tombstone_gc.scan import PAUSE_MS, Scan
+from zdynamo.core.tasks.job import PAUSE_MS, Job
 from zdynamo.protocol.levels import TIME_INDEX_LEVEL
 
 FULL_DISK_MS = 1_000  # The interval between checks while the disk has no room for the new entries.
 
 
-class IndexMigration(Scan):
+class IndexMigration(Job):
     """Moves the entries of one partition after another, in throttled slices."""
 
     def __init__(self, context: NodeContext) -> None:

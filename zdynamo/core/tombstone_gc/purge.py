@@ -24,7 +24,7 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.core.tombstone_gc.scan import PAUSE_MS, Scan
+from zdynamo.core.tasks.job import PAUSE_MS, Job
 from zdynamo.keyspace import bucket_range, partition_of_storage_key, split_storage_key
 from zdynamo.protocol.cluster import BucketDrop
 from zdynamo.protocol.levels import DROP_LEVEL
@@ -43,7 +43,7 @@ class Progress(Struct):
     sealed: set[int] = set()
 
 
-class Purge(Scan):
+class Purge(Job):
     """Purges one bucket at a time in throttled slices, and tracks the partitions to seal."""
 
     def __init__(self, context: NodeContext, begin_passes: Callable[[Iterable[int], Now], None]) -> None:

@@ -18,11 +18,11 @@ from functools import partial
 
 import xxhash
 
-from zdynamo.core.background.task import Task, TaskFailed
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.tasks.task import Task, TaskFailed
 from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING, RELOCATING, Item, Participant
 from zdynamo.core.tombstone_gc.purge import Purge
 from zdynamo.core.tombstone_gc.stripping import Rewriter, Stripper

@@ -10,11 +10,11 @@ from zdynamo.core.events import Now
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tombstone_gc.scan import PAUSE_MS, Scan
+from zdynamo.core.tasks.job import PAUSE_MS, Job
 from zdynamo.keyspace import bucket_range
 
 
-class Reindexing(Scan):
+class Reindexing(Job):
     """Scans the records of changed buckets in throttled slices."""
 
     def __init__(self, context: NodeContext) -> None:

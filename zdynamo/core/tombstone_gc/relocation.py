@@ -21,8 +21,8 @@ from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Now
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS
+from zdynamo.core.tasks.job import PAUSE_MS, Job
 from zdynamo.core.tombstone_gc.purge import SEEK_RECORDS, Purge
-from zdynamo.core.tombstone_gc.scan import PAUSE_MS, Scan
 from zdynamo.keyspace import bucket_range, split_storage_key, storage_key
 
 KEY = OWN_KEYS + b"regrouped"
@@ -34,7 +34,7 @@ class _SavedGrouping(Struct, array_like=True):
     unchecked: list[bytes] = []  # The buckets that may have misplaced records.
 
 
-class Relocation(Scan):
+class Relocation(Job):
     """Scans each bucket whose grouping has changed, in throttled slices. After a restart, the scan starts over."""
 
     def __init__(self, context: NodeContext, purge: Purge, verify_rounds: Callable[[Placement, Now], bool]) -> None:

@@ -10,7 +10,7 @@ of the store open across an `await`. A task ends with its process, so progress t
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from types import coroutine
-from typing import Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from zdynamo.core.background.throttle import Throttle
 from zdynamo.core.events import Effect, Now, Send
@@ -27,6 +27,12 @@ class Numbered(Protocol):
 
     @property
     def request(self) -> int: ...
+
+
+class NoResponse(NamedTuple):
+    """Takes the place of a response that is no longer expected, for example because the peer is down."""
+
+    request: int
 
 
 Response = TypeVar("Response", bound=Numbered)
@@ -53,6 +59,8 @@ class Task(ABC):
         self._throttle = throttle
         self._response_times = response_times
         self._extended_ms = 0  # The network delay that `extend` has granted since that request.
+        # By peer and request number: the type of each awaited response, and the dictionary that collects it.
+        self._awaited: dict[tuple[NodeId, int], tuple[type, dict[NodeId, Any]]] = {}
         self._procedure: Coroutine[None, WakeUp, None] | None = None
 
     @abstractmethod
@@ -85,6 +93,7 @@ class Task(ABC):
             self._procedure.close()
         self._procedure = None
         self.has_ended = True
+        self._awaited.clear()
         self.failure = reason
         self.due_ms = 0
 
@@ -119,29 +128,40 @@ class Task(ABC):
         expected: type[Response],
         accept: Callable[[NodeId, Response], bool] | None = None,
     ) -> dict[NodeId, Response]:
-        """Send a request to the peers, and return each peer's first response for which `accept` returns True.
+        """Send a request to the peers, and return the response of each. Raises: TaskFailed if one is missing."""
+        responses = self.send(peers, request, expected)
+        await self.wait_for_responses(accept)
+        if missing := sorted(set(peers).difference(responses)):
+            raise TaskFailed(f"{self.placement.names(missing)} {NO_RESPONSE}")
+        return responses
 
-        Duplicates and the responses to other requests are ignored. Raises: TaskFailed after the timeout.
-        """
+    def send(self, peers: Sequence[NodeId], request: Numbered, expected: type[Response]) -> dict[NodeId, Response]:
+        """Send a request to the peers. Return the dictionary that `wait_for_responses` fills with their responses."""
         now_ms = self.now.monotonic_ms
-        message = cast("PeerMessage", request)
-        self.effects += [Send(peer, message) for peer in peers]
+        self.effects += [Send(peer, cast("PeerMessage", request)) for peer in peers]
         self.request_number = request.request
         self._response_times.on_request(sorted(peers), expected, request.request, now_ms)
         self.due_ms = now_ms + self._response_times.timeout_ms(peers, expected, self.timeout_ms_min)
         self._extended_ms = 0
         responses: dict[NodeId, Response] = {}
-        waiting = set(peers)
-        while waiting:
-            wake_up = await _suspend()
-            if wake_up is None:
-                raise TaskFailed(f"{self.placement.names(sorted(waiting))} {NO_RESPONSE}")
-            peer, response = wake_up
-            is_awaited = peer in waiting and response.request == request.request
-            if is_awaited and isinstance(response, expected) and (accept is None or accept(peer, response)):
-                responses[peer] = response
-                waiting.remove(peer)
+        self._awaited |= {(peer, request.request): (expected, responses) for peer in peers}
         return responses
+
+    async def wait_for_responses(self, accept: Callable[[NodeId, Any], bool] | None = None) -> None:
+        """Wait until each peer of each request has responded, failed or timed out.
+
+        Duplicates, the responses to earlier requests, and those for which `accept` returns False are ignored.
+        """
+        while self._awaited and (wake_up := await _suspend()):
+            peer, response = wake_up
+            if (peer, response.request) not in self._awaited:
+                continue
+            expected, responses = self._awaited[peer, response.request]
+            if isinstance(response, expected) and (accept is None or accept(peer, response)):
+                responses[peer] = response
+            if peer in responses or isinstance(response, NoResponse):
+                del self._awaited[peer, response.request]
+        self._awaited.clear()
 
     def fault_of(self, node: NodeId, reason: str) -> TaskFailed:
         """Return the failure to raise. `reason` is phrased to follow the node's name."""

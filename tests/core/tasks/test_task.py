@@ -3,11 +3,11 @@
 import pytest
 from support.nodes import WALL_MS, view
 
-from zdynamo.core.background.task import Task, TaskFailed, WakeUp
 from zdynamo.core.background.throttle import Throttle
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.response_times import ResponseTimes
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.tasks.task import Task, TaskFailed, WakeUp
 from zdynamo.protocol.background import BeginRound, Reaped, RoundBegun
 
 PLACEMENT = Placement(view())

@@ -1,14 +1,14 @@
 """The scheduling that the local scans share: index migration, reindexing, purging and relocation."""
 
-from zdynamo.core.background.task import Task
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.tasks.task import Task
 
 PAUSE_MS = 2  # The minimum interval between slices.
 
 
-class Scan(Service, Task):
+class Job(Service, Task):
     """A component whose `run` loops over slices of the local store, on a dedicated timer."""
 
     def __init__(self, context: NodeContext) -> None:

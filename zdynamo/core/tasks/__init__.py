@@ -1,0 +1,1 @@
+"""Background protocols that are written as procedures, and their requests to peers."""
