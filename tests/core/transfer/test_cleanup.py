@@ -1,9 +1,11 @@
 """A former owner drops its records only after the current owners have them."""
 
+import pytest
+from msgspec.structs import replace
 from support.nodes import PARTITIONS, LoneNode, layout_changing, sent, view
 from support.records import record
 
-from zdynamo.core.events import Effect, Send, Tick, ViewChanged
+from zdynamo.core.events import Effect, PeerUnreachable, Send, Tick, ViewChanged
 from zdynamo.core.ring.layout import at_rest, with_reads_moved
 from zdynamo.core.transfer.cleanup import PAGE_RECORDS, RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
@@ -190,3 +192,43 @@ def test_records_with_hints_are_skipped_in_short_steps() -> None:
 
     assert early == []
     assert [[key for key, _ in request.items] for _, request in later] == [[node.left]] * 3
+
+
+def test_a_delivery_that_is_not_acknowledged_is_no_copy() -> None:
+    node = FormerOwner()
+
+    node.compared("b", lacking="cd")
+    node.advance(TIMEOUT_MS)
+
+    assert node.record(node.left) == RECORD
+
+
+def test_a_duplicate_confirmation_counts_once() -> None:
+    node = FormerOwner()
+
+    node.compared("b", "b", "b")
+    node.advance(TIMEOUT_MS)
+
+    assert node.record(node.left) == RECORD
+
+
+def test_an_unreachable_owner_does_not_delay_a_page() -> None:
+    node = FormerOwner()
+    node.compared("b", "c")
+
+    node.step(PeerUnreachable("d", full=False))
+
+    assert node.record(node.left) == b""
+
+
+@pytest.mark.parametrize(("own", "owners", "left"), [(4, 4, b""), (5, 4, RECORD), (4, 5, RECORD)])
+def test_a_comparison_outlasts_a_view_but_counts_only_under_one_layout(own: int, owners: int, left: bytes) -> None:
+    node = FormerOwner()
+    asked = sent(node.advance(RETRY_MS), CompareRecords)
+
+    node.adopts(replace(REST, number=own))
+    for owner, message in asked:
+        node.receive(owner, RecordsCompared(message.request, owners, ()))
+        node.advance(1)
+
+    assert node.record(node.left) == left

@@ -13,19 +13,19 @@ incomplete.
 
 from collections import deque
 from collections.abc import Iterator
+from functools import partial
 
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
-from zdynamo.core.pending import Operation
 from zdynamo.core.records.terms import term_after_loss
 from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
-from zdynamo.core.timers import NEVER
+from zdynamo.core.tasks.job import UNNUMBERED, Job
 from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.core.transfer.ranges import Entry, digest_ranges, read_page
 from zdynamo.keyspace import PREFIX_BYTES, bucket_range, is_in_partition, is_storage_key, partition_range
@@ -40,154 +40,74 @@ READMIT_MS = 1_000  # Interval between requests for readmission.
 RETRY_MS_MIN, RETRY_MS_MAX = 50, 2_000  # The delay before blocked partitions are retried doubles up to the maximum.
 
 
-class Copy(Operation):
-    """The catch-up of one partition under one layout, from one source at a time."""
-
-    answer_type = RegisterPage
-    requests = 0
+class Copy:
+    """The progress of one partition's catch-up under one layout."""
 
     def __init__(self, partition: int) -> None:
-        super().__init__()
-        self.number = 0
         self.partition = partition
         self.round_jumps = 0  # `Votes.round_jumps` when the progress below began.
         self.after: dict[NodeId, bytes] = {}  # The storage key up to which each source has been copied.
         self.finished: set[NodeId] = set()
-        self.failed: set[NodeId] = set()  # Sources to skip until the partition is retried.
 
 
-class CatchUp(Service):
-    """Requests this node's readmission, copies its incomplete partitions, and serves pages to peers."""
+class Copier(Job):
+    """Copies one queued partition after another. Several copiers share the queue of `CatchUp`."""
 
-    def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
+    timeout_ms_min = TIMEOUT_MS
+
+    def __init__(self, context: NodeContext, catch_up: "CatchUp", on_peer_round: OnPeerRound) -> None:
         super().__init__(context)
-        self._on_peer_round = on_peer_round
         self._votes = self._replica.votes
-        self._timer = context.timers.add(self._on_timer)
-        self._votes.on_new_voter_id = lambda: self._timer.by(0)
-        self._queue: deque[Copy] = deque()
-        self._blocked: list[Copy] = []  # Too few sources were available.
-        self._active: dict[int, Copy] = {}
-        self._forced: dict[int, int] = {}  # The partitions that an operator recovers, with the lowest term to promise.
-        self._retry_ms = RETRY_MS_MIN
-        self._retry_at_ms = NEVER
-        self._countdown = Countdown("linearizable.remaining_ms")
+        self._catch_up = catch_up
+        self._on_peer_round = on_peer_round
 
-    def handlers(self) -> Handlers:
-        return {FetchRegisters: self.on_fetch, RegisterPage: self._pending.on_response}
+    async def run(self) -> None:
+        while self._catch_up.queue:
+            copy = self._catch_up.queue.popleft()
+            await self._copy(copy)
+            self.effects += self._catch_up.on_copy_ended(copy, self.placement, self.now)
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
-        """Start over under a new layout. Any other view may have made more sources available."""
-        effects: list[Effect] = []
-        if before is None or before.layout != placement.layout:
-            for copy in self._active.values():
-                self._pending.drop(copy)
-            self._queue, self._blocked, self._active = deque(map(Copy, self._votes.incomplete(placement))), [], {}
-            self._forced.clear()
-            self._countdown.update(len(self._queue), now.monotonic_ms)
-            if self._queue and self._votes.is_admitted(placement):
-                effects.append(LogEvent("linearizable.catching_up", {"count": len(self._queue)}))
-        if self._queue or self._blocked:
-            self._retry_ms, self._retry_at_ms = RETRY_MS_MIN, now.monotonic_ms
-            self._timer.by(now.monotonic_ms)
-        return effects
-
-    def force(self, partitions: list[int], term: int, now: Now) -> int:
-        """Complete partitions from all remaining owners, even non-voters. Return how many were not forced before."""
-        started = len(set(partitions).difference(self._forced))
-        self._forced |= dict.fromkeys(partitions, term)
-        if started:
-            self._retry_ms, self._retry_at_ms = RETRY_MS_MIN, now.monotonic_ms
-            self._timer.by(now.monotonic_ms)
-        return started
-
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        """Return the partitions that remain to be copied, and the remaining time."""
-        remaining = self._remaining()
-        return {"linearizable.copying": remaining} | self._countdown.statistics(now.monotonic_ms) if remaining else {}
-
-    def _remaining(self) -> int:
-        return len(self._queue) + len(self._active) + len(self._blocked)
-
-    def on_fetch(self, sender: NodeId, message: FetchRegisters, placement: Placement, now: Now) -> list[Effect]:
-        """Respond with a page, which is empty and marked as such if this node is not a voting owner."""
-        number = message.partition
-        is_source = number in placement.read_here and self._votes.can_vote(number, placement)
-        if message.gaps and number in placement.read_here and (gaps := self._votes.gaps(number)):
-            is_current = self._votes.is_admitted(placement) and placement.view.is_verified
-            is_source = is_current and not intersect(gaps, message.gaps)
-        if message.is_forced and 0 <= number < placement.partitions:
-            is_source = self._partitions[number].state != "quarantining"
-        if message.layout != placement.layout or not is_source:
-            return [Send(sender, RegisterPage(message.request))]
-        stored = scan_buckets(self._store, number, self._buckets.register_buckets, message.after)
-        page = read_page(
-            stored, message.ranges, min(message.bytes_max, self._limits.page_bytes), self._throttle.transfers
-        )
-        state = self._partitions[number].round, self._votes.promised(number), self._votes.horizon_ms(number)
-        return [Send(sender, RegisterPage(message.request, True, *state, *page))]
-
-    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
-        if not self._votes.is_admitted(placement):
-            if not self._votes.incomplete(placement):
-                return []
-            self._timer.set(now.monotonic_ms + READMIT_MS)
-            return [ToRouter(placement.view.cluster, placement.me, Readmit(self._votes.voter_id))]
-        if now.monotonic_ms >= self._retry_at_ms:
-            for copy in self._blocked:
-                copy.failed.clear()
-            self._queue += self._blocked
-            self._blocked, self._retry_at_ms = [], NEVER
-        return self._advance(placement, now)
-
-    def _advance(self, placement: Placement, now: Now) -> list[Effect]:
-        """Request the next page of queued partitions, within the limits on concurrency and background traffic."""
-        now_ms = now.monotonic_ms
-        effects: list[Effect] = []
-        window = max(COPIES_MIN, self._round_trips.window(placement.members))
-        while self._queue and len(self._active) < window and self._votes.is_admitted(placement):
-            if pause_ms := self._throttle.transfers.pause_ms(now_ms):
-                self._timer.by(now_ms + pause_ms)
-                break
-            effects += self._request_page(self._queue.popleft(), placement, now)
-        if self._blocked and self._retry_at_ms == NEVER:
-            self._retry_at_ms, self._retry_ms = now_ms + self._retry_ms, min(RETRY_MS_MAX, 2 * self._retry_ms)
-        self._timer.by(self._retry_at_ms)
-        self._countdown.update(self._remaining(), now_ms)
-        return effects
-
-    def _request_page(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
+    async def _copy(self, copy: Copy) -> None:
+        """Copy pages, from one source at a time, until enough sources have sent everything or too few are left."""
         number = copy.partition
-        if self._votes.is_complete(number):
-            return []
-        self._restart_after_jump(copy)
-        unavailable = copy.finished | copy.failed
-        owners, needed = self._sources(number, placement)
-        if len(copy.finished) >= needed:  # A sole survivor has no source.
-            return self._complete(number, placement)
-        sources = [peer for peer in owners if peer not in unavailable]
-        sources = [peer for peer in self._round_trips.nearest_first(sources) if self._has_handshake(peer)]
-        is_writable = self._partitions[number].state != "quarantining" and self._store.disk_space == "enough"
-        if not is_writable or len(sources) + len(copy.finished) < needed:
-            self._blocked.append(copy)
-            return []
-        source = max(sources, key=copy.after.__contains__)
-        round_trip_ms = self._congestion.delays.round_trip_ms([source], now.monotonic_ms)
-        timeout_ms = self._response_times.timeout_ms([source], RegisterPage, TIMEOUT_MS) + round_trip_ms
-        copy.waiting, copy.answered, copy.due_ms = {source}, False, now.monotonic_ms + timeout_ms
-        self._pending.add(copy, self)
-        self._response_times.on_request([source], RegisterPage, copy.number, now.monotonic_ms)
-        self._active[number] = copy
-        after, page_bytes = (
-            copy.after.get(source, b""),
-            self._throttle.transfers.page_bytes(self._limits.page_bytes // 2, now.monotonic_ms),
-        )
+        failed: set[NodeId] = set()
+        while self._votes.is_admitted(self.placement) and not self._votes.is_complete(number):
+            self._restart_after_jump(copy)
+            owners, needed = self._sources(number, self.placement)
+            sources = [peer for peer in owners if peer not in copy.finished | failed and self._has_handshake(peer)]
+            is_writable = self._partitions[number].state != "quarantining" and self._store.disk_space == "enough"
+            if len(copy.finished) >= needed:  # A sole survivor needs no source.
+                self._complete(number)
+            elif not is_writable or len(sources) + len(copy.finished) < needed:
+                return
+            elif pause_ms := self._throttle.transfers.pause_ms(self.now.monotonic_ms):
+                await self.sleep(pause_ms)
+            else:
+                source = max(self._round_trips.nearest_first(sources), key=copy.after.__contains__)
+                page = await self._fetch_page(source, number, after=copy.after.get(source, b""))
+                if self._restart_after_jump(copy) or not self._votes.is_admitted(self.placement):
+                    continue
+                if page is None or not self._merge(source, page, copy, self.placement):
+                    failed.add(source)
+                elif page.is_last:
+                    copy.finished.add(source)
+
+    async def _fetch_page(self, source: NodeId, number: int, after: bytes) -> RegisterPage | None:
+        """Return the source's next page, or None if it does not respond or is not a voter."""
+        page_bytes = self._throttle.transfers.page_bytes(self._limits.page_bytes // 2, self.now.monotonic_ms)
         stored = scan_buckets(self._store, number, self._buckets.register_buckets, after)
         ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle.transfers)
-        is_forced = number in self._forced
+        del stored  # The scan must not stay open during the wait.
+        is_forced = number in self._catch_up.forced
         gaps = self._register_gaps(number)
-        request = FetchRegisters(copy.number, placement.layout, number, after, is_forced, ranges, page_bytes, gaps)
-        return [Send(source, request)]
+        request = FetchRegisters(UNNUMBERED, self.placement.layout, number, after, is_forced, ranges, page_bytes, gaps)
+        pages = self.send([source], request, RegisterPage)
+        await self.wait_for_responses()
+        page = pages.get(source)
+        if page is None or not page.is_voter:
+            return None
+        self.effects += self._on_peer_round(source, number, page.round, self.placement)
+        return page
 
     def _register_gaps(self, number: int) -> KeyRanges:
         """Return the parts of a partition's gaps that lie in linearizable buckets."""
@@ -198,20 +118,18 @@ class CatchUp(Service):
         """Return the live owners to copy a partition from, and the number of complete copies needed."""
         if self._votes.gaps(number) and not self._register_gaps(number):
             return (), 0
-        if number not in self._forced:
+        if number not in self._catch_up.forced:
             return placement.readers_up[number], majority_of(placement.readers[number])
         remaining = set(placement.writers[number]).difference(placement.view.removed, [placement.me])
         return placement.writers_up[number], len(remaining)
 
-    def _complete(self, number: int, placement: Placement) -> list[Effect]:
-        if number in self._forced:  # End the term that a survivor may hold.
+    def _complete(self, number: int) -> None:
+        if number in self._catch_up.forced:  # End the term that a survivor may hold.
             self._store.damaged_stores.keep()
             wall_ms = self._clock.wall_ms
-            term = max(self._forced[number], term_after_loss(self._votes.promised(number), wall_ms, wall_ms))
+            term = max(self._catch_up.forced[number], term_after_loss(self._votes.promised(number), wall_ms, wall_ms))
             self._votes.promise(number, min(TERM_MAX, term))
-        self._votes.complete(number, placement)
-        is_last = self._active.keys() <= {number} and not (self._queue or self._blocked)
-        return [LogEvent("linearizable.caught_up", {})] if is_last else []
+        self._votes.complete(number, self.placement)
 
     def _restart_after_jump(self, copy: Copy) -> bool:
         """Discard the progress, and return True, if the records copied so far may have been quarantined."""
@@ -219,24 +137,6 @@ class CatchUp(Service):
         if jumps != copy.round_jumps:
             copy.after, copy.finished = {}, set()
         return jumps != copy.round_jumps
-
-    def on_response(
-        self, source: NodeId, page: RegisterPage, copy: Copy, placement: Placement, now: Now
-    ) -> list[Effect]:
-        if source not in copy.waiting:
-            return []
-        number = copy.partition
-        effects = self._on_peer_round(source, number, page.round, placement) if page.is_voter else []
-        if self._restart_after_jump(copy) or not self._votes.is_admitted(placement):
-            return effects + self._continue(copy, placement, now)
-        if not page.is_voter or not self._merge(source, page, copy, placement):
-            return effects + self.on_failure(source, copy, placement, now)
-        self._retry_ms = RETRY_MS_MIN
-        if page.is_last:
-            copy.finished.add(source)
-        if len(copy.finished) >= self._sources(number, placement)[1]:
-            effects += self._complete(number, placement)
-        return effects + self._continue(copy, placement, now)
 
     def _merge(self, source: NodeId, page: RegisterPage, copy: Copy, placement: Placement) -> bool:
         """Stage a page. Return False if a record could not be stored."""
@@ -257,27 +157,109 @@ class CatchUp(Service):
         if is_in_partition(number, page.reached):
             copy.after[source] = max(page.reached, copy.after.get(source, b""))
         self._counters["transfers.pages"] += 1
+        self._catch_up.retry_ms = RETRY_MS_MIN
         return True
 
-    def on_failure(
-        self, source: NodeId, copy: Copy, placement: Placement, now: Now, *, unavailable: bool = False
-    ) -> list[Effect]:
-        if self._pending.get(copy.number) is not copy or source not in copy.waiting:
-            return []
-        copy.failed.add(source)
-        return self._continue(copy, placement, now)
 
-    def on_timeout(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
-        if self._pending.get(copy.number) is not copy or now.monotonic_ms < copy.due_ms:
-            return []
-        copy.failed |= copy.waiting
-        return self._continue(copy, placement, now)
+class CatchUp(Service):
+    """Requests this node's readmission, queues its incomplete partitions for the copiers, and serves pages to peers."""
 
-    def _continue(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
-        self._pending.drop(copy)
-        del self._active[copy.partition]
-        self._queue.appendleft(copy)
-        return self._advance(placement, now)
+    def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
+        super().__init__(context)
+        self._votes = self._replica.votes
+        self._timer = context.timers.add(self._on_timer)
+        self._votes.on_new_voter_id = lambda: self._timer.by(0)
+        self._create_copier = partial(Copier, context, self, on_peer_round)
+        self._copiers: list[Copier] = []
+        self.queue: deque[Copy] = deque()
+        self.forced: dict[int, int] = {}  # The partitions that an operator recovers, with the lowest term to promise.
+        self.retry_ms = RETRY_MS_MIN
+        self._blocked: list[Copy] = []  # Too few sources were available.
+        self._remaining = 0  # The partitions that are queued, blocked or being copied.
+        self._countdown = Countdown("linearizable.remaining_ms")
+
+    def handlers(self) -> Handlers:
+        return {FetchRegisters: self.on_fetch, RegisterPage: self._pending.on_response}
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+        """Start over under a new layout. Any other view may have made more sources available."""
+        effects: list[Effect] = []
+        if before is None or before.layout != placement.layout:
+            for copier in self._copiers:
+                copier.cancel("the layout changed")
+            self.queue = deque(map(Copy, self._votes.incomplete(placement)))
+            self.forced.clear()
+            self._blocked.clear()
+            self._remaining = len(self.queue)
+            self._countdown.update(self._remaining, now.monotonic_ms)
+            if self.queue and self._votes.is_admitted(placement):
+                effects.append(LogEvent("linearizable.catching_up", {"count": self._remaining}))
+        if self.queue or self._blocked:
+            self.retry_ms = RETRY_MS_MIN
+            self._timer.by(now.monotonic_ms)
+        return effects
+
+    def force(self, partitions: list[int], term: int, now: Now) -> int:
+        """Complete partitions from all remaining owners, even non-voters. Return how many were not forced before."""
+        started = len(set(partitions).difference(self.forced))
+        self.forced |= dict.fromkeys(partitions, term)
+        if started:
+            self.retry_ms = RETRY_MS_MIN
+            self._timer.by(now.monotonic_ms)
+        return started
+
+    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+        """Request readmission. Once it is granted, queue the blocked partitions again, and start the copiers."""
+        if not self._votes.is_admitted(placement):
+            if not self._votes.incomplete(placement):
+                return []
+            self._timer.set(now.monotonic_ms + READMIT_MS)
+            return [ToRouter(placement.view.cluster, placement.me, Readmit(self._votes.voter_id))]
+        self.queue += self._blocked
+        self._blocked.clear()
+        return self._start_copiers(placement, now)
+
+    def _start_copiers(self, placement: Placement, now: Now) -> list[Effect]:
+        """Fill the window of concurrent copies, which grows once distances have been measured."""
+        window = max(COPIES_MIN, self._round_trips.window(placement.members))
+        while len(self._copiers) < min(window, self._remaining):
+            self._copiers.append(self._create_copier())
+        return [effect for copier in self._copiers[:window] for effect in copier.start(placement, now)]
+
+    def on_copy_ended(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
+        """Count a complete partition, or schedule the retry of a blocked one."""
+        if self._votes.is_complete(copy.partition):
+            self._remaining -= 1
+            self._countdown.update(self._remaining, now.monotonic_ms)
+            return self._start_copiers(placement, now) if self._remaining else [LogEvent("linearizable.caught_up", {})]
+        if not self._blocked:
+            self._timer.by(now.monotonic_ms + self.retry_ms)
+            self.retry_ms = min(RETRY_MS_MAX, 2 * self.retry_ms)
+        self._blocked.append(copy)
+        return []
+
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        """Return the partitions that remain to be copied, and the remaining time."""
+        remaining = self._remaining
+        return {"linearizable.copying": remaining} | self._countdown.statistics(now.monotonic_ms) if remaining else {}
+
+    def on_fetch(self, sender: NodeId, message: FetchRegisters, placement: Placement, now: Now) -> list[Effect]:
+        """Respond with a page, which is empty and marked as such if this node is not a voting owner."""
+        number = message.partition
+        is_source = number in placement.read_here and self._votes.can_vote(number, placement)
+        if message.gaps and number in placement.read_here and (gaps := self._votes.gaps(number)):
+            is_current = self._votes.is_admitted(placement) and placement.view.is_verified
+            is_source = is_current and not intersect(gaps, message.gaps)
+        if message.is_forced and 0 <= number < placement.partitions:
+            is_source = self._partitions[number].state != "quarantining"
+        if message.layout != placement.layout or not is_source:
+            return [Send(sender, RegisterPage(message.request))]
+        stored = scan_buckets(self._store, number, self._buckets.register_buckets, message.after)
+        page = read_page(
+            stored, message.ranges, min(message.bytes_max, self._limits.page_bytes), self._throttle.transfers
+        )
+        state = self._partitions[number].round, self._votes.promised(number), self._votes.horizon_ms(number)
+        return [Send(sender, RegisterPage(message.request, True, *state, *page))]
 
 
 def scan_buckets(store: Store, partition: int, buckets: frozenset[bytes], after: bytes) -> Iterator[Entry]:

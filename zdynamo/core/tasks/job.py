@@ -1,28 +1,76 @@
-"""The scheduling that the local scans share: index migration, reindexing, purging and relocation."""
+"""Jobs: tasks that need no scheduler, because they have a timer and `Pending` tracks their requests."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
 
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now
+from zdynamo.core.pending import Operation
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tasks.task import Task
+from zdynamo.core.tasks.task import NoResponse, Numbered, Response, Task, WakeUp
+from zdynamo.core.timers import NEVER
+from zdynamo.protocol.cluster import NodeId
 
-PAUSE_MS = 2  # The minimum interval between slices.
+PAUSE_MS = 2  # The minimum interval between the slices of a scan.
+UNNUMBERED = 0  # The number of a request until `Job.send` assigns one.
 
 
 class Job(Service, Task):
-    """A component whose `run` loops over slices of the local store, on a dedicated timer."""
+    """A component whose work is the procedure `run`. The handler of its responses is `Pending.on_response`."""
 
     def __init__(self, context: NodeContext) -> None:
         Service.__init__(self, context)
         Task.__init__(self, context.throttle, context.response_times)
-        self._timer = context.timers.add(self._on_timer)
+        self._timer = context.timers.add(self._continue)
 
     def wake(self, now: Now) -> None:
-        """Start `run` at the next tick. If it is already running, end its current sleep instead."""
+        """Start `run` at the next tick. If it is already running, only end its current sleep."""
         self.has_ended = False
-        self._timer.by(now.monotonic_ms)
+        if not self._awaited:
+            self._timer.by(now.monotonic_ms)
 
-    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
-        effects = self.resume(placement, now)
+    def start(self, placement: Placement, now: Now) -> list[Effect]:
+        """Start `run` in this step, unless it is already running."""
+        self.has_ended = False
+        return [] if self._procedure else self._continue(placement, now)
+
+    def send(
+        self, peers: Sequence[NodeId], request: Any, expected: type[Response], *, key: bytes = b"", size: int = 0
+    ) -> dict[NodeId, Response]:
+        """Assign the request's number, and send it. `key` and `size` describe the record that it carries, if any."""
+        operation = Operation(peers)
+        operation.answer_type = expected
+        operation.key = key
+        operation.size = size
+        operation.due_ms = NEVER
+        self._pending.add(operation, self)
+        self._pending.mark_answered(operation)  # No client waits for it.
+        responses = super().send(peers, replace(request, request=operation.number), expected)
+        delay_ms = self._congestion.delays.round_trip_ms(peers, self.now.monotonic_ms)
+        self._pending.reschedule(operation, self.due_ms + delay_ms)
+        return responses
+
+    def on_response(
+        self, peer: NodeId, response: Numbered, operation: Operation, placement: Placement, now: Now
+    ) -> list[Effect]:
+        self._pending.stop_waiting(operation, peer)
+        if (peer, operation.number) not in self._awaited:  # It is a duplicate, or belongs to a cancelled run.
+            return []
+        return self._continue(placement, now, (peer, response))
+
+    def on_failure(
+        self, peer: NodeId, operation: Operation, placement: Placement, now: Now, *, unavailable: bool = False
+    ) -> list[Effect]:
+        return self.on_response(peer, NoResponse(operation.number), operation, placement, now)
+
+    def on_timeout(self, operation: Operation, placement: Placement, now: Now) -> list[Effect]:
+        peers = sorted(operation.waiting)
+        return [effect for peer in peers for effect in self.on_failure(peer, operation, placement, now)]
+
+    def _continue(self, placement: Placement, now: Now, wake_up: WakeUp = None) -> list[Effect]:
+        effects = self.resume(placement, now, wake_up)
         if not self.has_ended:
-            self._timer.set(self.due_ms)
+            self._timer.set(NEVER if self._awaited else self.due_ms)
         return effects
