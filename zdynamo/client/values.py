@@ -38,7 +38,7 @@ UNREADABLE = (ValueError, TypeError, ArithmeticError, RecursionError, msgpack.Un
 
 V = TypeVar("V", default=Any)  # The type of a client's values.
 # The type of a missing value: None in a typed handle. With a fixed None, untyped results would be `Any | None`.
-N = TypeVar("N", default=Any)
+N = TypeVar("N", covariant=True, default=Any)
 
 Resolver = Callable[[list[V]], V]  # Merges two or more siblings into one value.
 

@@ -12,7 +12,7 @@ from typing import Any, ParamSpec, TypeVar, get_args
 from zdynamo.client.api.batches import K, batch_of
 from zdynamo.client.api.bulk_delete import BulkDelete, Progress
 from zdynamo.client.api.expire import Expire
-from zdynamo.client.api.update import BucketResolver, Sentinel, StepsTo, Update
+from zdynamo.client.api.update import BucketResolver, D, Deletion, StepsTo, Update
 from zdynamo.client.api.validation import (
     UNSENT,
     Duration,
@@ -269,7 +269,7 @@ def expire(
 def update(
     self: BaseClient[V, N],
     key: str | bytes,
-    function: Callable[[V | N], V | Sentinel],
+    function: Callable[[V | N], V | Deletion[D]],
     *,
     bucket: str | None = None,
     resolver: Resolver[V] | None = None,
@@ -278,7 +278,7 @@ def update(
     ttl_ms: Duration | None = None,
     keep_ttl: bool = False,
     deadline_ms: Duration | None = None,
-) -> StepsTo[V | N]:
+) -> StepsTo[V | D]:
     """Read a value, apply `function`, and write the result back.
 
     With a resolver or a bucket merge function, concurrent writes are merged and no acknowledged write is lost.

@@ -15,9 +15,10 @@ import shlex
 from collections.abc import Callable, Generator
 from enum import Enum
 from functools import reduce
-from typing import Any
+from typing import Any, Never, Protocol
 
 from msgspec import Struct
+from typing_extensions import TypeVar
 
 from zdynamo import errors
 from zdynamo.client.api.validation import Duration, make_delete, make_get, make_put
@@ -34,12 +35,22 @@ PAUSE_MAX_MS = 320.0
 UNWRITTEN = (errors.ConditionFailed, errors.QuorumNotMet, errors.Overloaded)  # Safe to retry.
 
 Function = Callable[[Any], Any]
+D = TypeVar("D", covariant=True, default=Never)  # None if the function of an update can delete the key.
+
+
+class Deletion(Protocol[D]):
+    """The type of `DELETE`, from which a type checker infers whether `update` can return None."""
+
+    def update_result(self) -> D: ...
 
 
 class Sentinel(Enum):
     """Special return values for the function passed to `update`."""
 
     DELETE = "delete"
+
+    def update_result(self) -> None:
+        """Return the result of an update that deletes its key."""
 
 
 DELETE = Sentinel.DELETE

@@ -1,7 +1,7 @@
 """The events that a watch delivers."""
 
 from functools import cached_property
-from typing import Generic, Literal
+from typing import Generic, Literal, Never
 
 from zdynamo.client.typed.value_type import ValueType
 from zdynamo.client.values import N, Resolver, V, Value, value_of
@@ -13,7 +13,7 @@ EventType = Literal["put", "delete", "synced", "stale"]
 class WatchEvent(Generic[V, N]):
     """The new state of one key, or a change in the status of the watch.
 
-    A watch delivers the subclasses `KeyEvent` and `StatusEvent`, so that a type checker infers `key` from `type`.
+    A watch delivers the subclasses `KeyEvent` and `StatusEvent`. A type checker infers `key` and `value` from `type`.
 
     Attributes:
         type: `"put"` if the key has a new value. `"delete"` if it was deleted or has expired. `"synced"` once the
@@ -75,6 +75,18 @@ class KeyEvent(WatchEvent[V, N]):
     key: bytes
 
 
+class PutEvent(KeyEvent[V, Never]):
+    """A `"put"` event, which always has a value."""
+
+    type: Literal["put"]
+
+
+class DeleteEvent(KeyEvent[V, N]):
+    """A `"delete"` event."""
+
+    type: Literal["delete"]
+
+
 class StatusEvent(WatchEvent[V, N]):
     """A `"synced"` or `"stale"` event."""
 
@@ -82,4 +94,4 @@ class StatusEvent(WatchEvent[V, N]):
     key: None
 
 
-AnyEvent = KeyEvent[V, N] | StatusEvent[V, N]
+AnyEvent = PutEvent[V] | DeleteEvent[V, N] | StatusEvent[V, N]

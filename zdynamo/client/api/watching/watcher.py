@@ -15,7 +15,7 @@ from typing import Any
 
 from zdynamo import errors
 from zdynamo.client.api.validation import UNSENT
-from zdynamo.client.api.watching.events import AnyEvent, KeyEvent, StatusEvent
+from zdynamo.client.api.watching.events import AnyEvent, DeleteEvent, PutEvent, StatusEvent
 from zdynamo.client.api.watching.feeds import NEVER, Feeds
 from zdynamo.client.api.watching.reads import ReadQueue
 from zdynamo.client.api.watching.scan import Scan
@@ -290,7 +290,10 @@ class Watcher:
             self._error = errors.Refused(reason)
             return
         _store(self._versions, key, version)
-        self._events.append(KeyEvent("put" if version else "delete", key, version, result))
+        if version:
+            self._events.append(PutEvent("put", key, version, result))
+        else:
+            self._events.append(DeleteEvent("delete", key, version, result))
 
     def _reread_at_ms(self, result: Found | Absent, now_ms: int) -> int:
         """Return the Unix time at which the result should have changed by expiry, or 0 if it never expires."""
