@@ -39,6 +39,23 @@ class Malformed(ZdynamoError):
     """Data could not be decoded or failed validation."""
 
 
+class MalformedRange(Malformed):
+    """Some values of a range cannot be read.
+
+    `page` is the `Range` of the other keys, with the cursor of the whole page. `errors` maps each omitted key to its
+    `Malformed` error.
+    """
+
+    def __init__(self, page: Any, errors: dict[bytes, Malformed]) -> None:
+        super().__init__(str(next(iter(errors.values()))))
+        self.page = page
+        self.errors = errors
+
+
+class FieldChangedWarning(UserWarning):
+    """A typed handle is writing a value whose class normalizes, derives or excludes a field, so reads will differ."""
+
+
 class MergeFunctionError(ZdynamoError):
     """A merge function cannot be imported, lacks `@merge_function`, or failed. The message names the function."""
 

@@ -145,7 +145,7 @@ class Shop:
     def orders(self, user: str, *, limit: int = 20, after: bytes | None = None) -> tuple[list[Order], bytes | None]:
         """Return a user's orders, latest first, and the `after` of the next page. Raises: Refused without a history."""
         page = self._orders.range(group_of(user), reverse=True, limit=limit, after=after)
-        return [found.value for found in page.values() if found.value], page.cursor
+        return [found.value for found in page.values()], page.cursor
 
     def write_stock_report(self, worker: str) -> bool:
         """Run the job unless another worker is running it. Return True if this worker did."""

@@ -5,7 +5,7 @@ import pickle
 import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -18,7 +18,7 @@ from msgspec import Struct
 from zdynamo import DELETE, Client
 from zdynamo.client.typed.value_type import ValueType
 from zdynamo.client.values import encode_value
-from zdynamo.errors import Malformed, SiblingsFound
+from zdynamo.errors import FieldChangedWarning, Malformed, MalformedRange, SiblingsFound
 from zdynamo.protocol.client import Found, SiblingValue
 from zdynamo.testkit import simulate
 
@@ -195,6 +195,62 @@ def test_a_range_converts_its_values_and_names_one_that_does_not_fit(db):
     assert page[b"ada/1"].value == ORDER
     with pytest.raises(Malformed, match=r"^key b'ada/2': the stored value does not fit Order: .* `\$.day`"):
         orders.range("ada/", limit=1, after=page.cursor)
+
+
+def test_the_error_of_a_range_carries_the_page_so_that_paging_continues(db):
+    db.create_bucket("mixed", grouped=True)
+    orders = db.bucket("mixed", type=Order)
+    newer = PLAIN | {"state": "refunded"}
+    db.put_many({"ada/1": newer, "ada/2": PLAIN, "ada/3": newer, "ada/4": PLAIN}, bucket="mixed")
+
+    with pytest.raises(MalformedRange) as raised:
+        orders.range("ada/", limit=3)
+
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert {key: found.value for key, found in error.page.items()} == {b"ada/2": ORDER}
+    assert list(error.errors) == [b"ada/1", b"ada/3"]
+    assert list(orders.range("ada/", limit=3, after=error.page.cursor)) == [b"ada/4"]
+
+
+def test_consecutive_versions_of_a_class_read_each_other_while_a_field_is_renamed(db):
+    original = make_dataclass("User", [("name", str)])
+    both = make_dataclass("User", [("name", str, ""), ("title", str, "")])
+    renamed = make_dataclass("User", [("title", str, "")])
+
+    def read(written, kind):
+        db.bucket("users", type=type(written)).put("k", written)
+        return db.bucket("users", type=kind).get("k").value
+
+    assert read(original("Ada"), both) == both(name="Ada")
+    assert read(both(name="Ada"), original) == original("Ada")
+    assert read(both("Ada", "Ada"), renamed) == renamed("Ada")
+    assert read(renamed("Ada"), both) == both(title="Ada")
+    with pytest.raises(Malformed, match="missing required field `name`"):
+        read(renamed("Ada"), original)
+
+
+def test_an_instance_of_a_redefined_class_is_refused_with_a_remedy(db):
+    notes = db.bucket("notes", type=make_dataclass("Note", [("text", str)]))
+
+    with pytest.raises(TypeError, match="different classes named `Note`: if the class was redefined"):
+        notes.put("k", make_dataclass("Note", [("text", str)])("hello"))
+
+
+def test_a_derived_field_that_a_read_resets_is_stored_as_given_with_a_warning(db):
+    @dataclass
+    class Cart:
+        items: list[str] = field(init=False)
+
+        def __post_init__(self):
+            self.items = []
+
+    cart = Cart()
+    cart.items.append("milk")
+
+    with pytest.warns(FieldChangedWarning, match=r"^Cart\.items (?!.*milk)"):
+        db.bucket("carts", type=Cart).put("k", cart)
+
+    assert db.get("k", bucket="carts").value == {"items": ["milk"]}
 
 
 def test_a_range_finds_a_key_as_text_or_bytes(db):

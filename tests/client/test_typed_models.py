@@ -1,5 +1,6 @@
 """Typed handles with pydantic models."""
 
+from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -7,6 +8,7 @@ from types import SimpleNamespace
 from typing import Annotated
 from uuid import UUID
 
+import pydantic
 import pytest
 from pydantic import (
     AfterValidator,
@@ -15,13 +17,15 @@ from pydantic import (
     ConfigDict,
     Field,
     HttpUrl,
+    PlainSerializer,
     RootModel,
     SecretStr,
     computed_field,
+    create_model,
 )
 from pydantic.alias_generators import to_camel
 
-from zdynamo.errors import Malformed
+from zdynamo.errors import FieldChangedWarning, Malformed
 from zdynamo.testkit import simulate
 
 pytestmark = pytest.mark.slow
@@ -100,7 +104,9 @@ def test_a_model_is_stored_as_plain_data(db, annotation, value, plain):
 def test_defaults_and_excluded_fields_are_accepted(db):
     drafts = db.bucket("drafts", type=Draft)
 
-    drafts.put("k", Draft(cached="page"))
+    drafts.put("k", Draft())
+    with pytest.warns(FieldChangedWarning, match=r"^Draft\.cached "):
+        drafts.put("k", Draft(cached="page"))
 
     assert drafts.get("k").value == Draft()
 
@@ -140,7 +146,8 @@ def test_an_assigned_field_is_stored_as_its_validator_normalizes_it(db, name, as
     products, product = db.bucket("default", type=Product), Product(stockCode="a1")
     setattr(product, name, assigned)
 
-    products.put("k", product)
+    with nullcontext() if assigned == stored else pytest.warns(FieldChangedWarning, match=f"^Product.{name} "):
+        products.put("k", product)
 
     assert (db.get("k").value[name], getattr(product, name)) == (stored, assigned)
     assert products.get("k").value == Product(**{"stockCode": "a1", to_camel(name): assigned})
@@ -158,9 +165,46 @@ def test_a_dataclass_and_the_models_in_it_are_normalized(db):
     carts, cart = db.bucket("default", type=Cart), Cart([])
     cart.products.append(Product.model_construct(stock_code="a1"))
 
-    carts.put("k", cart)
+    with pytest.warns(FieldChangedWarning) as shown:
+        carts.put("k", cart)
 
+    assert [str(each.message).split()[0] for each in shown] == ["Product.stock_code", "Cart.count"]
     assert carts.get("k").value == Cart([Product(stockCode="A1")])
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        create_model("Login", part=(SecretStr, SecretStr("password")))(),
+        create_model("Open", __config__=ConfigDict(extra="allow"))(part=datetime(2026, 1, 2)),
+        create_model("Booking", part=Annotated[datetime, PlainSerializer(lambda at: f"{at:%Y-%m-%d %H:%M}")])(
+            part=datetime(2026, 1, 2, tzinfo=UTC)
+        ),
+    ],
+)
+def test_a_default_secret_an_extra_field_or_a_serializer_must_not_lose_information(db, value):
+    with pytest.raises(TypeError, match=r"`\$.part`"):
+        db.bucket("refused", type=type(value)).put("k", value)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "given", "stored"),
+    [
+        (Annotated[int, AfterValidator(lambda euros: euros * 100)], 1, 100),
+        (Annotated[list[str], BeforeValidator(str.split)], "a b", ["a", "b"]),
+        (pydantic.Json[list[int]], "[1]", [1]),
+        (pydantic.Base64Bytes, b"YWI=", b"ab"),
+    ],
+)
+def test_a_pydantic_dataclass_does_not_convert_a_stored_field_again(db, annotation, given, stored):
+    @pydantic.dataclasses.dataclass
+    class Converted:
+        part: annotation
+        added: int = Field(7)
+
+    db.put("k", {"part": stored})
+
+    assert db.bucket("default", type=Converted).get("k").value == Converted(given)
 
 
 def test_a_field_that_a_read_would_reset_is_refused(db):

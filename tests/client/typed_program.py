@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any, assert_type
 
-from zdynamo import DELETE, AsyncClient, Client
+from zdynamo import DELETE, AsyncClient, Client, KeyEvent, Range, StatusEvent
 from zdynamo.testkit import simulate
 
 
@@ -18,7 +18,7 @@ def typed(db: Client) -> None:
     assert_type(orders.get("7", resolver=lambda siblings: assert_type(siblings[0], Order)).siblings, list[Order])
     assert_type(orders.submit_get("7").result().value, Order | None)
     assert_type(orders.update("7", lambda old: assert_type(old, Order | None) or DELETE), Order | None)
-    assert_type(orders.range("a/", limit=1)[b"a/7"].value, Order | None)
+    assert_type(orders.range("a/", limit=1)[b"a/7"].value, Order)
     assert_type(next(orders.watch("7")).value, Order | None)
     for found in orders.get_many(["7"]).values():
         if not isinstance(found, Exception):
@@ -37,13 +37,32 @@ def annotated(orders: Client[Order, None]) -> None:
     assert_type(orders.bucket("other").get("7").value, Any)
 
 
+def increase(old: Order | None) -> Order:
+    return Order(old.count + 1 if old else 1)
+
+
+def updated(orders: Client[Order, None]) -> None:
+    assert_type(orders.update("7", increase), Order)
+    assert_type(orders.update("7", lambda _: DELETE), Order | None)
+    assert_type(orders.update("7", lambda old: Order(1) if old else DELETE), Order | None)
+    result = orders.update("7", increase)
+    assert_type(result.count, int)
+    orders.update("7", lambda old: old)  # type: ignore[arg-type, return-value]
+
+
+def widened(orders: Client[Order, None]) -> tuple[Range[Order, None], KeyEvent[Order, None] | StatusEvent[Order, None]]:
+    return orders.range("a/", limit=1), next(orders.watch("7"))
+
+
 async def awaited(db: AsyncClient) -> None:
     orders = db.bucket("orders", type=Order)
     assert_type((await orders.get("7")).value, Order | None)
-    assert_type(await orders.update("7", lambda old: old or Order(1)), Order | None)
-    assert_type((await orders.range("a/", limit=1))[b"a/7"].value, Order | None)
+    assert_type(await orders.update("7", lambda old: old or Order(1)), Order)
+    assert_type((await orders.range("a/", limit=1))[b"a/7"].value, Order)
     async for event in orders.watch("7"):
         assert_type(event.value, Order | None)
+        if event.type == "put":
+            assert_type(event.value, Order)
     await orders.put("7", 1)  # type: ignore[arg-type]
 
 
@@ -52,6 +71,9 @@ def untyped() -> None:
         assert_type(db.get("7").value, Any)
         assert_type(db.bucket("counts").update("7", lambda count: count + 1), Any)
         assert_type(next(db.watch("7")).value, Any)
+        assert_type(db.update("7", lambda count: count - 1 if count else DELETE), Any)
+        assert_type(db.update("7", lambda count: 1 if count else DELETE), Any)
+        assert_type(db.range("a/", limit=1)["a/7"].value, Any)
         db.put_many({"a": 1, "b": "text"})
 
 

@@ -38,7 +38,8 @@ This page is generated from the docstrings, which `help(zdynamo.Client)` also sh
 | `Duration` | A number of milliseconds, or a `timedelta` |
 | `V` | The type of a [typed handle](../guide/typed.md), and otherwise `Any` |
 | `N` | The type of a missing value: `None` in a typed handle, and otherwise `Any` |
-| `Sentinel` | `zdynamo.DELETE` |
+| `Deletion` | `zdynamo.DELETE` |
+| `D` | In `update`, `None` if the function can return `DELETE` |
 | `Resolver` | A function that merges a list of siblings into one value |
 | `Known` | The `known` attribute of an earlier watch |
 | `AnyEvent` | A `KeyEvent` or a `StatusEvent` |"""
@@ -111,7 +112,7 @@ def exception_table() -> str:
     rows = [
         f"| `{name}` | `{kind.__bases__[0].__name__}` | {one_line(docstring(kind))} |"
         for name, kind in vars(errors).items()
-        if inspect.isclass(kind) and issubclass(kind, errors.ZdynamoError)
+        if inspect.isclass(kind) and issubclass(kind, errors.ZdynamoError | Warning)
     ]
     return "\n".join(["| Exception | Base class | Meaning |", "|---|---|---|", *rows])
 

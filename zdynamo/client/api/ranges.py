@@ -1,7 +1,7 @@
 """Ordered reads of the keys and values of one group."""
 
 from functools import partial
-from typing import Any, Generic, NamedTuple, TypeVar, overload
+from typing import Any, Generic, NamedTuple, Never, TypeVar, overload
 
 from msgspec.structs import replace
 
@@ -12,7 +12,7 @@ from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.values import N, Resolver, V, Value, value_of_key
-from zdynamo.errors import Malformed, Refused
+from zdynamo.errors import Malformed, MalformedRange, Refused
 from zdynamo.keyspace import GROUP_END, group_of
 from zdynamo.protocol.client import GROUP, NO_GROUP, Found, KeysListed, ListKeys
 
@@ -66,7 +66,7 @@ def range(
     r: int | None = None,
     resolver: Resolver[V] | None = None,
     deadline_ms: Duration | None = None,
-) -> StepsTo[Range[V, N]]:
+) -> StepsTo[Range[V, Never]]:
     """Read the keys of one group in byte order, with their values. The result is not a snapshot.
 
     Args:
@@ -87,7 +87,8 @@ def range(
     Raises:
         Refused: The bucket is not grouped, the prefix has no slash, or a bound is outside the group.
         RequestError: A request failed. `Client` lists the subclasses.
-        Malformed: A stored value cannot be decoded, or does not fit the handle's type. The message names its key.
+        MalformedRange: A stored value cannot be decoded, or does not fit the handle's type. The message names its key,
+            and `.page` has the other keys and the cursor.
 
     Example:
         latest = client.range("user:7/", bucket="orders", reverse=True, limit=20)
@@ -97,10 +98,16 @@ def range(
     encoded = yield from fetch_range(request, self._within_ms(deadline_ms))
     resolver = resolver or BucketResolver(self._driver(), bucket)
     read = value_of_key if self._type is None else self._type.value_of
-    result: Range[V, N] = Range()
+    result: Range[V, Never] = Range()
     result.cursor = encoded.cursor
+    errors = {}
     for key, found in encoded.found.items():
-        result[key] = read(key, found, resolver)
+        try:
+            result[key] = read(key, found, resolver)
+        except Malformed as error:
+            errors[key] = error
+    if errors:
+        raise MalformedRange(result, errors)
     return result
 
 

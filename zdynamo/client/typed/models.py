@@ -1,11 +1,30 @@
-"""msgspec hooks for models: classes with `model_dump` and `model_validate`. pydantic itself is never imported."""
+"""Conversion to and from plain data, with hooks for models: classes with `model_dump` and `model_validate`.
+
+pydantic itself is never imported.
+"""
 
 import json
+from contextlib import suppress
 from typing import Any
+
+import msgspec
+
+BINARY = (bytes, bytearray)  # MessagePack stores these without Base64.
+VALIDATOR_ERRORS = (TypeError, ValueError, ArithmeticError, AssertionError, AttributeError, LookupError)
+UNFIT = (msgspec.ValidationError, RecursionError, *VALIDATOR_ERRORS)
 
 # Field names are stored, because a field can have different aliases for reading and writing. `round_trip` omits
 # computed fields. A field that would cause a warning is refused when the value is read back.
 DUMP_OPTIONS = {"mode": "json", "by_alias": False, "round_trip": True, "warnings": False}
+
+
+def to_plain(value: Any) -> Any:
+    return msgspec.to_builtins(value, builtin_types=BINARY, enc_hook=dump_model)
+
+
+def from_plain(plain: Any, annotation: Any) -> Any:
+    # With `str_keys`, a dict with int keys can also be read from data that was written as JSON.
+    return msgspec.convert(plain, annotation, builtin_types=BINARY, str_keys=True, dec_hook=load_model)
 
 
 def is_model(kind: object) -> bool:
@@ -45,23 +64,28 @@ def load_model(kind: Any, data: Any) -> Any:
     except ValueError as error:
         if not hasattr(error, "errors"):
             raise
-        first = error.errors()[0]
-        field = ".".join(map(str, first["loc"]))
-        raise ValueError(f"field `{field}`: {first['msg']}" if field else first["msg"]) from error
+        raise ValueError(describe_violation(error.errors()[0])) from error
 
 
-def checked_fields(model: Any) -> list[str]:
-    """Return the stored fields of a pydantic model, except those with their default, which need not be valid."""
-    fields = type(model).model_fields
-    return [name for name, field in fields.items() if not field.exclude and getattr(model, name) is not field.default]
+def describe_violation(violation: dict[str, Any]) -> str:
+    """Return one line for an item of pydantic's `ValidationError.errors()`."""
+    field = ".".join(map(str, violation["loc"]))
+    return f"field `{field}`: {violation['msg']}" if field else str(violation["msg"])
+
+
+def is_excluded(field: Any, value: Any) -> bool:
+    """Return True if pydantic omits a field that has this value."""
+    condition = getattr(field, "exclude_if", None)  # pydantic 2.11 lacks it.
+    return bool(field.exclude or (condition and condition(value)))
 
 
 def revalidate_model(model: Any) -> None:
-    """Validate the assignable fields of a pydantic model in place, as its setting `validate_assignment` would."""
-    kind = type(model)
-    for name in checked_fields(model):
-        if not (kind.model_config.get("frozen") or kind.model_fields[name].frozen):
-            kind.__pydantic_validator__.validate_assignment(model, name, getattr(model, name))
+    """Validate the fields of a pydantic model in place, as its setting `validate_assignment` would."""
+    for name, field in type(model).model_fields.items():
+        strict = False if getattr(model, name) is field.default else None  # A default need not have the exact type.
+        with suppress(*UNFIT):  # A frozen or invalid field stays unchanged, and is judged by reading it back.
+            model.__pydantic_validator__.validate_assignment(model, name, getattr(model, name), strict=strict)
+    model.model_post_init(None)
 
 
 def _validate(kind: Any, data: Any) -> Any:

@@ -1,9 +1,9 @@
 """The type of a handle's values. A value is decoded again before it is sent, to check that it can be read."""
 
+import warnings
 from collections.abc import Callable
-from contextlib import suppress
 from copy import deepcopy
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache
 from typing import Any
 
 import msgspec
@@ -12,57 +12,97 @@ from msgspec import Struct
 from zdynamo.client.api.update import BucketResolver
 from zdynamo.client.engine.calls import T
 from zdynamo.client.engine.outcomes import Outcome
-from zdynamo.client.typed.fields import check_read_back, find_failing_path, locate, run_validators
-from zdynamo.client.typed.models import dump_model, is_model, load_model
+from zdynamo.client.typed.fields import (
+    ROOT,
+    Difference,
+    Stored,
+    find_differences,
+    find_failing_path,
+    locate,
+    run_validators,
+)
+from zdynamo.client.typed.models import UNFIT, from_plain, is_model, to_plain
+from zdynamo.client.typed.pydantic_dataclasses import has_pydantic_dataclass, validate_dataclasses
 from zdynamo.client.values import Resolver, Value, decode_value, encode_value, value_of_key
-from zdynamo.errors import Malformed
+from zdynamo.errors import FieldChangedWarning, Malformed
 
-BINARY = (bytes, bytearray)  # MessagePack stores these without Base64.
-VALIDATOR_ERRORS = (TypeError, ValueError, ArithmeticError, AssertionError, AttributeError, LookupError)
-UNFIT = (msgspec.ValidationError, RecursionError, *VALIDATOR_ERRORS)
-
-_to_plain = partial(msgspec.to_builtins, builtin_types=BINARY, enc_hook=dump_model)
+Encoded = tuple[str, bytes]  # The content type and the bytes.
 
 
-class ValueType(Struct, frozen=True):
+class ValueType(Struct, frozen=True, dict=True):
     """Typed versions of `encode_value` and `value_of`. They take the key only to name it in errors."""
 
     annotation: Any
 
     def __post_init__(self) -> None:
         try:
-            _check_supported(self.annotation)
+            _inspect_type(self.annotation)
         except (TypeError, NameError) as error:
             raise TypeError(
                 f"type is {self.annotation!r:.80} ({error}): pass a dataclass, a msgspec struct, a pydantic model, "
                 "or an annotation such as list[str]"
             ) from None
 
-    def encode_value(self, key: str | bytes, value: object) -> tuple[str, bytes]:
-        """Return the content type and encoded bytes. Raises: TypeError if the value does not fit."""
+    def encode_value(self, key: str | bytes, value: object) -> Encoded:
+        """Encode a value, and warn of each field that its class changes. Raises: TypeError if it does not fit."""
         try:
-            return self._encode_exactly(value)
+            encoded, differences = self._encode(value)
         except UNFIT as error:
-            with suppress(*UNFIT):  # A field that was assigned after construction has not been normalized yet.
-                normalized = deepcopy(value)
-                run_validators(normalized)
-                return self._encode_exactly(normalized)
             subject = "the value" if type(value) is self.annotation else f"this {type(value).__name__}"
             raise TypeError(self._describe(key, subject, error)) from None
+        for field in dict.fromkeys(each.field or type(value).__name__ for each in differences):
+            warnings.warn(
+                f"{field} will not be read back as it was written, because its class changes or excludes it: "
+                "if that is intended, filter zdynamo.errors.FieldChangedWarning",
+                FieldChangedWarning,
+                stacklevel=1,  # Python shows a text once per location, so all callers share this one.
+            )
+        return encoded
 
     def value_of(self, key: str | bytes, outcome: Outcome, resolver: Resolver | None) -> Value:
         """Convert the outcome of a get to a Value with typed siblings. Raises: RequestError, Malformed."""
         plain = value_of_key(key, outcome, resolver)
         siblings = [self._load(key, sibling) for sibling in plain.siblings]
         if isinstance(plain.resolver, BucketResolver):  # Untyped clients share a merge function, so it gets plain data.
+            plain = value_of_key(key, outcome, resolver)  # Loading may have added defaults to the siblings.
             return Value(siblings, plain.context, lambda _: self._load(key, plain.value), plain.expires_ms)
         return Value(siblings, plain.context, plain.resolver, plain.expires_ms)
 
-    def _encode_exactly(self, value: object) -> tuple[str, bytes]:
-        plain = _apply(_to_plain, value)
-        stored = _apply(encode_value, plain)
-        check_read_back(value, self._from_plain(decode_value(*stored)))
-        return stored
+    def _encode(self, value: object) -> tuple[Encoded, list[Difference]]:
+        """Return the data to store, and the differences that the class may intend. Raise for any other difference.
+
+        A class may intend a difference if it excludes the field, or if the value reads back unchanged once the
+        class's validators have run on it. Otherwise, the encoding loses information or every read changes the field.
+        """
+        try:
+            encoded, read = self._round_trip(value)
+            differences = list(find_differences(value, read))
+        except UNFIT:  # A validator may still convert a field that was assigned after construction.
+            return self._encode_normalized(value)
+        forms = {each.stored for each in differences}
+        if Stored.NORMALIZED in forms:
+            return self._encode_normalized(value)
+        if Stored.AS_GIVEN in forms:
+            self._round_trip_exactly(_normalize(value, fallback=read))
+        return encoded, differences
+
+    def _encode_normalized(self, value: object) -> tuple[Encoded, list[Difference]]:
+        encoded, read = self._round_trip_exactly(_normalize(value, fallback=value))
+        return encoded, list(find_differences(value, read, Stored.AS_GIVEN))
+
+    def _round_trip(self, value: object) -> tuple[Encoded, Any]:
+        """Return the encoded value, and the result of reading it."""
+        plain = _apply(to_plain, value)
+        encoded = _apply(encode_value, plain)
+        return encoded, self._from_plain(decode_value(*encoded))
+
+    def _round_trip_exactly(self, value: object) -> tuple[Encoded, Any]:
+        """Return the same as `_round_trip`. Raises: TypeError if a stored part is read back changed."""
+        encoded, read = self._round_trip(value)
+        for difference in find_differences(value, read):
+            if difference.stored is not Stored.NEVER:
+                raise TypeError(locate(difference.reason, ROOT + difference.path))
+        return encoded, read
 
     def _load(self, key: str | bytes, plain: Any) -> Any:
         try:
@@ -72,8 +112,13 @@ class ValueType(Struct, frozen=True):
             raise Malformed(f"{reason}; a handle without a type can read it") from None
 
     def _from_plain(self, plain: Any) -> Any:
-        # With `str_keys`, a dict with int keys can also be read from data that was written as JSON.
-        return msgspec.convert(plain, self.annotation, builtin_types=BINARY, str_keys=True, dec_hook=load_model)
+        if self._pydantic_description is not None:
+            validate_dataclasses(self._pydantic_description, plain)
+        return from_plain(plain, self.annotation)
+
+    @cached_property
+    def _pydantic_description(self) -> msgspec.inspect.Type | None:
+        return _inspect_type(self.annotation)
 
     def _describe(self, key: str | bytes, subject: str, error: Exception) -> str:
         name = self.annotation.__name__ if isinstance(self.annotation, type) else self.annotation
@@ -82,11 +127,25 @@ class ValueType(Struct, frozen=True):
 
 
 @lru_cache
-def _check_supported(annotation: Any) -> None:
-    """Raise TypeError if no value could have this type, or NameError if it refers to an undefined name."""
+def _inspect_type(annotation: Any) -> msgspec.inspect.Type | None:
+    """Return the description of a type if it contains a pydantic dataclass.
+
+    Raises: TypeError if no value could have this type, or NameError if it refers to an undefined name.
+    """
     described = msgspec.inspect.type_info(annotation)
     if isinstance(described, msgspec.inspect.CustomType) and not is_model(annotation):
         raise TypeError("not a supported type")
+    return described if has_pydantic_dataclass(described, seen=set()) else None
+
+
+def _normalize(value: object, *, fallback: object) -> object:
+    """Return a copy on which the validators have run, or `fallback` if they fail or the value cannot be copied."""
+    try:
+        normalized = deepcopy(value)
+        run_validators(normalized)
+    except UNFIT:
+        return fallback
+    return normalized
 
 
 def _apply(convert: Callable[[Any], T], value: Any) -> T:
