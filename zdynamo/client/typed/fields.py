@@ -12,7 +12,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from zdynamo.client.typed.models import UNFIT, is_excluded, is_model, is_pydantic, revalidate_model
+from zdynamo.client.typed.models import UNFIT, is_excluded, is_model, is_pydantic, optional_fields, revalidate_model
 from zdynamo.client.values import BYTES_LIKE, NESTED_MAX
 
 ROOT = "$"
@@ -143,7 +143,7 @@ def _pair_parts(one: Any, other: Any) -> Iterator[tuple[Any, Any, Any, Stored]]:
     if not _is_collection(one.__class__):
         for name, stored in _fields_of(one).items():
             yield name, getattr(one, name, None), getattr(other, name, None), stored
-        if is_pydantic(type(one)) and one.__pydantic_extra__:  # A method can hide an extra field from `getattr`.
+        if getattr(one, "__pydantic_extra__", None):  # A method can hide an extra field from `getattr`.
             for name, extra in one.__pydantic_extra__.items():
                 yield name, extra, other.__pydantic_extra__.get(name), Stored.AS_GIVEN
     elif isinstance(one, SEQUENCES):
@@ -161,7 +161,7 @@ def _pair_parts(one: Any, other: Any) -> Iterator[tuple[Any, Any, Any, Stored]]:
 def _fields_of(value: Any) -> dict[str, Stored]:
     """Return the declared fields of an object, or else its attributes, each with its stored form."""
     fields = dict(_declared_fields(value.__class__) or _attributes(getattr(value, "__dict__", ())))
-    for name, field in getattr(type(value), "__pydantic_fields__", {}).items():
+    for name, field in optional_fields(value.__class__):
         part = getattr(value, name, None)
         if is_excluded(field, part):
             fields[name] = Stored.NEVER

@@ -5,6 +5,7 @@ pydantic itself is never imported.
 
 import json
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -71,6 +72,13 @@ def describe_violation(violation: dict[str, Any]) -> str:
     """Return one line for an item of pydantic's `ValidationError.errors()`."""
     field = ".".join(map(str, violation["loc"]))
     return f"field `{field}`: {violation['msg']}" if field else str(violation["msg"])
+
+
+@lru_cache
+def optional_fields(kind: Any) -> list[tuple[str, Any]]:
+    """Return the name and description of each pydantic field that is excluded or has a default."""
+    fields = getattr(kind, "__pydantic_fields__", {})
+    return [(name, field) for name, field in fields.items() if field.exclude or not field.is_required()]
 
 
 def is_excluded(field: Any, value: Any) -> bool:

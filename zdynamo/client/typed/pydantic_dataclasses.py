@@ -6,12 +6,13 @@ through the validator, and a second pass could change them.
 
 from collections.abc import Iterable
 from itertools import repeat
-from typing import Any, get_origin
+from typing import Any
 
 from msgspec import inspect
 from msgspec.structs import astuple
 
 from zdynamo.client.typed.models import describe_violation, to_plain
+from zdynamo.client.values import NESTING
 
 # Suffixes of pydantic's errors about the form of an input. A stored field can have another form, which msgspec checks.
 FORM_ERRORS = ("_type", "_parsing", "_decode", "is_instance_of")
@@ -30,7 +31,7 @@ def has_pydantic_dataclass(described: Any, seen: set[int]) -> bool:
 def validate_dataclasses(described: Any, data: Any) -> None:
     """Validate the pydantic dataclasses in plain data, and add their missing fields in place. Raises: ValueError."""
     for part_type, part in _typed_parts(described, data):
-        if isinstance(part, dict | list):
+        if type(part) in NESTING:
             validate_dataclasses(part_type, part)
     if isinstance(data, dict) and (kind := _pydantic_class(described)):
         instance = _construct(kind, data)
@@ -63,7 +64,7 @@ def _default_of(kind: Any, name: str, instance: Any) -> Any:
 def _pydantic_class(described: Any) -> Any:
     if not isinstance(described, inspect.DataclassType):
         return None
-    kind = get_origin(described.cls) or described.cls
+    kind = getattr(described.cls, "__origin__", described.cls)  # The class can be generic.
     return kind if "__pydantic_validator__" in vars(kind) else None
 
 
