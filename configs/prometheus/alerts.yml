@@ -12,10 +12,29 @@ groups:
           summary: "{{ $labels.instance }} does not respond"
           action: Restart the node. If its disk is lost, start it empty at the same address to recover its data.
 
+      # Service discovery drops the target of a missing pod, so `up` does not show it. Its peers still list it.
+      - alert: ZdynamoMemberMissing
+        expr: >-
+          count by (member, member_name) (zdynamo_member_alive)
+          unless on (member) label_replace(zdynamo_node_info, "member", "$1", "node", "(.+)")
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Prometheus has no metrics from the member {{ $labels.member_name }}"
+          action: Start, replace or remove the member. If it is running, enable its HTTP port and add it to the targets.
+
+      # Each outage of a crash loop can be too short for the other rules. A key rotation needs three restarts.
+      - alert: ZdynamoNodeRestarting
+        expr: resets(zdynamo_uptime_seconds[1h]) > 4
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in an hour"
+          action: Read its log before the last start, and check its memory limit.
+
       # These two rules use no metric that a node serves, so they also fire when every node is down.
       - alert: ZdynamoNodesGone
-        expr: count(up{job="zdynamo"} == 0) > 1
-        for: 1m
+        expr: count(max_over_time(up{job="zdynamo"}[1m]) == 0) > 1
+        for: 15s
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} nodes do not respond"
@@ -37,9 +56,12 @@ groups:
           summary: No node is ready, so load balancers have no server
           action: Run zdynamo health --ready on a node to see why.
 
+      # As in ZdynamoNodesGone, the same nodes must stay down, which excludes a restart of one zone after another.
       - alert: ZdynamoMembersDown
-        expr: max(zdynamo_members{state="down"}) > 1
-        for: 1m
+        expr: >-
+          max(zdynamo_members{state="down"} > 1
+          and on (instance) count by (instance) (max_over_time(zdynamo_member_alive[1m]) == 0) > 1)
+        for: 15s
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} members are down: keys with two failed owners may miss their quorum"
@@ -150,6 +172,14 @@ groups:
           summary: "{{ $labels.instance }} is still recovering {{ $value }} partitions"
           action: Keep the other nodes up. Run zdynamo status to see the progress.
 
+      - alert: ZdynamoRebalanceStuck
+        expr: zdynamo_rebalance_stalled > 0 or zdynamo_rebalance_lacks_space > 0 or zdynamo_rebalance_leave_waits > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot receive or hand off partitions"
+          action: Run zdynamo status, whose notice names the obstacle.
+
       - alert: ZdynamoReplicasDiffer
         expr: zdynamo_partitions_differing_seconds > 600
         labels: {severity: ticket}
@@ -179,8 +209,10 @@ groups:
           summary: "{{ $labels.instance }} has had a backlog of deleted or expired keys for {{ $value | humanizeDuration }} (cause: {{ $labels.cause }})"
           action: Run zdynamo status, whose notice names the member or the limit that delays reaping.
 
+      # A node also refuses hints for a moment after it starts.
       - alert: ZdynamoHintsRefused
-        expr: increase(zdynamo_hints_refused_total[10m]) > 0
+        expr: increase(zdynamo_hints_refused_total[5m]) > 0
+        for: 10m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has reached the hint limit for a member"

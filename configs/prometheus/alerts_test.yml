@@ -1,6 +1,7 @@
 # Run with: promtool test rules configs/prometheus/alerts_test.yml
 
 rule_files: [alerts.yml]
+evaluation_interval: 15s
 
 tests:
   - name: one node down does not page
@@ -193,3 +194,161 @@ tests:
         exp_samples:
           - {labels: '{alertname="ZdynamoDiskSlow", severity="ticket"}', value: 1}
           - {labels: '{alertname="ZdynamoWritesStalled", severity="ticket"}', value: 1}
+
+  - name: a member whose target disappears opens a ticket until it is removed
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x20}
+      - {series: 'up{job="zdynamo", instance="b"}', values: 1x5 stale}
+      - {series: 'zdynamo_node_info{instance="b", node="b"}', values: 1x5 stale}
+      - {series: 'zdynamo_member_alive{instance="a", member="b"}', values: 1x5 0x9 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoMemberMissing", severity="ticket"}', value: 1}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples: []
+
+  - name: a running member that is not scraped opens a ticket
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x5}
+      - {series: 'zdynamo_member_alive{instance="a", member="b"}', values: 1x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoMemberMissing", severity="ticket"}', value: 1}
+
+  - name: two members that stay down page, even without their targets
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x5}
+      - {series: 'zdynamo_members{instance="a", state="down"}', values: 0 2x4}
+      - {series: 'zdynamo_member_alive{instance="a", member="b"}', values: 1 0x4}
+      - {series: 'zdynamo_member_alive{instance="a", member="c"}', values: 1 0x4}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoMembersDown", severity="page"}', value: 1}
+
+  - name: a crash loop opens a ticket, but the three restarts of a key rotation do not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x11}
+      - {series: 'zdynamo_uptime_seconds{instance="a"}', values: 900 5 65 5 65 5 65 5 65 5 65 5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoNodeRestarting", severity="ticket"}', value: 1}
+
+  - name: restarting one zone directly after another fires nothing
+    interval: 15s
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x80}
+      - {series: 'up{job="zdynamo", instance="b"}', values: 1x4 0x2 1x80}
+      - {series: 'up{job="zdynamo", instance="c"}', values: 1x4 0x2 1x80}
+      - {series: 'up{job="zdynamo", instance="d"}', values: 1x7 0x2 1x80}
+      - {series: 'up{job="zdynamo", instance="e"}', values: 1x7 0x2 1x80}
+      - {series: 'zdynamo_member_alive{instance="a", member="b"}', values: 1x4 0x2 1x80}
+      - {series: 'zdynamo_member_alive{instance="a", member="c"}', values: 1x4 0x2 1x80}
+      - {series: 'zdynamo_member_alive{instance="a", member="d"}', values: 1x7 0x2 1x80}
+      - {series: 'zdynamo_member_alive{instance="a", member="e"}', values: 1x7 0x2 1x80}
+      - {series: 'zdynamo_node_info{instance="b", node="b"}', values: 1x4 stale _x2 1x80}
+      - {series: 'zdynamo_node_info{instance="c", node="c"}', values: 1x4 stale _x2 1x80}
+      - {series: 'zdynamo_node_info{instance="d", node="d"}', values: 1x7 stale _x2 1x80}
+      - {series: 'zdynamo_node_info{instance="e", node="e"}', values: 1x7 stale _x2 1x80}
+      - {series: 'zdynamo_members{instance="a", state="down"}', values: 0x4 2x5 0x80}
+      - {series: 'zdynamo_uptime_seconds{instance="b"}', values: 900+15x4 stale _x2 1+15x80}
+      - {series: 'zdynamo_hints_refused_total{instance="b"}', values: 0x4 stale _x2 7x80}
+    promql_expr_test:
+      - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 20m
+        exp_samples: []
+
+  - name: faults of the network, the clock and the configuration fire once they last
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x20}
+      - {series: 'zdynamo_members{instance="a", state="unreachable"}', values: 0x9 1x10}
+      - {series: 'zdynamo_peer_slow{instance="a", peer_name="b"}', values: 0x9 1x10}
+      - {series: 'zdynamo_clock_state{instance="a", state="confirmed"}', values: 1x9 0x10}
+      - {series: 'zdynamo_clock_state{instance="a", state="skewed"}', values: 0x9 1x10}
+      - {series: 'zdynamo_buckets_differ{instance="a"}', values: 0x9 1x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoMemberUnreachable", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoPeerSlow", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoClockWrong", severity="page"}', value: 1}
+          - {labels: '{alertname="ZdynamoConfigurationsDiffer", severity="ticket"}', value: 1}
+
+  - name: an overload opens tickets, and missed quorums page
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x40}
+      - {series: 'zdynamo_requests_total{instance="a", outcome="overloaded"}', values: 0x19 0+600x20}
+      - {series: 'zdynamo_requests_total{instance="a", outcome="quorum_not_met"}', values: 0x19 0+60x20}
+      - {series: 'zdynamo_loop_turn_seconds_sum{instance="a"}', values: 0+30x19 600+58x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoOverloaded", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoLoopBusy", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoQuorumMissed", severity="page"}', value: 1}
+
+  - name: a full disk pages, and its consequences open tickets
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x30}
+      - {series: 'zdynamo_store_free_bytes{instance="a"}', values: 3000000000x9 200000000x20}
+      - {series: 'zdynamo_records_refused_total{instance="a"}', values: 0x9 0+60x20}
+      - {series: 'zdynamo_rebalance_lacks_space{instance="a"}', values: _x10 1x20}
+      - {series: 'zdynamo_partitions_differing_seconds{instance="a"}', values: 0x9 0+60x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoDiskNearlyFull", severity="page"}', value: 1}
+          - {labels: '{alertname="ZdynamoRecordsRefused", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoRebalanceStuck", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoReplicasDiffer", severity="ticket"}', value: 1}
+
+  - name: a recovery and a handoff that do not finish open tickets
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x61}
+      - {series: 'zdynamo_partitions_recovering{instance="a"}', values: 12x61}
+      - {series: 'zdynamo_hints_held_seconds{instance="a", target_name="b"}', values: 0+60x61}
+      - {series: 'zdynamo_hints_refused_total{instance="a"}', values: 0x39 0+60x21}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 29m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 61m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoRecovering", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoHintsStay", severity="ticket"}', value: 1}
+          - {labels: '{alertname="ZdynamoHintsRefused", severity="ticket"}', value: 1}

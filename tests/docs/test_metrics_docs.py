@@ -70,16 +70,31 @@ def test_every_alert_names_series_labels_and_outcomes_that_exist(generator: dict
 
     assert len({rule["alert"] for rule in group["rules"]}) == len(group["rules"]) > 10
     for rule in group["rules"]:
-        named = re.findall(r"\bzdynamo_\w+|\bup\b", rule["expr"])
-        labels = {label for by in re.findall(r"by \(([^)]*)\)", rule["expr"]) for label in by.split(", ")}
-        labels |= set(re.findall(r"(\w+)=~?\"", rule["expr"]))
-        labels |= set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"])))
-        assert named and set(named) <= series.keys(), rule["alert"]
-        assert labels <= set.intersection(*(series[name] for name in named)), rule["alert"]
+        # The left operand of a set operator supplies the alert's labels, and the right one only filters.
+        left, *filters = re.split(r" (?:and|unless) on ", rule["expr"])
+        shown = set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"])))
+        for operand in (left, *filters):
+            named = re.findall(r"\bzdynamo_\w+|\bup\b", operand)
+            labels = {label for by in re.findall(r"by \(([^)]*)\)", operand) for label in by.split(", ")}
+            labels |= set(re.findall(r"(\w+)=~?\"", operand))
+            labels |= shown if operand == left else set()
+            assert named and set(named) <= series.keys(), rule["alert"]
+            assert labels <= set.intersection(*(series[name] for name in named)), rule["alert"]
         outcomes = {outcome for some in re.findall(r'outcome=~?"([^"]*)"', rule["expr"]) for outcome in some.split("|")}
         is_redis = "zdynamo_redis_" in rule["expr"]
         assert outcomes <= set(OUTCOMES if is_redis else OUTCOME_NAMES.values()), rule["alert"]
         assert rule["annotations"].keys() == {"summary", "action"}
+
+
+def test_every_alert_has_a_condition_in_the_manual_and_a_promtool_test() -> None:
+    folder = ROOT / "configs" / "prometheus"
+    page = (ROOT / "docs" / "operations" / "monitoring.md").read_text()
+    table = page.partition("without the prefix `Zdynamo`")[2].partition("\n\n")[0]
+
+    alerts = set(re.findall(r"alert: Zdynamo(\w+)", (folder / "alerts.yml").read_text()))
+
+    assert alerts == set(re.findall(r"`(\w+)`", table))
+    assert alerts == set(re.findall(r'alertname="Zdynamo(\w+)"', (folder / "alerts_test.yml").read_text()))
 
 
 def test_panels_have_unique_ids_and_do_not_overlap() -> None:
