@@ -13,7 +13,7 @@ NODE_INSTALLED := $(VENV)/node/.installed
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run lab test test-slow test-all soak chaos lint bench docs serve-docs options metrics protocol reference learn picture clean
+.PHONY: run lab test test-slow test-all test-deploy soak chaos lint bench docs serve-docs options metrics protocol reference learn picture clean
 
 # The cluster is in zdynamo-data/, unless data/ already has one.
 run: $(RUNTIME_INSTALLED)
@@ -33,6 +33,10 @@ test-slow: $(INSTALLED) $(NODE_INSTALLED)
 	$(PYTEST) -n auto -m slow $(ARGS)
 
 test-all: test test-slow
+
+# Run the Docker and Compose commands of docs/operations/deploy.md. This needs a Docker engine on this machine.
+test-deploy: $(RUNTIME_INSTALLED)
+	$(BIN)/python tools/deployment.py
 
 # Search for new failures with this week's seeds, and run all disk faults and mutations. Example: make soak SEED=5000 SEEDS=200
 SEED := from-date

@@ -1,13 +1,10 @@
-# Three nodes on one machine, with Prometheus and Grafana, for evaluation. Run from the repository root:
-#
-#     docker compose -f configs/deploy/compose.yml up --build
+# Three nodes on one machine, with Prometheus and Grafana, for evaluation.
+# See "Compose" in docs/operations/deploy.md for the commands.
 #
 # HTTP is at http://localhost:7403, 7413 and 7423, Prometheus at http://localhost:9090, Grafana at http://localhost:3000.
 # Redis is at redis://localhost:7404, 7414 and 7424.
 # Native clients, and Redis clients that use a:6379, b:6379 and c:6379 as sentinels, must run inside the network, where
-# the node names resolve:
-#
-#     docker compose -f configs/deploy/compose.yml exec a zdynamo put greeting hello
+# the node names resolve.
 
 name: zdynamo
 

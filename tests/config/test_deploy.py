@@ -17,7 +17,7 @@ from zdynamo.config.options import CLIENT_PORT, Config
 from zdynamo.console import USAGE
 from zdynamo.http.server import OPERATIONS
 from zdynamo.server.server import STOP_S
-from zdynamo.server.settings import addresses_of
+from zdynamo.server.settings import addresses_of, sidecar_ports
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "configs" / "deploy"
@@ -65,6 +65,13 @@ def test_the_unit_stores_data_in_a_writable_directory(unit: configparser.ConfigP
     settings_of({}, [subcommand, option, path])
     assert program.endswith("/bin/zdynamo")
     assert example.node.data == f"/var/lib/{unit['Service']['StateDirectory']}"
+
+
+@pytest.mark.parametrize("name", "abc")
+def test_the_example_nodes_serve_metrics(name):
+    example = load(ROOT / "configs" / "three" / f"{name}.toml", {}, {})
+
+    assert sidecar_ports(example) == {"http": HTTP_PORT}
 
 
 def test_the_unit_allows_a_graceful_shutdown(unit: configparser.ConfigParser) -> None:
@@ -299,6 +306,12 @@ def test_clients_may_not_reach_the_peer_and_gossip_ports(cluster, pod):
 
     assert nodes == {"from": [{"podSelector": cluster["NetworkPolicy/zdynamo"]["podSelector"]}]}
     assert [numbers[each["port"]] for each in clients["ports"]] == [CLIENT_PORT, HTTP_PORT, REDIS_PORT]
+
+
+def test_the_client_label_admits_pods_of_every_namespace(cluster):
+    _, clients = cluster["NetworkPolicy/zdynamo"]["ingress"]
+
+    assert clients["from"] == [{"podSelector": {"matchLabels": {"zdynamo-client": "true"}}, "namespaceSelector": {}}]
 
 
 def test_the_pods_make_one_cluster(cluster: dict[str, Any], pod: dict[str, Any]) -> None:

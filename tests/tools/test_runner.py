@@ -15,7 +15,9 @@ from zdynamo.console import WrongUsage
 FAULT_TESTS = [f"fault_tests.{name}" for name in ("chaos", "sets", "locks", "detection", "flood")]
 
 
-@pytest.mark.parametrize("module", [*(f"benchmarks.{name}" for name in bench.MODULES), *FAULT_TESTS, "peers", "mutate"])
+@pytest.mark.parametrize(
+    "module", [*(f"benchmarks.{name}" for name in bench.MODULES), *FAULT_TESTS, "peers", "mutate", "deployment"]
+)
 def test_tool_defines_the_runner_interface_and_prints_help(module, capsys):
     tool = import_module(module)
 

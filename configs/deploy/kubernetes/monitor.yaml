@@ -1,7 +1,5 @@
 # Scrapes the nodes with the Prometheus Operator. /metrics requires a token, so prometheus.io/scrape annotations do not work.
-#
-#     kubectl create secret generic -n NAMESPACE zdynamo-metrics --from-literal=token="$(zdynamo token metrics --key cluster.key)"
-#     kubectl apply -n NAMESPACE -f configs/deploy/kubernetes/monitor.yaml
+# See "Monitor" in docs/operations/kubernetes.md for the commands.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:

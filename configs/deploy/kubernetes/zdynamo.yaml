@@ -51,8 +51,8 @@ spec:
   selector:
     matchLabels: {app: zdynamo}
 ---
-# Only nodes may use the peer and gossip ports, and only pods with the client label the others. The
-# network plugin must enforce policies. Add rules for Prometheus and ingress controllers.
+# Only nodes may use the peer and gossip ports. Pods with the client label, in any namespace, may use the others, so also
+# label Prometheus and ingress controllers. The network plugin must enforce policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -69,6 +69,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {zdynamo-client: "true"}
+          namespaceSelector: {}
       ports: [{port: clients}, {port: http}, {port: redis}]
 ---
 apiVersion: apps/v1
