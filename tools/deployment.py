@@ -164,7 +164,8 @@ def write_keys(zdynamo: str) -> None:
 
 
 def check_keys(zdynamo: str) -> None:
-    records = map(json.loads, shell(f"{zdynamo} get -", stdin="\n".join(VALUES)).splitlines())
+    output = shell(f"{zdynamo} get - || [ $? = 3 ]", stdin="\n".join(VALUES))  # 3 means that a key is absent.
+    records = map(json.loads, output.splitlines())
     found = {record["key"]: record.get("value") for record in records}
     if wrong := [key for key, value in VALUES.items() if found.get(key) != value]:
         raise CheckFailed(f"{len(wrong)} of {len(VALUES)} keys are missing or wrong, such as {wrong[0]}")
