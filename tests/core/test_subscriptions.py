@@ -79,14 +79,13 @@ def test_only_matching_keys_of_the_bucket_are_reported_and_each_only_once(node, 
     assert node.counter("watch.notifications") == len(expected)
 
 
-def test_a_notification_is_sent_in_the_turn_of_its_write_but_after_the_commit(node):
+def test_a_notification_is_sent_in_the_turn_of_its_write(node):
     subscribe(node)
     node.monotonic_ms += RESPONSE_INTERVAL_MS
     turn = Turn(node.node)
 
     turn.begin(Incoming(requests=[(b"writer", [put()])]), node.now)
 
-    assert turn.before_commit() is None
     assert turn.end().to_clients[b"client"] == [Changes(POLL, 2, (b"k",), False, 1, WALL_MS)]
 
 

@@ -118,37 +118,39 @@ def test_the_log_reports_when_the_disk_fills_and_recovers() -> None:
     assert noted == [[], ["store.nearly_full"], [], ["store.full"], ["store.has_room"]]
 
 
-def node_with_durability(durability: str) -> tuple[LoneNode, Turn]:
+def test_only_the_effects_that_reveal_an_unsynced_key_wait_for_its_fsync() -> None:
+    store = SimulatedStore()
+    store.durability = "always"
+    node = LoneNode(store=store)
+    turn = Turn(node.node)
+    turn.begin(Incoming(requests=[(b"earlier", [put(1)])]), node.now)
+    (request,) = turn.end().to_peers["b"]
+    assert isinstance(request, StoreReplica)
+    store.delay_ms = lambda: 10
+    requests = [(b"writer", [put(2, w=1)]), (b"reader", [get(3, r=1)]), (b"other", [replace(get(4, r=1), key=b"x")])]
+
+    turn.begin(Incoming(frames=[frame(ReplicaStored(request.request), request)], requests=requests), node.now)
+    early = turn.end()
+    node.monotonic_ms += 10
+    turn.begin(Incoming(), node.now)
+    late = turn.end()
+
+    assert (set(early.to_clients), list(map(type, early.to_peers["b"]))) == ({b"earlier", b"other"}, [StoreReplica])
+    assert (set(late.to_clients), list(map(type, late.to_peers["b"]))) == ({b"writer", b"reader"}, [ReplicaStored])
+
+
+@pytest.mark.parametrize("durability", ["always", "interval", "never"])
+def test_no_record_leaves_before_the_fsync_of_a_new_round(durability: str) -> None:
     store = SimulatedStore()
     store.durability = durability
     node = LoneNode(store=store)
-    return node, Turn(node.node)
+    turn = Turn(node.node)
+    store.delay_ms = lambda: 10
+    node.node.replica.partitions.of(node.key(b"k")).begin_round(1)
 
+    turn.begin(Incoming(requests=[(b"client", [put(1)])]), node.now)
+    assert not turn.end().to_peers
+    node.monotonic_ms += 10
+    turn.begin(Incoming(), node.now)
 
-def test_only_replica_requests_and_replies_for_earlier_commits_precede_the_fsync() -> None:
-    node, turn = node_with_durability("always")
-    turn.begin(Incoming(requests=[(b"earlier", [put(1), get(2)])]), node.now)
-    store, fetch = turn.end().to_peers["b"]
-    assert isinstance(store, StoreReplica) and isinstance(fetch, FetchReplica)
-    from_peer = frame(ReplicaStored(store.request), ReplicaFetched(fetch.request, True, 0, b"", same=True), store)
-
-    turn.begin(Incoming(frames=[from_peer], requests=[(b"current", [put(3, w=1), get(4, r=1)])]), node.now)
-    early, late = turn.before_commit(), turn.end()
-
-    assert early is not None
-    assert (list(early.to_clients), list(map(type, early.to_peers["b"]))) == ([b"earlier"], [StoreReplica])
-    assert (list(late.to_clients), list(map(type, late.to_peers["b"]))) == ([b"current"], [ReplicaStored])
-
-
-@pytest.mark.parametrize("cause", ["no fsync", "new round", "handshake"])
-def test_all_effects_follow_the_commit_without_an_fsync_or_with_a_new_round_or_handshake(cause: str) -> None:
-    node, turn = node_with_durability("interval" if cause == "no fsync" else "always")
-    node.monotonic_ms += 1_000  # Handshakes are rate-limited.
-    if cause == "new round":
-        node.node.replica.partitions.of(node.key(b"k")).begin_round(1)
-    frames = [frame(replace(node.hello("b", 1), heard_generation=0))] if cause == "handshake" else []
-
-    turn.begin(Incoming(frames=frames, requests=[(b"client", [put(1)])]), node.now)
-
-    assert turn.before_commit() is None
     assert StoreReplica in map(type, turn.end().to_peers["b"])

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 from support.scenarios import BUCKET, NAMES, cluster, get, put, request_id, send_request, stored_values, values
 
-from zdynamo.protocol.client import ClientAnswer, Done, Put
+from zdynamo.protocol.client import ClientAnswer, Done, Get, GetDigest, Put
 from zdynamo.simulation.simulator import Simulation
 
 KEY = b"k"
@@ -20,14 +20,14 @@ def durable_cluster() -> Simulation:
 
 @pytest.mark.parametrize("keys", [1, 2], ids=["single", "batch"])
 @pytest.mark.parametrize(("slow", "w"), [("a", 1), ("a", 3), ("bc", 2)])
-def test_w_disks_have_committed_a_put_when_its_reply_leaves(slow: str, w: int, keys: int) -> None:
+def test_w_disks_have_fsynced_a_put_when_its_reply_leaves(slow: str, w: int, keys: int) -> None:
     simulation = durable_cluster()
-    committed: set[str] = set()
+    synced: set[str] = set()
     at_reply: list[tuple[type, bool]] = []
     for name, disk in simulation.disks.items():
-        disk.slow_ms = (50, 50) if name in slow else (0, 0)
-        disk.store.watch = lambda _, name=name: committed.add(name)
-    simulation.on_answer = lambda answer: at_reply.append((type(answer), len(committed) >= w))
+        disk.sync_ms = 50 if name in slow else 0
+        disk.store.on_durable = lambda _, name=name: synced.add(name)
+    simulation.on_answer = lambda answer: at_reply.append((type(answer), len(synced) >= w))
 
     puts = [Put(request_id(), "", 2_000, BUCKET, b"%d" % number, b"v", "", w=w) for number in range(keys)]
     simulation.request_all("a", puts, lambda _: None)
@@ -36,11 +36,12 @@ def test_w_disks_have_committed_a_put_when_its_reply_leaves(slow: str, w: int, k
     assert at_reply == [(Done, True)] * keys
 
 
-def test_a_crash_before_the_commit_leaves_an_unacknowledged_write_that_its_retry_completes() -> None:
+def test_a_power_cut_before_the_fsync_leaves_an_unacknowledged_write_that_its_retry_completes() -> None:
     simulation = durable_cluster()
     attempt = partial(Put, request_id(), "", 2_000, BUCKET, KEY, b"v", "")
     responses: list[ClientAnswer] = []
-    simulation.nodes["a"].crashes_before_commit = True
+    simulation.disks["a"].sync_ms = 5
+    simulation.nodes["a"].crashes_in_turn = True
 
     simulation.request("a", attempt(), responses.append)
     simulation.run(100)
@@ -55,7 +56,8 @@ def test_a_crash_before_the_commit_leaves_an_unacknowledged_write_that_its_retry
 def test_a_restarted_coordinator_does_not_reuse_the_dot_of_the_write_that_it_lost() -> None:
     simulation = durable_cluster()
     first = put(simulation, "a", KEY, b"first", w=3)
-    simulation.nodes["a"].crashes_before_commit = True
+    simulation.disks["a"].sync_ms = 5
+    simulation.nodes["a"].crashes_in_turn = True
     simulation.request("a", Put(request_id(), "", 2_000, BUCKET, KEY, b"lost", ""), lambda _: None)
     simulation.run(100)
 
@@ -65,3 +67,28 @@ def test_a_restarted_coordinator_does_not_reuse_the_dot_of_the_write_that_it_los
     put(simulation, "a", KEY, b"new", first.context, w=3)
 
     assert values(get(simulation, "b", KEY, r=3)) == {b"lost", b"new"}
+
+
+@pytest.mark.parametrize("path", ["coordinator", "replica", "batch", "direct read", "digest"])
+def test_a_get_waits_for_the_fsync_of_its_own_key_only(path: str) -> None:
+    simulation = durable_cluster()
+    simulation.disks["a"].sync_ms = 90
+    put(simulation, "b", KEY, b"v")
+    simulation.run(10)
+    view = simulation.nodes["a"].view
+    assert view is not None
+    make = {
+        "digest": partial(GetDigest, layout=view.layout.number),
+        "direct read": partial(Get, deadline_ms=2_000, layout=view.layout.number),
+    }.get(path, partial(Get, deadline_ms=2_000, r=3))
+    gets = [make(request_id(), "", bucket=BUCKET, key=key) for key in (b"other", KEY)]
+    via = "b" if path in ("replica", "batch") else "a"
+    answered: list[bytes] = []
+
+    for frame in [gets] if path == "batch" else [gets[:1], gets[1:]]:
+        simulation.request_all(via, frame, lambda response: answered.append(response.request))
+        simulation.run(25)
+    assert answered == [gets[0].request]
+    simulation.run(100)
+
+    assert answered == [each.request for each in gets]

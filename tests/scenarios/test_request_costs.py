@@ -6,6 +6,7 @@ The network has no delay and CPU time is not modelled, so latency consists only 
 from functools import partial
 from itertools import islice
 from random import Random
+from statistics import median
 
 from msgspec import Struct
 from support.scenarios import BUCKET, DEADLINE_MS, NAMES, cluster
@@ -34,7 +35,8 @@ class ClosedLoop:
         self.simulation = cluster(limits=NodeLimits(repair_interval_ms=0))
         self.simulation.network.delay_ms = (0, 0)
         for disk in self.simulation.disks.values():
-            disk.store.durability, disk.slow_ms = "always", (FSYNC_MS - 1, FSYNC_MS + 1)
+            disk.store.durability = "always"
+            disk.store.draw_sync_ms = partial(self.simulation.random.randint, FSYNC_MS - 1, FSYNC_MS + 1)
         self.client = VirtualDriver(self.simulation, NAMES, random=Random(1))
         self.measure("put", in_flight=KEYS, total=KEYS)
         self.simulation.run(1_000)
@@ -68,11 +70,13 @@ class ClosedLoop:
 
 
 def test_concurrent_puts_share_their_peer_frames() -> None:
-    assert 0 < ClosedLoop().measure("put", in_flight=64, total=1280).peer_frames <= 0.10
+    loop = ClosedLoop()
+
+    assert 0 < median(loop.measure("put", in_flight=64, total=1280).peer_frames for _ in range(3)) <= 0.10
 
 
 def test_a_single_put_waits_for_about_one_fsync() -> None:
-    assert 1 <= ClosedLoop().measure("put", in_flight=1, total=200).fsync_times <= 1.25
+    assert 1 <= ClosedLoop().measure("put", in_flight=1, total=600).fsync_times <= 1.25
 
 
 def test_a_single_get_rarely_needs_a_peer_frame() -> None:

@@ -5,7 +5,10 @@ from support.scenarios import BUCKET, cluster, delete, get, put, request_id, sen
 
 from zdynamo.core.durability.schedule import HUNG_MS
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import DescribeNode, Done, Found, Get, OutcomeUnknown, Overloaded, Put
+from zdynamo.protocol.client import DescribeNode, Done, Found, Get, OutcomeUnknown, Overloaded, Put, QuorumNotMet
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.simulation.checks.register_invariants import all_vote
+from zdynamo.simulation.simulator import Simulation
 
 FOREVER_MS = 10**9
 
@@ -183,3 +186,60 @@ def test_many_owners_with_slow_disks_do_not_compete_for_each_layout():
     simulation.run(60 * sync_ms)
 
     assert node.view.layout.number >= first + 3
+
+
+def linearizable_cluster(names):
+    """Return a cluster with one partition, and its owners in order. The first one holds the term."""
+    simulation = Simulation(1, n=len(names), partitions=1, min_members=len(names))
+    simulation.buckets = (ClusterBucket(Bucket("exact"), "linearizable", state="creating"),)
+    simulation.start("a")
+    for name in names[1:]:
+        simulation.start(name, "a")
+    simulation.run_until(
+        lambda: all(node.view and node.view.layout.has_linearizable("active") for node in simulation.nodes.values())
+    )
+    simulation.run_until(lambda: not any(all_vote(simulation)))
+    node = simulation.nodes["a"]
+    owners = [node.members[owner] for owner in node.node.placement.readers[0]]
+    assert type(send_request(simulation, owners[0], exact_put(simulation))) is Done
+    return simulation, owners
+
+
+def exact_put(simulation):
+    return Put(request_id(), "", 2_000, "exact", request_id(), b"v", "", issued_ms=simulation.now("a").wall_ms)
+
+
+@pytest.mark.parametrize("sync_ms", [400, FOREVER_MS])
+def test_another_owner_takes_over_from_a_proposer_with_a_slow_disk(sync_ms):
+    simulation, (first, second, _) = linearizable_cluster("abc")
+    simulation.disks[first].sync_ms = sync_ms
+    responses = []
+
+    simulation.request(second, exact_put(simulation), responses.append)
+    simulation.run(150)
+
+    assert list(map(type, responses)) == [Done]
+
+
+def test_no_owner_takes_over_if_its_own_disk_is_as_slow():
+    simulation, (first, second, _) = linearizable_cluster("abc")
+    for name in (first, second):
+        simulation.disks[name].sync_ms = 80
+    responses = []
+
+    for _ in range(8):
+        simulation.request(second, exact_put(simulation), responses.append)
+        simulation.run(50)
+    simulation.run(200)
+
+    assert list(map(type, responses)) == [Done] * 8
+    assert simulation.nodes[second].node.counters["linearizable.claims"] == 0
+
+
+def test_a_sole_owner_with_a_hung_disk_proposes_nothing():
+    simulation, _ = linearizable_cluster("a")
+    simulation.disks["a"].sync_ms = FOREVER_MS
+    simulation.request("a", exact_put(simulation), lambda _: None)
+    simulation.run(HUNG_MS + 100)
+
+    assert type(send_request(simulation, "a", exact_put(simulation))) is QuorumNotMet

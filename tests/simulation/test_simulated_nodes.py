@@ -247,7 +247,7 @@ def test_a_power_cut_loses_the_commit_whose_fsync_it_interrupts(durability: str,
     simulation.run(2_000)
     put(simulation, "a", b"reserves dots", b"", w=3)
     store = simulation.disks["a"].store
-    store.sync()
+    simulation.run(FLUSH_INTERVAL_MS)
     store.durability = durability
 
     write(simulation, "a", answers, w=1)

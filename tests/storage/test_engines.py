@@ -128,7 +128,7 @@ def test_metadata_keys_are_not_counted_as_records(store: Store) -> None:
 
 
 def test_a_sync_can_be_requested_without_writes(store: Store) -> None:
-    store.want_sync()
+    store.syncs.require()
     store.commit()
 
     assert kept(store) == []
@@ -136,7 +136,6 @@ def test_a_sync_can_be_requested_without_writes(store: Store) -> None:
 
 def test_an_empty_commit_and_sync_succeed(store: Store) -> None:
     store.commit()
-    store.sync()
 
     assert kept(store) == []
     assert store.disk_space == "enough"
@@ -201,7 +200,12 @@ import os, signal, sys
 from pathlib import Path
 from zdynamo.storage.rocksdb import RocksStore
 
-store = RocksStore(Path(sys.argv[1]), durability=sys.argv[2], disk_free_min=0)
+class WaitingStore(RocksStore):
+    def commit(self):
+        super().commit()
+        self._syncer.wait()
+
+store = WaitingStore(Path(sys.argv[1]), durability=sys.argv[2], disk_free_min=0)
 for number in range(int(sys.argv[3]), int(sys.argv[4])):
     store.put(b"%06d" % number, b"x" * 100)
     store.commit()
@@ -233,9 +237,13 @@ def test_a_killed_process_loses_nothing_that_it_committed(tmp_path: Path, durabi
 
 
 class SyncCountingStore(RocksStore):
-    """Counts fsyncs."""
+    """Counts fsyncs, and waits for them in each commit."""
 
     fsyncs = 0
+
+    def commit(self) -> None:
+        super().commit()
+        self._syncer.wait()
 
     def _fsync(self) -> None:
         self.fsyncs += 1
@@ -250,7 +258,7 @@ def test_a_requested_sync_happens_on_the_next_commit_even_if_empty(tmp_path: Pat
 
     fsyncs = []
     for _ in range(2):
-        store.want_sync()
+        store.syncs.require()
         store.commit()
         fsyncs.append(store.fsyncs)
     store.put(b"key", b"later")
@@ -263,7 +271,7 @@ def test_a_requested_sync_happens_on_the_next_commit_even_if_empty(tmp_path: Pat
 def test_a_requested_sync_includes_the_writes_of_its_commit(tmp_path: Path) -> None:
     store = SyncCountingStore(tmp_path / "store", durability="never", disk_free_min=0)
 
-    store.want_sync()
+    store.syncs.require()
     store.put(b"key", b"value")
     store.commit()
 
@@ -276,20 +284,26 @@ import sys
 from pathlib import Path
 from zdynamo.storage.rocksdb import RocksStore
 
-store = RocksStore(Path(sys.argv[1]), durability=sys.argv[2], disk_free_min=0)
+class WaitingStore(RocksStore):
+    def commit(self):
+        super().commit()
+        self._syncer.wait()
+
+store = WaitingStore(Path(sys.argv[1]), durability=sys.argv[2], disk_free_min=0)
 for synced in (False, True, False):
     print("step", flush=True)
     store.put(b"key", b"value", synced=synced)
     store.commit()
 for _ in range(2):
     print("step", flush=True)
-    store.sync()
+    store.syncs.now_ms += 1_000
+    store.commit()
 print("step", flush=True)
 store.put(b"other", b"value")
 store.commit()
 for _ in range(2):
     print("step", flush=True)
-    store.want_sync()
+    store.syncs.require()
     store.commit()
 print("end", flush=True)
 """
@@ -308,8 +322,8 @@ print("end", flush=True)
 def test_commit_and_sync_fsync_as_configured_and_on_request(tmp_path: Path, durability: str, fsyncs: list[int]) -> None:
     """Count the log fsyncs of each step.
 
-    The steps are a commit, a commit with a synced write, a commit, two syncs, a commit, and two empty commits with a
-    requested sync, the first of which fsyncs all earlier writes.
+    The steps are a commit, a commit with a synced write, a commit, two flush intervals, a commit, and two empty commits
+    with a requested sync, the first of which fsyncs all earlier writes.
     """
     trace = tmp_path / "trace"
     command = ["strace", "-f", "-o", str(trace), "-e", "trace=fdatasync,write"]
@@ -416,7 +430,12 @@ from pathlib import Path
 from zdynamo.errors import StoreFailed
 from zdynamo.storage.rocksdb import RocksStore
 
-store = RocksStore(Path(sys.argv[1]), durability=sys.argv[2], disk_free_min=0)
+class WaitingStore(RocksStore):
+    def commit(self):
+        super().commit()
+        self._syncer.wait()
+
+store = WaitingStore(Path(sys.argv[1]), durability=sys.argv[2], disk_free_min=0)
 resource.setrlimit(resource.RLIMIT_FSIZE, (200_000, 200_000))
 committed = 0
 try:

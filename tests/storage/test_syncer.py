@@ -23,22 +23,25 @@ def watermark(tmp_path):
 
 def started(watermark, flush, writes):
     schedule = SyncSchedule()
-    syncer = Syncer(schedule, watermark, flush=flush, sequence=writes.__len__)
+    syncer = Syncer(schedule, watermark, flush=flush, sequence=writes.__len__, wake=lambda: None)
     writes.append("before the fsync")
-    schedule.on_written()
+    schedule.on_written("interval")
     schedule.now_ms = schedule.due_ms
     syncer.advance()
-    return syncer
+    return syncer, schedule
 
 
-@pytest.mark.parametrize(("finish", "synced"), [(Syncer.join, 1), (Syncer.sync, 2)])
-def test_a_write_during_an_fsync_needs_another_one(tmp_path, watermark, finish, synced):
+@pytest.mark.parametrize(("is_required", "synced"), [(False, 1), (True, 2)])
+def test_a_write_during_an_fsync_needs_another_one(tmp_path, watermark, is_required, synced):
     disk, writes = Event(), []
-    syncer = started(watermark, disk.wait, writes)
+    syncer, schedule = started(watermark, disk.wait, writes)
 
     writes.append("during the fsync")
+    schedule.on_written("interval")
+    if is_required:
+        schedule.require()
     disk.set()
-    finish(syncer)
+    syncer.close()
 
     with closing(Watermark(tmp_path, "next boot")) as rebooted:
         assert [rebooted.check(synced - 1), rebooted.check(synced)] == [False, True]
@@ -53,11 +56,27 @@ def test_a_failure_is_raised_although_the_next_fsync_would_succeed(watermark):
         if errors:
             raise errors.pop()
 
-    syncer = started(watermark, flush, [])
+    syncer, schedule = started(watermark, flush, [])
     disk.set()
 
-    with pytest.raises(OSError, match="Input/output error"):
-        syncer.sync()
+    for step in (syncer.wait, syncer.advance, syncer.close):
+        with pytest.raises(OSError, match="Input/output error"):
+            step()
+    assert schedule.finished == 0
+
+
+def test_a_commit_does_not_wait_for_its_fsync_whose_end_wakes_the_driver(tmp_path):
+    woken = Event()
+    with closing(RocksStore(tmp_path / "store", durability="always", disk_free_min=0)) as store:
+        store.on_synced = woken.set
+
+        store.put(b"key", b"value")
+        store.commit()
+        assert store.syncs.unsynced == {b"key": 1}
+        assert woken.wait(THREAD_S)
+        store.commit()
+
+        assert (store.syncs.finished, store.syncs.unsynced) == (1, {})
 
 
 def test_a_store_keeps_committing_while_its_fsync_hangs(tmp_path):

@@ -96,7 +96,7 @@ def _fill(cluster, lagging):
         cluster.supervise([name for name in names if keys is KEYS or name != lagging], for_ms=1_500)
         assert cluster.write(keys), "a write failed without a fault"
     for name in cluster.running:
-        cluster.disks[name].store.want_sync()
+        cluster.disks[name].store.syncs.require()
         cluster.disks[name].store.commit()
 
 

@@ -17,7 +17,7 @@ class RealStore(RocksStore):
     has_staged = SimulatedStore.has_staged
     staged_changes = SimulatedStore.staged_changes
     discard_staged = SimulatedStore.discard_staged
-    will_sync = awaits_background_sync = False  # Its fsyncs take no simulated time.
+    will_sync = False  # Its fsyncs take no simulated time.
 
     def __init__(self, folder, space=None, *, is_replicated=True, **options):
         """`options` are those of `Salvage`."""
@@ -25,6 +25,10 @@ class RealStore(RocksStore):
         list(salvage.steps())
         super().__init__(folder, durability="never", disk_free_min=0, space=space, can_recover=salvage.can_recover)
         self.place = directory_id(folder)
+
+    def commit(self):
+        super().commit()
+        self._run_syncer(self._syncer.wait)
 
     def abandon(self):
         """Close the store without a flush, which leaves its files as kill -9 does."""

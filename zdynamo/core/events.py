@@ -71,7 +71,7 @@ class Send(Struct, frozen=True):
 
     to: NodeId
     message: PeerMessage
-    is_committed: bool = False  # As in `Reply`, for the response to a forwarded request.
+    after: int | None = None  # As in `Reply`.
 
 
 class SendToAddress(Struct, frozen=True):
@@ -86,7 +86,7 @@ class Reply(Struct, frozen=True):
 
     client: bytes
     answer: ClientAnswer
-    is_committed: bool = False  # The response depends only on earlier commits, and need not wait for this turn's.
+    after: int | None = None  # The fsync that must finish first, or 0 for none. By default, the type decides.
 
 
 class ToRouter(Struct, frozen=True):

@@ -338,7 +338,7 @@ class Node:
         kind = type(message)
         if isinstance(message, BATCHES) and message.layout != placement.layout:  # Fence each key separately.
             indexes = range(len(message.group))
-            effects: list[Effect] = [Send(sender, peer.ReplicasAgreed(message.request, tuple(indexes)))]
+            effects: list[Effect] = [Send(sender, peer.ReplicasAgreed(message.request, tuple(indexes)), after=0)]
             for index in indexes:
                 effects += self._dispatch(sender, message.alone(index), placement, now)
             return effects

@@ -81,14 +81,14 @@ def drop_stale_replicas(responses: dict[NodeId, Any]) -> int:
     return len(stale)
 
 
-def answer(origin: Origin, message: DataAnswer | LocalAnswer, *, is_committed: bool = False) -> list[Effect]:
-    """Return the effects that deliver a response to its origin."""
+def answer(origin: Origin, message: DataAnswer | LocalAnswer, *, after: int | None = None) -> list[Effect]:
+    """Return the effects that deliver a response to its origin. `after` is as in `Reply`."""
     if isinstance(origin, bytes):
-        return [Reply(origin, message, is_committed)]
+        return [Reply(origin, message, after)]
     assert not isinstance(message, LocalAnswer)
     if isinstance(origin, tuple):
         peer, number = origin
-        return [Send(peer, Forwarded(number, message), is_committed)]
+        return [Send(peer, Forwarded(number, message), after)]
     return origin(message)
 
 

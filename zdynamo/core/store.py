@@ -58,10 +58,11 @@ class Store(Protocol):
     engine: str  # "memory" or "rocksdb"
     durability: str  # "always", "interval" or "never"
     durable: bool  # If false, no data outlives the process, so a restart is equivalent to a lost disk.
-    disk_space: DiskSpace  # Free disk space as of the last commit or sync.
+    disk_space: DiskSpace  # Free disk space as of the last commit.
     disk_free_min: int  # The fewest free bytes that count as "enough".
     is_saturated: bool  # The disk is so far behind that records must be refused, or commits would soon block.
     syncs: SyncSchedule
+    on_synced: Callable[[], None]  # Another thread calls this when an fsync has ended, for a commit to collect it.
     commits: int  # Number of commits so far.
     # Obsolete bytes by two-byte key prefix. Code that replaces or deletes a record adds the size of the old value,
     # which the engine does not know without a read. The engine subtracts the bytes that it has reclaimed.
@@ -80,32 +81,13 @@ class Store(Protocol):
         ...
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
-        """Stage a write. If `synced` is set, its commit fsyncs regardless of the durability setting."""
+        """Stage a write. If `synced` is set, its commit blocks for an fsync, so use that only for rare writes."""
         ...
 
     def delete(self, key: bytes) -> None: ...
 
-    def want_sync(self, *, may_overlap: bool = False) -> None:
-        """Make the next commit fsync all writes, regardless of the durability setting and even if none is staged.
-
-        Like a `synced` write, this holds back every message until the commit, unless `may_overlap` is set.
-        """
-        ...
-
-    def want_background_sync(self) -> None:
-        """Like `want_sync`, but a slow disk may finish after the commit, while the node continues to serve reads.
-
-        Only the messages that `durability/held_effects.py` holds are then certain to follow the fsync.
-        """
-        ...
-
-    @property
-    def can_overlap_commit(self) -> bool:
-        """True if the next commit fsyncs, and no `synced` write or `want_sync` holds back messages until then."""
-        ...
-
     def commit(self) -> None:
-        """Make the staged writes as durable as configured, unless `syncs.is_behind` is set afterwards.
+        """Write the staged changes, collect a finished fsync, and start one that is due.
 
         Raises: StoreFailed, after which the node must stop.
         """
@@ -143,14 +125,6 @@ class Store(Protocol):
 
     def has_records(self) -> bool:
         """Return True if the store contains any key below `OWN_KEYS`."""
-        ...
-
-    def advance_sync(self) -> None:
-        """Start or collect a background fsync. Call it at `syncs.due_ms`. Raises: StoreFailed."""
-        ...
-
-    def sync(self) -> None:
-        """Fsync the committed writes, and wait for the result. Raises: StoreFailed."""
         ...
 
     def save_summary(self, summary: bytes) -> None:

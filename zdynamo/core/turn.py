@@ -1,11 +1,6 @@
 """A turn is one event-loop iteration: order the input, step the node, commit once, and only then acknowledge.
 
-If the commit fsyncs, requests to replicas leave before it, so that all disks sync concurrently. This is safe because
-their acknowledgements are read in a later turn, after the commit. A crash in between leaves an unacknowledged write on
-the replicas only, and its dot is never generated again (see `records/dots.py`). `linearizable/proposer.py` gives the
-same argument for ballots.
-
-If the disk is behind after the commit, acknowledgements wait for a later turn (see `durability/held_effects.py`).
+Fsyncs run on another thread, and the effects that need one wait for a later turn (see `durability/held_effects.py`).
 
 The server and the simulator share this code, and each supplies its own sockets, disks and clocks.
 """
@@ -37,24 +32,7 @@ from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import WRITE_WAIT_MS_MAX, ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import View
-from zdynamo.protocol.linearizable import Accept, Ballots, Prepare
-from zdynamo.protocol.peer import (
-    FetchReplica,
-    FetchReplicas,
-    Forward,
-    Frame,
-    Hello,
-    PeerMessage,
-    StoreHint,
-    StoreHints,
-    StoreReplica,
-    StoreReplicas,
-)
-
-# The peer messages that may precede the commit. Never add a message that implies anything about the sender's disk.
-SENT_BEFORE_COMMIT = frozenset(
-    {StoreReplica, StoreReplicas, StoreHint, StoreHints, FetchReplica, FetchReplicas, Forward, Prepare, Accept, Ballots}
-)
+from zdynamo.protocol.peer import Frame, PeerMessage
 
 
 class Incoming(Struct):
@@ -88,21 +66,14 @@ class Turn:
         self._disk_space: DiskSpace = "enough"  # The last state that was logged.
         self._syncs = node.store.syncs
         self._held = HeldEffects(self._syncs, node.counters, self._generation_of)
-        self._frames: list[Frame] = []  # The input of the current turn.
 
     @property
     def has_held_effects(self) -> bool:
-        return bool(self._held.queue)
+        return bool(self._held.queues)
 
     def begin(self, incoming: Incoming, now: Now) -> None:
-        """Step the node with all input and any due timers. `before_commit` and `end` return the effects.
-
-        Raises: StoreFailed, if a background fsync has failed.
-        """
-        self._frames = incoming.frames
+        """Step the node with all input and any due timers. `end` returns the effects."""
         self._syncs.now_ms = now.monotonic_ms
-        if now.monotonic_ms >= self._syncs.due_ms:
-            self._node.store.advance_sync()
         step, effects = self._node.step, self._effects
         if incoming.waited_ms >= WRITE_WAIT_MS_MAX:
             self._node.congestion.paused_at_ms = now.monotonic_ms
@@ -123,32 +94,13 @@ class Turn:
         if self._node.timers.next_due_ms <= now.monotonic_ms:
             effects += step(Tick(), now)
 
-    def before_commit(self) -> Outgoing | None:
-        """Return the effects that need not wait for this event-loop iteration's fsync, if any.
-
-        All effects wait if it changes state that must be durable before use, such as the ring layout.
-        """
-        if not self._effects or self._syncs.is_behind or not self._node.store.can_overlap_commit:
-            return None
-        early: list[Effect] = []
-        late: list[Effect] = []
-        for effect in self._effects:
-            if type(effect) is not Send:
-                (early if type(effect) is Reply and effect.is_committed else late).append(effect)
-            elif type(effect.message) is Hello:
-                return None  # The peer would drop a message that overtakes the handshake.
-            else:
-                (early if type(effect.message) in SENT_BEFORE_COMMIT else late).append(effect)
-        self._effects = late
-        return _by_recipient(early) if early else None
-
     def end(self) -> Outgoing:
-        """Commit and return the remaining effects. Raises: StoreFailed, after which the node must stop."""
+        """Commit and return the effects that may leave. Raises: StoreFailed, after which the node must stop."""
         self._node.store.commit()
         effects, self._effects = self._effects, []
-        if self._syncs.is_behind:
-            effects = self._held.hold(effects, self._frames)
-        if self._held.queue:
+        if self._syncs.is_running:
+            effects = self._held.hold(effects)
+        if self._held.queues:
             effects = self._held.release() + effects
         disk_space = self._node.store.disk_space
         if disk_space != self._disk_space:

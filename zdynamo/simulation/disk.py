@@ -18,7 +18,6 @@ from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.memory import MemoryStore
 
 DISK_FAILED = "the simulated disk has failed"
-POLL_MS = 200  # A running fsync notices within this time that its disk has recovered.
 
 Watch = Callable[[dict[bytes, bytes | None]], None]  # Receives the changes of each commit. None marks a deletion.
 
@@ -46,12 +45,11 @@ class SimulatedStore(MemoryStore):
         self.on_staged: Callable[[bytes, bytes], None] | None = None  # Receives each entry when it is staged.
         self.checkpoint: SimulatedStore | None = None
         self._unsynced: list[_Commit] = []
-        self._syncing: int | None = None  # How many of those commits the running background fsync covers.
+        self._syncing = 0  # How many of those commits the running background fsync covers.
         self._unreported: deque[_Commit] = deque()  # The unsynced commits that `on_durable` has yet to receive.
-        self._draw_sync_ms: Callable[[], int] = lambda: 0
-        self._delay_ms: Callable[[], int] = lambda: 0
+        self.draw_sync_ms: Callable[[], int] = lambda: 0
+        self.delay_ms: Callable[[], int] = lambda: 0
         self._healthy_ms = 0  # The duration of the running background fsync, unless a fault delays it.
-        self.awaits_background_sync = False  # The next commit waits for one, as long as a healthy disk would take.
 
     def reopen(self, now_ms: int, *, draw_sync_ms: Callable[[], int], delay_ms: Callable[[], int]) -> None:
         """Forget the state of the previous process, and fsync its commits, as RocksDB does when it recovers its log.
@@ -59,8 +57,8 @@ class SimulatedStore(MemoryStore):
         A background fsync takes the time of `draw_sync_ms`, plus the `delay_ms` that faults currently add.
         """
         self.sync()
-        self._draw_sync_ms = draw_sync_ms
-        self._delay_ms = delay_ms
+        self.draw_sync_ms = draw_sync_ms
+        self.delay_ms = delay_ms
         self.syncs = SyncSchedule()
         self.syncs.now_ms = now_ms
 
@@ -72,10 +70,6 @@ class SimulatedStore(MemoryStore):
             self.on_staged(key, value)
         super().put(key, value, synced=synced)
 
-    def want_background_sync(self) -> None:
-        super().want_background_sync()
-        self.awaits_background_sync = True
-
     def commit(self) -> None:
         """Commit the staged changes. Raises StoreFailed if a disk failure was injected."""
         breaks = self.breaks if self._staged else None
@@ -83,16 +77,13 @@ class SimulatedStore(MemoryStore):
             self.breaks = None
             if breaks.random() < 0.5:
                 self.discard_staged()
-        if self._staged:
-            self._synced |= self.durability == "always"
-            if self.durability == "interval":
-                self.syncs.on_written()
         self.write_staged()
-        if self._synced:
-            self.sync()
-        elif self.syncs.now_ms >= self.syncs.due_ms:
-            self.advance_sync()
-        self.awaits_background_sync = False
+        if self._synced:  # The node has already waited for this fsync.
+            self._synced = False
+            self._start_sync()
+            self._finish_sync()
+        if self.syncs.now_ms >= self.syncs.due_ms:
+            self._advance_sync()
         self.is_saturated = self.syncs.is_hung
         if breaks is not None:
             raise StoreFailed(DISK_FAILED)
@@ -104,30 +95,32 @@ class SimulatedStore(MemoryStore):
                 self.watch(self._staged)
             undo = {key: self._committed.get(key) for key in self._staged}
             self._unsynced.append(_Commit(self.syncs.now_ms, dict(self._staged), undo))
+            self.syncs.on_written(self.durability)
             self._unreported.append(self._unsynced[-1])
             self._report_durable()
-        super().commit()
+        self._apply_staged()
 
     def sync(self) -> None:
-        self._synced = False
-        self._start_sync()
-        self._finish_sync()
-        self.syncs.update()
+        """Put all commits on disk without the node's knowledge, as the operating system may."""
+        self._unsynced.clear()
+        self._syncing = 0
+        self._report_durable()
 
-    def advance_sync(self) -> None:
+    def _advance_sync(self) -> None:
         syncs = self.syncs
-        if self._syncing is not None and syncs.running_ms >= self._sync_ms():
+        if syncs.is_running and syncs.running_ms >= self._sync_ms():
             self._finish_sync()
         if syncs.should_start:
             self._start_sync()
-            self._healthy_ms = self._draw_sync_ms()
+            self._healthy_ms = self.draw_sync_ms()
             if not self._sync_ms():
                 self._finish_sync()
-        syncs.update(poll_ms=min(POLL_MS, self._sync_ms() - syncs.running_ms))
+        syncs.update()
+        if syncs.is_running:  # Its end wakes the node.
+            syncs.due_ms = min(syncs.due_ms, syncs.now_ms + self._sync_ms() - syncs.running_ms)
 
     def _sync_ms(self) -> int:
-        """Return the duration of the background fsync, less any time for which the event loop has waited."""
-        return self._delay_ms() + (0 if self.awaits_background_sync else self._healthy_ms)
+        return self.delay_ms() + self._healthy_ms
 
     def _start_sync(self) -> None:
         self._syncing = len(self._unsynced)
@@ -135,7 +128,6 @@ class SimulatedStore(MemoryStore):
 
     def _finish_sync(self) -> None:
         del self._unsynced[: self._syncing]
-        self._syncing = None
         self.syncs.on_finished(self._sync_ms() * 1_000)
         self._report_durable()
 
@@ -157,10 +149,8 @@ class SimulatedStore(MemoryStore):
 
     @property
     def will_sync(self) -> bool:
-        """True if the next commit includes an fsync."""
-        if self._staged:
-            return self._synced or self.durability == "always"
-        return self._synced and bool(self._unsynced)
+        """True if the next commit blocks for an fsync."""
+        return self._synced
 
     def discard_staged(self) -> None:
         """Discard the staged changes, as a crash before the commit does."""
@@ -184,14 +174,14 @@ class SimulatedStore(MemoryStore):
             if self._unreported:
                 self._unreported.pop()
             self._staged.update(commit.undo)
-            super().commit()
+            self._apply_staged()
 
     def salvage(self, start: bytes, end: bytes) -> None:
         """Lose the keys in [start, end), as the salvage of a store with that unreadable range does."""
         self._staged = {key: None for key, _ in self._scan(start, end)}
         self._staged[LOST_WRITES_KEY] = msgpack.encode(Damage(((start, end),), self.place, is_confined=True))
         self.place = f"salvage of {self.place}"
-        super().commit()
+        self._apply_staged()
         self.sync()
 
     def make_checkpoint(self) -> tuple[CheckpointFile, ...]:
@@ -213,7 +203,7 @@ class SimulatedStore(MemoryStore):
         copied.on_durable = self.on_durable
         copied.loss_window_ms = self.loss_window_ms
         copied._staged.update(self.scan(b"", KEYS_END))
-        MemoryStore.commit(copied)
+        copied._apply_staged()
         return copied
 
 

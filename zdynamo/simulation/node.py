@@ -72,6 +72,7 @@ class World(Protocol):
     def answered(self, node: str, client: bytes, frame: bytes) -> None: ...
     def note(self, name: str, event: LogEvent) -> None: ...
     def kill(self, name: str) -> None: ...
+    def cut_power(self, name: str) -> None: ...
     def end(self, name: str, reason: str, *, has_left: bool) -> None: ...
 
 
@@ -108,7 +109,7 @@ class SimulatedNode:
         self.alive = True
         self.paused = False
         self.pause_before: PausePoint | None = None  # Pause at this stage of the next turn with a client write.
-        self.crashes_before_commit = False  # Crash in the next turn with a client write, after its early effects.
+        self.crashes_in_turn = False  # Crash in the next turn with a client write, and lose that write.
         self._is_writing = False  # The current turn has read a request and staged a change.
         self._rest_of_turn: Callable[[], None] | None = None  # The stages that a pause has interrupted.
         self.view: View | None = None
@@ -219,26 +220,13 @@ class SimulatedNode:
         arrived = self._drain_input(waited_ms)
         self._turn.begin(arrived, now)
         self._is_writing = bool(arrived.requests) and self.disk.store.has_staged
-        self._start_commit(self._turn.before_commit())
-
-    def _start_commit(self, early: Outgoing | None) -> None:
-        """Send `early`, the messages that need not wait for the commit. Then commit, after the disk's delay if any."""
-        world = self._world
-        if early and self.pause_before == "send" and self._is_writing:
-            self._interrupt(partial(self._start_commit, early))
-            return
-        if early:
-            self._send(early)
-            self._reply(early)
-        if self.crashes_before_commit and self._is_writing:
+        if self.crashes_in_turn and self._is_writing and self.disk.store.durability != "always":
             world.kill(self.name)
             return
         low, high = self.disk.slow_ms
         delay_ms = world.random.randint(low, high) if high and self.disk.store.has_staged else 0
         if self.disk.store.will_sync:
             delay_ms += self._sync_ms()
-        elif self.disk.store.awaits_background_sync:
-            delay_ms += world.draw_sync_ms()
         if delay_ms:
             self._block(delay_ms, self._finish)
         else:
@@ -305,6 +293,8 @@ class SimulatedNode:
             return
         if outgoing.effects or self.links.is_active:
             self._execute(outgoing)
+        if self.crashes_in_turn and self._is_writing and self.disk.store.durability == "always":
+            self._world.cut_power(self.name)
         self._schedule_tick(self._world.time_ms)
 
     def _schedule_tick(self, now_ms: int) -> None:

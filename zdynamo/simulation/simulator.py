@@ -174,7 +174,6 @@ class Simulation:
         """Stop a node gracefully: record the clean shutdown and sync its store."""
         node = self.nodes[name]
         node.node.commit_clean_stop()
-        node.disk.store.sync()
         self.kill(name)
 
     def cut_power(self, name: str, *, kept: int = 0) -> None:

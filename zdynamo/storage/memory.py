@@ -22,6 +22,11 @@ class MemoryStore(StagingStore):
         self._summary = b""
 
     def commit(self) -> None:
+        self._apply_staged()
+        if self.syncs.now_ms >= self.syncs.due_ms:
+            self.syncs.update()
+
+    def _apply_staged(self) -> None:
         self.commits += 1
         if self._staged:
             self._summary = b""
@@ -35,9 +40,6 @@ class MemoryStore(StagingStore):
 
     def seeker(self) -> Callable[[bytes], bytes | None]:
         return lambda start: next(self._committed.irange(start), None)
-
-    def sync(self) -> None:
-        """Do nothing: this engine is not durable."""
 
     def save_summary(self, summary: bytes) -> None:
         self._summary = summary

@@ -94,7 +94,11 @@ class RocksStore(StagingStore):
             raise self._write_failed(error) from None
         self.syncs = SyncSchedule(flush_interval_ms)
         self._syncer = Syncer(
-            self.syncs, self._watermark, flush=self._fsync, sequence=self._database.latest_sequence_number
+            self.syncs,
+            self._watermark,
+            flush=self._fsync,
+            sequence=self._database.latest_sequence_number,
+            wake=lambda: self.on_synced(),  # noqa: PLW0108 (the driver sets it later)
         )
         self._clock = clock
         self._compactor = Compactor(self, self._database, self._checkpoint)
@@ -118,13 +122,12 @@ class RocksStore(StagingStore):
                 else:
                     batch.put(key, value)
             self._staged = {}
-            synced = synced or self.durability == "always"
-            self._write(batch, will_sync=synced)
+            self._write(batch)
         syncs = self.syncs
         if synced:
-            self._run_syncer(self._syncer.sync)
-        elif syncs.now_ms >= syncs.due_ms:
-            self.advance_sync()
+            self._run_syncer(self._syncer.wait)
+        elif syncs.now_ms >= syncs.due_ms or not self._syncer.results.empty():
+            self._run_syncer(self._syncer.advance)
         self.is_saturated = syncs.is_lagging and (syncs.is_hung or self._compactor.is_stall_near())
         self._check_free_space()  # Check even if nothing was written, because other processes share the disk.
         if (now_s := self._clock()) >= self._compactor.poll_at_s:
@@ -158,14 +161,6 @@ class RocksStore(StagingStore):
 
     def compact(self) -> None:
         self._compactor.request()
-
-    def advance_sync(self) -> None:
-        self._run_syncer(self._syncer.advance)
-
-    def sync(self) -> None:
-        """Fsync the log as configured. Raises StoreFailed."""
-        if self.durability != "never":
-            self._run_syncer(self._syncer.sync)
 
     def save_summary(self, summary: bytes) -> None:
         if self.disk_space != "none":
@@ -219,7 +214,7 @@ class RocksStore(StagingStore):
         """Close the store and discard staged writes. A failure here loses nothing: every commit is in the log."""
         self._reader.close()
         with contextlib.suppress(Exception):
-            self._syncer.join()
+            self._syncer.close()
         with contextlib.suppress(Exception):  # The store may be closed already.
             self._compactor.close()
         with contextlib.suppress(Exception):  # RocksDB repeats the error of an earlier write here.
@@ -252,16 +247,14 @@ class RocksStore(StagingStore):
         except Exception as error:
             raise damaged(error) from None
 
-    def _write(self, batch: WriteBatch, *, will_sync: bool) -> None:
+    def _write(self, batch: WriteBatch) -> None:
         size = batch.size_in_bytes()  # Writing consumes the batch.
         try:
             self._database.write(batch)
-            if not will_sync:  # Otherwise the syncer records the watermark, before any write is acknowledged.
-                self._watermark.record(self._database.latest_sequence_number())
+            self._watermark.record(self._database.latest_sequence_number())
         except Exception as error:
             raise self._write_failed(error) from None
-        if self.durability == "interval":
-            self.syncs.on_written()
+        self.syncs.on_written(self.durability)
         self._space.spend(size)
 
     def _check_free_space(self) -> None:

@@ -25,13 +25,13 @@ class StagingStore(ABC):
         self.disk_free_min = 0
         self.is_saturated = False
         self.syncs = SyncSchedule()
+        self.on_synced: Callable[[], None] = lambda: None
         self.commits = 0
         self.garbage = defaultdict[bytes, int](int)
         self.compaction = CompactionStatus()
         self.damaged_stores = DamagedStores()
         self._staged: dict[bytes, bytes | None] = {}  # None marks a deletion.
-        self._synced = False  # True if the next commit must fsync.
-        self._barrier = -1  # While `commits` has this value, no message may precede the commit.
+        self._synced = False  # True if the next commit must wait for its fsync.
 
     @abstractmethod
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -49,31 +49,14 @@ class StagingStore(ABC):
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
         self._staged[key] = value
-        if synced:
-            self._synced, self._barrier = True, self.commits
+        if synced or self.durability == "always":
+            self._synced |= synced
+            self.syncs.request(key)
 
     def delete(self, key: bytes) -> None:
         self._staged[key] = None
-
-    def want_sync(self, *, may_overlap: bool = False) -> None:
-        self._synced = True
-        if not may_overlap:
-            self._barrier = self.commits
-
-    def want_background_sync(self) -> None:
-        if self.durability == "interval":
-            self._barrier = self.commits
-            self.syncs.require()
-        else:
-            self.want_sync()
-
-    def advance_sync(self) -> None:
-        self.syncs.update()
-
-    @property
-    def can_overlap_commit(self) -> bool:
-        will_sync = self.durability == "always" or (self._synced and self.durable)
-        return will_sync and bool(self._staged) and self._barrier != self.commits
+        if self.durability == "always":
+            self.syncs.request(key)
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs in [start, end) in key order, including the changes staged so far."""

@@ -73,7 +73,10 @@ class Watermark:
             self._is_dirty = True
 
     def keep_synced(self, interval_s: float) -> None:
-        """Start a thread that fsyncs a changed file at this interval. `record` raises its error."""
+        """Start a thread that fsyncs a changed file at this interval. `record` raises its error.
+
+        No effect waits for this fsync. On the syncer's thread, it would delay those that wait for the log.
+        """
 
         def run() -> None:
             try:

@@ -62,7 +62,7 @@ def test_a_non_owner_forwards_a_put_to_one_owner_and_relays_the_response() -> No
 
     assert owner in owners(node, key)
     assert (forward.hops, forward.deadline_ms, forward.message) == (1, 5000, put(key=key))
-    assert effects == [Reply(b"client", Done(request_id(1), b"context"), is_committed=True)]
+    assert effects == [Reply(b"client", Done(request_id(1), b"context"), after=0)]
     assert node.node.idle
 
 

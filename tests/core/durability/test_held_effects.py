@@ -5,22 +5,28 @@ from collections import Counter
 import pytest
 
 from zdynamo.core.durability.held_effects import HELD_BYTES_MAX, HeldEffects
-from zdynamo.core.durability.schedule import SyncSchedule
-from zdynamo.core.events import Send
+from zdynamo.core.durability.schedule import SLOW_MS, SyncSchedule
+from zdynamo.core.events import Reply, Send, ToRouter
 from zdynamo.protocol.background import RoundBegun
-from zdynamo.protocol.client import Done
-from zdynamo.protocol.peer import Forwarded, ReplicaStored, StoreReplica
+from zdynamo.protocol.client import ConditionFailed, Done
+from zdynamo.protocol.layouts import LayoutStatusResponse
+from zdynamo.protocol.linearizable import RegisterVote
+from zdynamo.protocol.peer import Forwarded, ReplicaRefused, ReplicasAgreed, ReplicaStored, StoreReplica
 
 
-def behind():
-    """Return a schedule with a commit that requires an fsync, made after the running one had begun."""
+def behind(durability="interval", cause=SyncSchedule.require):
+    """Return the schedule of a slow disk with a commit that needs an fsync, made after the running one had begun."""
     syncs = SyncSchedule()
-    syncs.on_written()
     syncs.on_started()
-    syncs.on_written()
-    syncs.require()
+    syncs.on_written(durability)
+    cause(syncs)
+    syncs.now_ms = SLOW_MS
     syncs.update()
     return syncs
+
+
+def write_register(syncs):
+    syncs.request(b"register")
 
 
 def catch_up(syncs):
@@ -34,7 +40,7 @@ def test_an_acknowledgement_waits_for_an_fsync_that_began_after_its_commit(messa
     syncs = behind()
     held = HeldEffects(syncs, Counter(), {"b": 1}.get)
 
-    assert held.hold([Send("b", message)], frames=[]) == []
+    assert held.hold([Send("b", message)]) == []
     syncs.on_finished(0)
     syncs.update()
     assert held.release() == []
@@ -48,7 +54,7 @@ def test_a_peer_that_has_restarted_or_left_receives_no_held_message():
     syncs = behind()
     generations = dict.fromkeys("bcd", 1)
     held = HeldEffects(syncs, Counter(), generations.get)
-    held.hold([Send(peer, ReplicaStored(1)) for peer in "bcd"], frames=[])
+    held.hold([Send(peer, ReplicaStored(1)) for peer in "bcd"])
 
     generations["b"] = 2
     del generations["c"]
@@ -57,12 +63,40 @@ def test_a_peer_that_has_restarted_or_left_receives_no_held_message():
     assert held.release() == [Send("d", ReplicaStored(1))]
 
 
-def test_effects_beyond_the_memory_limit_are_dropped():
-    syncs = behind()
+@pytest.mark.parametrize("durability", ["always", "interval", "never"])
+def test_effects_beyond_the_memory_limit_are_dropped(durability):
+    syncs = behind(durability, write_register)
     held = HeldEffects(syncs, Counter(), {"b": 1}.get)
-    large = Send("b", StoreReplica(1, 1_000, 1, 0, b"k", bytes(HELD_BYTES_MAX // 32)))
+    large = Send("b", RegisterVote(1, "granted", 1, record=bytes(HELD_BYTES_MAX // 32)))
 
-    assert held.hold([large] * 40, frames=[]) == []
+    assert held.hold([large] * 40) == []
     catch_up(syncs)
 
     assert len(held.release()) == 32
+
+
+@pytest.mark.parametrize(
+    ("effect", "waits"),
+    [
+        (Send("b", RoundBegun(1, 0, 1, "")), True),
+        (Reply(b"client", ConditionFailed(bytes(16), b"")), True),
+        (ToRouter("cluster", "a", LayoutStatusResponse(1, 0, 0, 0)), True),
+        (Send("b", ReplicaStored(1)), False),
+        (Send("b", StoreReplica(1, 1_000, 1, 0, b"k", b"")), False),
+    ],
+)
+def test_only_an_effect_that_may_reveal_a_register_waits_for_it(effect, waits):
+    syncs = behind(cause=write_register)
+
+    assert HeldEffects(syncs, Counter(), {"b": 1}.get).hold([effect]) == ([] if waits else [effect])
+
+
+def test_the_refusal_of_an_entry_does_not_overtake_the_response_to_its_batch():
+    syncs = behind("always", write_register)
+    held = HeldEffects(syncs, Counter(), {"b": 1}.get)
+    effects = [Send("b", ReplicasAgreed(1, (0,))), Send("b", ReplicaRefused(2, "disk"))]
+
+    assert held.hold(effects) == []
+    catch_up(syncs)
+
+    assert held.release() == effects

@@ -9,17 +9,38 @@ from zdynamo.core.timers import NEVER
 @pytest.mark.parametrize("interval_ms", [1, 1_000, 60_000])
 def test_an_fsync_starts_after_half_the_interval_and_is_overdue_at_its_end(interval_ms):
     syncs = SyncSchedule(interval_ms)
-    syncs.on_written()
+    syncs.on_written("interval")
 
     syncs.now_ms = syncs.due_ms
     assert (syncs.now_ms, syncs.should_start) == (interval_ms // 2, True)
     syncs.on_started()
-    syncs.update(poll_ms=NEVER)
-    assert not syncs.is_behind
-    syncs.now_ms = syncs.due_ms
-    syncs.update()
+    syncs.now_ms = interval_ms - 1
+    assert syncs.awaited == 0
+    syncs.now_ms = interval_ms
 
-    assert (syncs.now_ms, syncs.is_behind) == (interval_ms, True)
+    assert syncs.awaited == 1
+
+
+def test_a_commit_during_an_fsync_makes_the_next_one_overdue():
+    syncs = SyncSchedule(interval_ms=10)
+    syncs.on_started()
+    syncs.on_written("interval")
+
+    syncs.now_ms = 10
+
+    assert syncs.awaited == 2
+
+
+def test_a_key_that_is_written_again_during_its_fsync_stays_unsynced():
+    syncs = SyncSchedule()
+    syncs.request(b"once")
+    syncs.request(b"twice")
+    syncs.on_started()
+    syncs.request(b"twice")
+
+    syncs.on_finished(0)
+
+    assert syncs.unsynced == {b"twice": 2}
 
 
 def test_one_long_fsync_warns_the_store_but_not_the_operator():

@@ -190,8 +190,8 @@ def test_a_fallback_returns_its_record_but_never_confirms_absence() -> None:
     send_hint(node, OWNERS[1])
     something = node.receive("b", question)
 
-    assert nothing == sent_one("b", ReplicaFetched(3, False, 0, b""))
-    assert something == sent_one("b", ReplicaFetched(3, False, 0, VALUE))
+    assert nothing == [Send("b", ReplicaFetched(3, False, 0, b""), after=0)]
+    assert something == [Send("b", ReplicaFetched(3, False, 0, VALUE), after=0)]
 
 
 def test_fallbacks_count_toward_w_but_not_pw() -> None:

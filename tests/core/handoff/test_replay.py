@@ -13,7 +13,6 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
 from zdynamo.simulation.disk import SimulatedStore
-from zdynamo.storage.memory import MemoryStore
 
 PAUSE_MS = 200  # Longer than the throttle's delay for one window.
 
@@ -333,26 +332,17 @@ def test_a_hint_for_a_former_owner_is_sent_to_all_current_owners() -> None:
 # At the target
 
 
-class SyncTrackingStore(MemoryStore):
-    """Exposes whether an fsync is pending."""
-
-    wanted = 0
-
-    def want_sync(self, *, may_overlap: bool = False) -> None:
-        self.wanted += 1
-
-
 def over_to(node: LoneNode, key: bytes, record: bytes = RECORD, round: int = 0) -> ReplayHint:
     return ReplayHint(9, 1000, round, key, record)
 
 
 def test_the_owner_acknowledges_only_after_an_fsync() -> None:
-    store = SyncTrackingStore()
+    store = SimulatedStore()
     node = NodeOfFive(store=store)
 
     effects = node.receive(node.fallbacks[0], over_to(node, node.key))
 
-    assert (store.wanted, sent(effects, ReplicaStored)) == (1, [(node.fallbacks[0], ReplicaStored(9))])
+    assert (store.unsynced, sent(effects, ReplicaStored)) == (0, [(node.fallbacks[0], ReplicaStored(9))])
     assert store.get(node.key) == bytes(8) + RECORD
 
 

@@ -14,7 +14,15 @@ from zdynamo.keyspace import storage_key
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import Found, Get, Mutated, OutcomeUnknown, Stale
 from zdynamo.protocol.levels import BUNDLES_LEVEL, FeatureLevel
-from zdynamo.protocol.linearizable import BUNDLE_BYTES_MAX, Accept, Ballots, BallotVotes, Prepare, ballots_in
+from zdynamo.protocol.linearizable import (
+    BUNDLE_BYTES_MAX,
+    Accept,
+    Ballots,
+    BallotVotes,
+    Prepare,
+    RegisterVote,
+    ballots_in,
+)
 from zdynamo.protocol.peer import Frame
 
 KEYS = (b"x", b"y", b"z")
@@ -218,25 +226,26 @@ def test_a_lost_bundle_is_sent_again_and_each_command_keeps_its_deadline():
     assert kinds(owners, writes) == [OutcomeUnknown, Mutated, Mutated]
 
 
-def before_commit(owners, name, incoming):
-    """Begin a turn, and return the types of the messages and replies that precede its commit."""
+def before_fsync(owners, name, incoming):
+    """Run a turn, and return the types of the messages and replies that precede its fsync."""
+    owners.stores[name].delay_ms = lambda: 10_000
     turn = Turn(owners.nodes[name])
     turn.begin(incoming, owners.now(name))
-    early = turn.before_commit()
-    batches = [*early.to_peers.values(), *early.to_clients.values()] if early else []
+    early = turn.end()
+    batches = [*early.to_peers.values(), *early.to_clients.values()]
     return {type(each) for batch in batches for each in batch}
 
 
 def test_ballots_precede_the_fsync_of_their_proposer():
     owners = written()
 
-    assert before_commit(owners, "a", Incoming(requests=[(b"client", puts(owners, b"new"))])) == {Ballots}
+    assert before_fsync(owners, "a", Incoming(requests=[(b"client", puts(owners, b"new"))])) == {Ballots}
 
 
 def test_no_ballot_precedes_the_fsync_of_its_term():
     owners = Owners()
 
-    assert before_commit(owners, "a", Incoming(requests=[(b"client", puts(owners, b"new"))])) == set()
+    assert before_fsync(owners, "a", Incoming(requests=[(b"client", puts(owners, b"new"))])) == set()
 
 
 @pytest.mark.parametrize("keys", [KEYS, KEYS[:1]])
@@ -245,20 +254,73 @@ def test_no_vote_precedes_the_fsync_of_its_voter(keys):
     together(owners, "a", puts(owners, b"new", keys))
     ((_, _, message),) = owners.take("ab")
 
-    assert before_commit(owners, "b", Incoming(frames=[Frame(CLUSTER, "a", 1, "b", 1, (message,))])) == set()
+    assert before_fsync(owners, "b", Incoming(frames=[Frame(CLUSTER, "a", 1, "b", 1, (message,))])) == set()
+
+
+def test_no_proposal_precedes_the_fsync_of_its_reaping_round():
+    owners = written()
+    owners.nodes["a"].replica.partitions[0].begin_round(1)
+
+    assert before_fsync(owners, "a", Incoming(requests=[(b"client", puts(owners, b"new"))])) == set()
+
+
+@pytest.mark.parametrize(
+    ("key", "is_claim", "has_digest", "expected"),
+    [
+        (b"x", False, False, set()),
+        (b"y", False, False, {RegisterVote}),
+        (b"y", True, False, set()),
+        (b"y", False, True, set()),
+    ],
+    ids=["the register", "another key", "a promise", "a matching digest"],
+)
+def test_a_report_waits_only_for_the_state_that_it_reveals(key, is_claim, has_digest, expected):
+    owners = written()
+    owners.stores["b"].delay_ms = lambda: 10_000
+    owners.run(owners.put("a", b"new", b"x"), "ab")
+    replica = owners.nodes["b"].replica
+    digest = replica.partitions[0].register_digest if has_digest else None
+    stored_key = storage_key(BUCKET.encode(), key, 1, grouped=())
+    term = replica.votes.promised(0) + is_claim
+    prepare = Prepare(1, owners.layout.number, 0, stored_key, term, not is_claim, 0, digest=digest)
+
+    assert before_fsync(owners, "b", Incoming(frames=[Frame(CLUSTER, "a", 1, "b", 1, (prepare,))])) == expected
+
+
+def test_a_proposer_replies_only_after_the_fsync_of_its_own_vote():
+    owners = written()
+    owners.stores["a"].delay_ms = lambda: 10_000
+    owners.put("a", b"new", b"x")
+    owners.deliver(owners.take("ab"))
+    ((_, _, vote),) = owners.take("ab")
+
+    assert before_fsync(owners, "a", Incoming(frames=[Frame(CLUSTER, "b", 1, "a", 1, (vote,))])) == set()
+
+
+def test_a_hedged_write_shares_the_proposal_of_its_first_attempt():
+    owners = written()
+    counters = owners.nodes["a"].counters
+    before = counters["linearizable.proposals"]
+    write = owners.put("a", b"new", b"x")
+
+    owners.propose("a", write)
+
+    assert type(owners.run(write, "ab")) is Mutated
+    assert (counters["linearizable.proposals"] - before, owners.nodes["a"].idle) == (1, True)
 
 
 def test_a_sole_owner_replies_only_after_its_fsync():
     owners = written("a")
 
-    assert before_commit(owners, "a", Incoming(requests=[(b"client", puts(owners, b"new"))])) == set()
+    assert before_fsync(owners, "a", Incoming(requests=[(b"client", puts(owners, b"new"))])) == set()
 
 
 def test_a_proposer_that_loses_a_register_after_sending_it_never_repeats_its_stamp():
     owners, key = written(), storage_key(BUCKET.encode(), b"x", 1, grouped=())
+    owners.stores["a"].delay_ms = lambda: 10_000
     turn = Turn(owners.nodes["a"])
     turn.begin(Incoming(requests=[(b"client", puts(owners, b"lost"))]), owners.now("a"))
-    owners.deliver([("a", "b", message) for message in turn.before_commit().to_peers["b"]])
+    owners.deliver([("a", "b", message) for message in turn.end().to_peers["b"]])
     owners.cut_power("a")
     owners.in_flight.clear()
     assert [owners.register(name, key).value for name in "ab"] == [b"old", b"lost"]

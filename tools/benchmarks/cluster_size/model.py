@@ -180,15 +180,12 @@ class ModelNode:
             frames = [codec.decode_frame(frame) for client, frame in inbox if not client]
             requests = [(client, codec.decode_requests(frame)) for client, frame in inbox if client]
             self._turn.begin(Incoming(frames=frames, requests=requests), self._model.now())
-            early = self._turn.before_commit()
-            late = self._turn.end()
+            outgoing = self._turn.end()
         self._charge("turn")
         self._charge("frame received", len(frames))
         self._charge("client frame", len(requests))
-        if early:
-            self._send(early)
         self._charge("commit", self._node.store.commits - commits)
-        self._send(late)
+        self._send(outgoing)
 
     def _send(self, outgoing: Outgoing) -> None:
         model = self._model

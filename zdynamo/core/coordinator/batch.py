@@ -57,7 +57,6 @@ class Batch(Operation, Generic[E]):
     quorum: Any
     group: int | None = None  # If further requests may join the batch, their value in `Ring.groups`.
     size_max = 0
-    commits = 0  # `Store.commits` when the batch was sent. The next commit makes its local copies durable.
 
     def __init__(self, entry: E) -> None:
         self.entry = entry  # The first entry, which is the only one in a batch of one.

@@ -63,7 +63,7 @@ class DirectReads(Service):
             copy = self._read(key, request.layout, placement)
         if copy is None:
             return [Reply(client, Refused(request.request, NO_VOTE, retry=True))]
-        return [Reply(client, Vote(request.request, placement.me, copy[0]))]
+        return [Reply(client, Vote(request.request, placement.me, copy[0]), self._store.syncs.unsynced.get(key, 0))]
 
     def _read(self, key: bytes, layout: int, placement: Placement) -> tuple[tuple[int, ...], bytes] | None:
         """Return the version and the encoded record, or None if the read must go through a coordinator."""

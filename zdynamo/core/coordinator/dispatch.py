@@ -186,7 +186,7 @@ class Dispatcher(Service):
             return self._reads.shed(entry)
         self._counters["reads.direct_fallbacks" if get.follows_vote else "gets"] += 1
         if get.layout and type(origin) is bytes and (vote := self.direct_reads.vote(entry, get.layout, placement)):
-            return [Reply(origin, vote)]
+            return [Reply(origin, vote, after=self._store.syncs.unsynced.get(entry.key, 0))]
         entry.expects_difference = get.follows_vote
         entry.is_batchable = not (get.trace and is_sampled(get.trace))
         return self._reads.begin(entry, placement, now)

@@ -160,7 +160,7 @@ class Reads(Service):
         elif entry.local is not NO_LOCAL_COPY:
             quorum.responses = {me: entry.local}
             quorum.has_value = entry.has_value(self._clock.wall_ms)
-        read.waiting, read.commits = set(replicas), self._replica.store.commits
+        read.waiting = set(replicas)
         self.batcher.track(read, timeout_at_ms)
         message = _request(read, read.placement, now)
         return [Send(node, message) for node in replicas]
@@ -272,11 +272,11 @@ class Reads(Service):
             round = min((each.round for each in read.quorum.responses.values()), default=read.entry.local.round)
             return read.entry.continuation(ReadResult(read.entry.record, round), placement, now)
         effects: list[Effect] = []
-        wall_ms, is_committed = self._replica.clock.wall_ms, self._replica.store.commits > read.commits
+        wall_ms = self._replica.clock.wall_ms
         whole_bytes = self._limits.whole_context_bytes
         for entry in read.entries.values():
             response = response_for(entry.request, entry.key, entry.record, entry.bucket_type, wall_ms, whole_bytes)
-            effects += answer(entry.origin, response, is_committed=is_committed)
+            effects += answer(entry.origin, response, after=self._store.syncs.unsynced.get(entry.key, 0))
         has_capacity = self._pending.bytes_in_flight <= self._limits.in_flight_bytes_max // 2
         if read.waiting and has_capacity and self._lingering <= LINGERING_MAX:
             self._pending.reschedule(read, now.monotonic_ms + self._linger_ms)

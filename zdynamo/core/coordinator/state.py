@@ -111,5 +111,6 @@ class Write(Batch[WriteEntry]):
     resent: Nodes = ()  # Replicas to which the write was resent under a later reaping round.
     saturated: Nodes = ()  # Replicas that refused the write because their disks are behind, and may be asked again.
     unwritable: Nodes = ()  # Replicas that refused the write because their disks are full or behind.
+    fsync = 0  # The fsync that makes the local copies and hints as durable as configured.
     has_timed_out = False  # The owners have exceeded their replica timeout.
     other_zone_asked_ms = 0  # When a fallback in another zone last replaced a replica.

@@ -1,75 +1,67 @@
-"""Effects that wait while the disk is behind (see `schedule.py`). To their recipients, they are delayed messages.
+"""Each effect waits for the fsync on which it depends (see `schedule.py`). To its recipient, it is a delayed message.
 
-Reads, membership and errors do not wait. A read may reveal an unsynced write, as always under the `interval`
-durability. It may also reveal a reaping round that only its leader has begun, which is harmless because a repair uses
-the lowest round of its read. Votes and ring layouts are fsynced by their own commit.
+An effect that reveals only certain keys names their fsync in `after`. For any other, the type of its message decides.
 
-A coordinator's requests to store a write do wait. Once a replica has acknowledged one, the coordinator's own copy is
-therefore as durable as configured, and the response to the client, which is marked `is_committed`, need not wait again.
+A read may reveal a write that the durability setting allows to be unsynced. It may also reveal a reaping round that
+only its leader has begun, which is harmless because a repair uses the lowest round of its read.
+
+A request to store a write does not wait for the coordinator's own copy, so that all disks sync concurrently. A power
+cut can leave an unacknowledged write on the replicas only, and its dot is never generated again (`records/dots.py`).
+The request does wait for an overdue fsync, so the response to the client need not.
 """
 
-from collections import deque
-from collections.abc import Callable, Collection
-from typing import NamedTuple, get_args
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from typing import get_args
+
+from msgspec import msgpack
 
 from zdynamo.core.durability.schedule import SyncSchedule
-from zdynamo.core.events import Effect, Reply, Send
-from zdynamo.protocol import codec, linearizable, peer
-from zdynamo.protocol.client import Done, Modified
+from zdynamo.core.events import Effect, Reply, Send, ToRouter
+from zdynamo.protocol import client, internal, layouts, linearizable, peer
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.layouts import LayoutMessage
 
-HELD_BYTES_MAX = 32 * 2**20  # Further effects are dropped, like messages to a full queue.
+HELD_BYTES_MAX = 32 * 2**20  # Counted while the disk is behind. Further effects are dropped, as by a full queue.
 EFFECT_BYTES = 512  # Approximate memory use of a held effect, excluding its payload.
 
-MEMBERSHIP = (peer.Hello, peer.Refusal, peer.Ping, peer.Pong, peer.Table, peer.IndirectPing, peer.IndirectPong)
-READS = (peer.FetchReplica, peer.FetchReplicas, peer.ReplicaFetched, peer.ListReplica, peer.ReplicaListed)
-CONSENSUS = (*get_args(linearizable.Ballot), linearizable.Ballots, linearizable.RegisterVote, linearizable.BallotVotes)
-OTHERS = (peer.Forward, peer.Inspect, peer.Inspected, linearizable.NotVoting)
-# Any other peer message waits, which is the safe choice for a new one.
-NEVER_HELD = frozenset((*MEMBERSHIP, *get_args(LayoutMessage), *READS, *CONSENSUS, *OTHERS))
-
-Requests = Collection[tuple[NodeId, int]]  # Each is a coordinator and its request number.
-
-
-class _Held(NamedTuple):
-    effect: Send | Reply
-    awaited_ms: int  # The commit that must be on disk first.
-    generation: int | None  # Of the peer that the effect addresses.
-    size: int
+# Never add a message that implies anything about the sender's store.
+NEVER_HELD = frozenset((
+    peer.Hello, peer.Refusal, peer.Ping, peer.Pong, peer.Table, peer.IndirectPing, peer.IndirectPong,
+    internal.PathLost, internal.LayoutOutdated, *get_args(layouts.PaxosMessage),
+    peer.FetchReplica, peer.FetchReplicas, peer.ListReplica, peer.Forward, peer.Inspect, peer.ReplicaRefused,
+    client.Refused, client.Overloaded, client.QuorumNotMet, client.OutcomeUnknown,
+    client.Topology, client.NodeDescription,
+))  # fmt: skip
+STORES = frozenset((peer.StoreReplica, peer.StoreReplicas, peer.StoreHint, peer.StoreHints))
+ACKNOWLEDGEMENTS = frozenset((peer.ReplicaStored, peer.ReplicasAgreed, client.Done, client.Modified))
+# These may reveal any key, but acknowledge no ordinary write.
+REPORTS = frozenset((
+    *get_args(client.ClientAnswer | layouts.LayoutMessage | internal.MembershipMessage),
+    peer.ReplicaListed, peer.Inspected, linearizable.NotVoting,
+)) - ACKNOWLEDGEMENTS  # fmt: skip
 
 
 class HeldEffects:
-    """A bounded queue of effects that wait for an fsync."""
+    """The effects that wait, in one queue for each unfinished fsync."""
 
     def __init__(
         self, syncs: SyncSchedule, counters: dict[str, int], generation_of: Callable[[NodeId], int | None]
     ) -> None:
-        """Create an empty queue. `generation_of` identifies a member's process, and returns None for a non-member."""
+        """Create empty queues. `generation_of` identifies a member's process, and returns None for a non-member."""
         self._syncs = syncs
         self._counters = counters
         self._generation_of = generation_of
-        self.queue: deque[_Held] = deque()
-        self._bytes = 0
+        self.queues = defaultdict[int, list[tuple[Effect, int | None]]](list)  # With the recipient's generation.
+        self._bytes = Counter[int]()  # By fsync.
 
-    def hold(self, effects: list[Effect], frames: list[peer.Frame]) -> list[Effect]:
-        """Queue the effects of a turn that must wait, and return the others. `frames` is the input of that turn."""
-        batch_reads = {
-            (frame.sender, message.request)
-            for frame in frames
-            for message in frame.messages
-            if type(message) is peer.FetchReplicas
-        }
-        batch_parts = {
-            (effect.to, effect.message.request + 1 + index)
-            for effect in effects
-            if type(effect) is Send and type(effect.message) is peer.ReplicasAgreed and _must_wait(effect, batch_reads)
-            for index in effect.message.apart
-        }
-        immediate = []
+    def hold(self, effects: list[Effect]) -> list[Effect]:
+        """Queue the effects of a committed turn that must wait, and return the others."""
+        immediate: list[Effect] = []
+        split_batches: set[NodeId] = set()
         for effect in effects:
-            if isinstance(effect, Send | Reply) and _must_wait(effect, batch_reads, batch_parts):
-                self._add(effect)
+            fsync = self._fsync_for(effect, split_batches)
+            if fsync > self._syncs.finished:
+                self._add(effect, fsync)
             else:
                 immediate.append(effect)
         return immediate
@@ -77,30 +69,52 @@ class HeldEffects:
     def release(self) -> list[Effect]:
         """Remove and return the effects whose wait has ended. Drop those for a peer that has restarted or left."""
         released: list[Effect] = []
-        while self.queue and (not self._syncs.is_behind or self._syncs.is_synced(self.queue[0].awaited_ms)):
-            held = self.queue.popleft()
-            self._bytes -= held.size
-            if held.generation == self._recipient_generation(held.effect):
-                released.append(held.effect)
+        while self.queues and (fsync := min(self.queues)) <= self._syncs.finished:
+            self._bytes.pop(fsync, None)
+            released += [each for each, generation in self.queues.pop(fsync) if generation == self._generation(each)]
         return released
 
-    def _add(self, effect: Send | Reply) -> None:
-        self._counters["store.messages_held"] += 1
-        if self._bytes < HELD_BYTES_MAX:
-            size = EFFECT_BYTES + len(codec.encode(effect.message if isinstance(effect, Send) else [effect.answer]))
-            self._bytes += size
-            self.queue.append(_Held(effect, self._syncs.awaited_ms, self._recipient_generation(effect), size))
+    def _fsync_for(self, effect: Effect, split_batches: set[NodeId]) -> int:
+        """Return the number of an effect's fsync. `split_batches` collects the peers that await parts of a batch."""
+        if (type(effect) is Send or type(effect) is Reply) and effect.after is not None:
+            return effect.after
+        message = _message_of(effect)
+        syncs = self._syncs
+        if type(effect) is Send:
+            if type(message) is peer.Pong and syncs.pong_delay_ms:
+                return syncs.requested  # It is as late as a vote, which shows peers a slow or hung disk.
+            if type(message) is peer.ReplicasAgreed and message.apart:
+                split_batches.add(effect.to)
+            if type(message) is peer.ReplicaRefused and effect.to in split_batches:
+                return self._fsync_for_type(peer.ReplicasAgreed)  # A coordinator would ignore it before that response.
+        return 0 if message is None else self._fsync_for_type(type(message))
 
-    def _recipient_generation(self, effect: Send | Reply) -> int | None:
-        return self._generation_of(effect.to) if isinstance(effect, Send) else None
+    def _fsync_for_type(self, kind: type) -> int:
+        syncs = self._syncs
+        if kind in NEVER_HELD:
+            return 0
+        if kind in STORES:
+            return syncs.awaited
+        if kind in ACKNOWLEDGEMENTS:
+            return max(syncs.awaited, syncs.last_commit)
+        if kind in REPORTS:
+            return syncs.requested
+        return max(syncs.awaited, syncs.requested)  # The safe choice for a new message.
+
+    def _add(self, effect: Effect, fsync: int) -> None:
+        if self._syncs.is_behind:
+            self._counters["store.messages_held"] += 1
+            if self._bytes.total() >= HELD_BYTES_MAX:
+                return
+            self._bytes[fsync] += EFFECT_BYTES + len(msgpack.encode(_message_of(effect)))
+        self.queues[fsync].append((effect, self._generation(effect)))
+
+    def _generation(self, effect: Effect) -> int | None:
+        return self._generation_of(effect.to) if type(effect) is Send else None
 
 
-def _must_wait(effect: Send | Reply, batch_reads: Requests, batch_parts: Requests = ()) -> bool:
-    match effect:
-        case Reply(answer=response) | Send(message=peer.Forwarded(answer=response)):
-            return isinstance(response, Done | Modified) and not effect.is_committed
-        case Send(to, peer.ReplicasAgreed(request)):  # This answers batches of reads as well as batches of writes.
-            return (to, request) not in batch_reads
-        case Send(to, peer.ReplicaRefused(request)):  # A coordinator ignores it before the response to its batch.
-            return (to, request) in batch_parts
-    return type(effect.message) not in NEVER_HELD
+def _message_of(effect: Effect) -> object:
+    """Return the message or response in an effect, or None for a log event or the refusal of a non-member."""
+    if type(effect) is Send or type(effect) is ToRouter:
+        return effect.message.answer if type(effect.message) is peer.Forwarded else effect.message
+    return effect.answer if type(effect) is Reply else None

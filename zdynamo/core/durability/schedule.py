@@ -1,10 +1,13 @@
-"""The schedule of the fsyncs that run outside the event loop under the `interval` durability.
+"""The schedule of the store's fsyncs, which run outside the event loop.
 
-A power failure may lose the acknowledged writes of one flush interval. An fsync starts when the oldest unsynced commit
-is half an interval old, which leaves it the other half to finish. If it takes longer, the disk is *behind*, and
-`held_effects.py` withholds acknowledgements.
+Fsyncs are numbered, and start only at the end of a commit. Number `started + 1` therefore covers the current turn's
+writes. `held_effects.py` withholds an effect until its number has finished. An fsync has one of three causes:
 
-Commits are identified by the monotonic time of their turn.
+- A write that must not be revealed before it is on disk *requests* it: a register, a promise, or any write under the
+  `always` durability.
+- A handoff or a reaping round *requires* it. All acknowledgements then wait.
+- Under the `interval` durability, the oldest unsynced commit is half a flush interval old. If the fsync takes longer
+  than the other half, it is *overdue*, and all acknowledgements wait. A power failure thus loses at most one interval.
 """
 
 from collections import deque
@@ -16,8 +19,9 @@ from zdynamo.core.timers import NEVER
 FLUSH_INTERVAL_MS = 1_000
 SAMPLES = 5
 SLOW_SAMPLES = 3  # A disk is slow if this many of the last `SAMPLES` fsyncs took longer than `SLOW_MS`.
-SLOW_MS = 100
+SLOW_MS = 100  # A running fsync is also checked at this interval.
 SAMPLE_AGE_MS_MAX = 60_000  # An idle node takes no samples, and must not report a slow disk indefinitely.
+PROMPT_MS = 20  # Longer fsyncs delay pongs, so that an owner with a faster disk takes over as the proposer.
 LAGGING_MS = 300  # One fsync of this length is an early warning: write buffers can fill before three have finished.
 STALLED_MS = 1_000  # A single fsync that has run for this long also makes the disk slow.
 HUNG_MS = 5_000  # Once an fsync has run for this long, writes are refused, because waiting is unlikely to help.
@@ -34,21 +38,29 @@ class SyncSchedule:
     def __init__(self, interval_ms: int = FLUSH_INTERVAL_MS) -> None:
         self._interval_ms = interval_ms
         self.now_ms = 0  # The time of the current turn.
-        self.due_ms = NEVER  # When to call `Store.advance_sync`.
-        self.is_behind = False  # `awaited_ms` was not synced at the last `update`.
+        self.due_ms = NEVER  # When the store must commit, even without a write, to start or check an fsync.
+        self.started = self.finished = self.requested = self.required = 0  # The number of the latest such fsync.
+        self.last_commit = 0  # The fsync of the latest commit under the `always` durability.
+        self.unsynced: dict[bytes, int] = {}  # The keys whose requested fsync has not finished, with its number.
+        self.is_running = False
+        self.is_behind = False  # At the last `update`, effects waited for a slow fsync.
+        self.is_hung = False
         self.slow_ms = 0  # The duration of an fsync at the last `update` if the disk was slow, otherwise 0.
         self.is_lagging = False  # The disk was slow then, or its latest fsync took at least `LAGGING_MS`.
         self.durations = DurationRecorder()
         self._samples: deque[_Sample] = deque(maxlen=SAMPLES)
         self._started_at_ms = NEVER  # Of the running fsync.
-        self._syncing_since_ms = NEVER  # The oldest commit that the running fsync covers.
-        self._dirty_since_ms = NEVER  # The oldest commit that needs another fsync.
-        self._required_ms = -NEVER  # The latest commit that requires an fsync, until it has had one.
+        self._is_dirty = False  # A commit has followed the start of the latest fsync.
+        self._syncing_since_ms = NEVER  # The oldest commit that the running fsync covers, if it can become overdue.
+        self._dirty_since_ms = NEVER  # Likewise for the next fsync.
 
     @property
-    def awaited_ms(self) -> int:
-        """The latest commit that must be on disk before the writes of the current turn are acknowledged."""
-        return max(self._required_ms, self.now_ms - self._interval_ms)
+    def awaited(self) -> int:
+        """The latest fsync that is required or overdue."""
+        overdue_ms = self.now_ms - self._interval_ms
+        if self._dirty_since_ms <= overdue_ms:
+            return self.started + 1
+        return max(self.required, self.started) if self._syncing_since_ms <= overdue_ms else self.required
 
     @property
     def running_ms(self) -> int:
@@ -56,52 +68,63 @@ class SyncSchedule:
         return max(0, self.now_ms - self._started_at_ms)
 
     @property
-    def is_hung(self) -> bool:
-        return self.running_ms >= HUNG_MS
+    def pong_delay_ms(self) -> int:
+        """How long a pong may wait for this disk: for the running fsync and the next one, or not at all."""
+        latest_ms = self._latest_ms()
+        return 2 * latest_ms if latest_ms > PROMPT_MS else 0
 
     @property
     def should_start(self) -> bool:
-        return self._started_at_ms == NEVER and self.now_ms >= self._start_at_ms()
+        return self._is_dirty and not self.is_running and self.now_ms >= self._start_at_ms()
 
-    def is_synced(self, commit_ms: int) -> bool:
-        """Return True if all commits up to and including this time are on disk."""
-        return commit_ms < self._syncing_since_ms and commit_ms < self._dirty_since_ms
+    def request(self, key: bytes) -> None:
+        """Request an fsync for a key that the current turn writes."""
+        self.unsynced[key] = self.requested = self.started + 1
+        self.due_ms = self.now_ms
 
     def require(self) -> None:
-        """Make acknowledgements wait until the current turn's commit is on disk."""
-        self._required_ms = self.due_ms = self.now_ms
+        """Make acknowledgements wait until all commits so far, and that of the current turn, are on disk."""
+        self.required = self.started + 1
+        self.due_ms = self.now_ms
 
-    def on_written(self) -> None:
-        """Record a commit that was not fsynced."""
-        if self._dirty_since_ms == NEVER:
+    def on_written(self, durability: str) -> None:
+        """Record a commit."""
+        self._is_dirty = True
+        if durability == "always":
+            self.last_commit = self.started + 1
+        elif durability == "interval" and self._dirty_since_ms == NEVER:
             self._dirty_since_ms = self.now_ms
             self.due_ms = min(self.due_ms, self._start_at_ms())
 
     def on_started(self) -> None:
         """Record the start of an fsync, which covers only the commits so far."""
+        self.started += 1
+        self.is_running = True
+        self._is_dirty = False
         self._started_at_ms = self.now_ms
         self._syncing_since_ms = self._dirty_since_ms
         self._dirty_since_ms = NEVER
 
     def on_finished(self, duration_us: int) -> None:
+        self.finished = self.started
+        self.is_running = False
+        self.unsynced = {key: fsync for key, fsync in self.unsynced.items() if fsync > self.finished}
         self._started_at_ms = self._syncing_since_ms = NEVER
         self.durations.add(duration_us)
         self._samples.append(_Sample(self.now_ms, duration_us // 1_000))
 
-    def update(self, poll_ms: int = 0) -> None:
-        """Recompute the state of the disk and `due_ms`. A running fsync is checked again within `poll_ms`."""
-        if self.is_synced(self._required_ms):
-            self._required_ms = -NEVER
-        self.is_behind = not self.is_synced(self.awaited_ms)
+    def update(self) -> None:
+        """Recompute the state of the disk and `due_ms`. Call this only at the end of a commit."""
+        needed = max(self.requested, self.awaited)
+        if needed > self.started and not (self._is_dirty or self.is_running):  # There is nothing to fsync.
+            self.started = self.finished = needed
+            self.unsynced.clear()
+        running_ms = self.running_ms
         self.slow_ms = self._measure_slowness()
-        latest_ms = max(self.running_ms, self._samples[-1].duration_ms if self._samples else 0)
-        self.is_lagging = self.slow_ms > 0 or latest_ms >= LAGGING_MS
-        if self._started_at_ms == NEVER:
-            self.due_ms = self._start_at_ms()
-        elif self.is_behind:
-            self.due_ms = self.now_ms + poll_ms
-        else:
-            self.due_ms = min(self.now_ms + poll_ms, self._syncing_since_ms + self._interval_ms)
+        self.is_behind = needed > self.finished and (running_ms >= SLOW_MS or self.slow_ms > 0)
+        self.is_hung = running_ms >= HUNG_MS
+        self.is_lagging = self.slow_ms > 0 or self._latest_ms() >= LAGGING_MS
+        self.due_ms = self.now_ms + SLOW_MS - running_ms % SLOW_MS if self.is_running else self._start_at_ms()
         if self.slow_ms:
             self.due_ms = min(self.due_ms, self.now_ms + SAMPLE_AGE_MS_MAX)
 
@@ -110,8 +133,11 @@ class SyncSchedule:
             return (f"slow disk: an fsync has been running for {self.running_ms // 1_000} s",)
         return (f"slow disk: fsync takes {self.slow_ms} ms",) if self.slow_ms else ()
 
+    def _latest_ms(self) -> int:
+        return max(self.running_ms, self._samples[-1].duration_ms if self._samples else 0)
+
     def _start_at_ms(self) -> int:
-        if self._dirty_since_ms <= self._required_ms:
+        if self.requested > self.started or self.required > self.started:
             return self.now_ms
         return min(NEVER, self._dirty_since_ms + self._interval_ms // 2)
 

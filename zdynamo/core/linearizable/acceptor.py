@@ -1,7 +1,6 @@
 """The acceptor: promises terms and stores proposed registers.
 
-A vote is sent only after the turn's commit, which fsyncs every promise and register regardless of the durability
-setting.
+A vote waits for the fsync of the register and the promise that it reports, regardless of the durability setting.
 """
 
 from msgspec.structs import replace
@@ -46,7 +45,7 @@ class Acceptor(Service):
             return []
         known_stamp = ballot.known_stamp if type(ballot) is Prepare else 0
         vote = self._vote(ballot, placement) or RegisterVote(ballot.request, "granted", ballot.term, known_stamp)
-        return [*effects, Send(sender, vote)]
+        return [*effects, Send(sender, vote, after=self._fsync_for(ballot, vote))]
 
     def on_ballots(self, sender: NodeId, message: Ballots, placement: Placement, now: Now) -> list[Effect]:
         """Vote on each key of a bundle."""
@@ -59,7 +58,12 @@ class Acceptor(Service):
             if vote is not None and (size := size + len(vote.record)) > BUNDLE_BYTES_MAX:
                 size, vote = size - len(vote.record), replace(vote, record=b"")
             votes.append(vote)
-        return [*effects, Send(sender, BallotVotes(message.request, tuple(votes)))]
+        after = max(map(self._fsync_for, message.group, votes), default=0)
+        return [*effects, Send(sender, BallotVotes(message.request, tuple(votes)), after)]
+
+    def _fsync_for(self, ballot: Ballot, vote: RegisterVote | None) -> int:
+        """Return the fsync that a vote waits for. A matching digest reports every register of the partition."""
+        return self._store.syncs.requested if vote and vote.has_same_registers else self._votes.vote_fsync(ballot.key)
 
     def _inspect(self, sender: NodeId, ballots: tuple[Ballot, ...], placement: Placement) -> list[Effect] | None:
         """React to a sender that is ahead in its layout or in tombstone GC. Return None if a key is invalid."""

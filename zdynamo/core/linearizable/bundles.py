@@ -106,12 +106,16 @@ class Bundles(Service):
         bundle.waiting = set(peers)
         wait_ms = HEDGE_MS + self._round_trips.longest_ms(peers) if bundle.spares else 2 * self._timeout_ms(bundle)
         self._track(bundle, now_ms + wait_ms)
+        if self._store.syncs.unsynced:
+            bundle.fsync = max([self._replica.votes.promise_fsync(ballot.key) for ballot in ballots])
+        if type(ballots[0]) is not Prepare:  # A record must not be stored under a reaping round that may be lost.
+            bundle.fsync = max(bundle.fsync, self._store.syncs.required)
         if len(ballots) == 1:
             bundle.message = replace(ballots[0], request=bundle.number)
         else:
             bundle.answer_type, bundle.message = BallotVotes, Ballots(bundle.number, tuple(ballots))
             self._counters["linearizable.bundled"] += len(ballots)
-        return [Send(peer, bundle.message) for peer in peers]
+        return [Send(peer, bundle.message, bundle.fsync) for peer in peers]
 
     def _trusts_fastest(self, voters: VoterSet, placement: Placement, now_ms: int) -> bool:
         is_recent = voters.asks_all_until_ms <= now_ms < voters.fastest_until_ms
@@ -150,7 +154,7 @@ class Bundles(Service):
         bundle.voters.asks_all_until_ms = now.monotonic_ms + ASK_ALL_MS
         bundle.retry_at_ms = now.monotonic_ms + 2 * self._timeout_ms(bundle)
         self._counters["linearizable.hedges"] += 1
-        return [Send(peer, bundle.message) for peer in spares]
+        return [Send(peer, bundle.message, bundle.fsync) for peer in spares]
 
     def retry(self, bundle: Bundle, now: Now) -> list[Effect]:
         """Ask the spares or resend the message if that is due, and set the bundle's next timeout."""
@@ -158,7 +162,7 @@ class Bundles(Service):
         if now.monotonic_ms >= bundle.retry_at_ms and not (effects := self.ask_spares(bundle, now)):
             bundle.resends += 1
             bundle.retry_at_ms = now.monotonic_ms + (self._timeout_ms(bundle) << bundle.resends)
-            effects = [Send(peer, bundle.message) for peer in sorted(bundle.waiting)]
+            effects = [Send(peer, bundle.message, bundle.fsync) for peer in sorted(bundle.waiting)]
         bundle.deadline_at_ms = _first_deadline_ms(bundle)
         self._pending.reschedule(bundle, min(bundle.retry_at_ms, bundle.deadline_at_ms))
         return effects

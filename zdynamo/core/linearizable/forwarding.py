@@ -3,6 +3,8 @@
 A late request is no reason to try the next owner: if all nodes are slow, a second proposer only outbids the first. The
 forwarding node pings the owners instead, and moves on from one that *lags* behind a majority (`peers/round_trips.py`).
 It also moves on after half of the remaining time, because an owner can answer pings without reaching a majority.
+
+A slow disk delays pongs. A delay that this node's own disk would also cause does not count as lag.
 """
 
 from zdynamo.core.context import NodeContext
@@ -47,7 +49,7 @@ class ProposerForwards(Forwards):
         """Return the available peers that do not lag behind a majority of the owners, in order."""
         peers = self.available_peers(owners, placement)
         needed = majority_of(owners) - (placement.me in owners)
-        lagging = self._round_trips.lagging(peers, needed, now.monotonic_ms)
+        lagging = self._round_trips.lagging(peers, needed, now.monotonic_ms, allowed_ms=self._store.syncs.pong_delay_ms)
         return [peer for peer in peers if peer not in lagging]
 
     def ping(self, owners: tuple[NodeId, ...], placement: Placement, now: Now) -> list[Effect]:

@@ -108,6 +108,7 @@ class Bundle(Operation):
     message: Ballot | Ballots
     retry_at_ms = 0  # When to ask the spares, to resend the message, or to stop waiting.
     resends = 0
+    fsync = 0  # The message leaves after this fsync.
     value_bytes = 0  # The size of the value, if the bundle has one large proposal.
 
     def __init__(self, voters: VoterSet) -> None:

@@ -18,11 +18,11 @@ term is prepared once a quorum has done so. The local registers then remain a va
   too, because dropping a bucket also removes registers that the proposer has missed.
 - A node that loses a register in any other way stops voting until a new layout, which ends the term.
 
-Ballots leave before the proposer's own fsync, so that all disks sync concurrently. This is safe for three reasons:
+Ballots leave before the fsync of the proposer's register, so that all disks sync concurrently. This is safe because:
 
-- A turn that stores a promise sends nothing early. The term is therefore durable before its first ballot leaves, and a
-  restarted proposer claims a higher one. It never repeats the stamp of a register that it has lost.
-- The proposer counts its own vote only together with a peer's, which arrives in a later turn, after the commit.
+- A ballot waits for the fsync of its term, so a restarted proposer claims a higher one. It never repeats the stamp of a
+  register that it has lost.
+- The proposer counts its own vote immediately, but its responses wait for the fsync of that vote.
 - A crash in between leaves an uncommitted register on other voters, as any failed proposal may.
 
 A majority of a key's owners can be a minority of the members, all with wrong clocks. A proposer whose clock is not
@@ -82,9 +82,9 @@ class Proposer(Service):
         return {RegisterVote: self._on_votes, BallotVotes: self._on_votes}
 
     def can_propose(self, partition: int, placement: Placement) -> bool:
-        """Return True if this node is a voting owner. Incoming owners vote but do not propose."""
+        """Return True if this node is a voting owner with a working disk. Incoming owners vote but do not propose."""
         is_voter = partition in placement.read_here and self._votes.can_vote(partition, placement)
-        return is_voter and self._partitions[partition].state != "quarantining"
+        return is_voter and self._partitions[partition].state != "quarantining" and not self._store.syncs.is_hung
 
     def submit(self, command: Command, placement: Placement, now: Now) -> list[Effect]:
         """Queue a command. It receives exactly one response, by its deadline."""
@@ -353,7 +353,9 @@ class Proposer(Service):
 
     def _commit(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
         batch, proposal.batch, proposal.term.losses = proposal.batch, [], 0
-        is_durable = proposal.bundle is not None  # The votes of peers arrive after this node's commit.
+        if proposal.queue:
+            batch += _take_repeats(proposal, batch)
+        after = self._votes.vote_fsync(proposal.key)  # Before the next proposal replaces the register.
         self._throttle.answered(now.monotonic_ms - proposal.started_ms, now.monotonic_ms, len(batch))
         effects = self._start(proposal, placement, now)
         for command in batch:
@@ -361,7 +363,7 @@ class Proposer(Service):
             assert response is not None
             if type(response) is Stale and command.may_be_applied:
                 response = OutcomeUnknown(command.request, majority_of(proposal.term.voters.replica_sets[0]), 0)
-            effects += self._respond(command, response, is_committed=is_durable)
+            effects += self._respond(command, response, after=after)
         return effects
 
     def _release(self, command: Command) -> None:
@@ -369,14 +371,14 @@ class Proposer(Service):
         if command.mutate:
             self._pending.bytes_in_flight -= len(command.mutate.value)
 
-    def _respond(self, command: Command, response: DataAnswer, *, is_committed: bool = False) -> list[Effect]:
+    def _respond(self, command: Command, response: DataAnswer, *, after: int | None = None) -> list[Effect]:
         self._release(command)
         origin = command.origin
         size = len(response.siblings[0].value) if type(response) is Found and not callable(origin) else 0
         if size > SMALL_BYTES and not self._congestion.clients.reserve(origin, size, self._limits.in_flight_bytes_max):
             self._counters["requests.overloaded"] += 1
             response = Overloaded(command.request, RETRY_READ_MS)
-        return answer(origin, response, is_committed=is_committed)
+        return answer(origin, response, after=after)
 
     # Failures. The register of a failed proposal stays, so a later proposal may still commit its commands.
 
@@ -480,6 +482,16 @@ def _has_writes(batch: list[Command]) -> bool:
         if command.mutate or command.is_rewrite:
             return True
     return False
+
+
+def _take_repeats(proposal: Proposal, batch: list[Command]) -> list[Command]:
+    """Remove the queued attempts of a committed batch's writes, such as hedges, and give them the same responses."""
+    responses = {(each.request, each.mutate.issued_ms): each.response for each in batch if each.mutate}
+    for command in proposal.queue:
+        command.response = responses.get((command.request, command.mutate.issued_ms)) if command.mutate else None
+    repeats = [command for command in proposal.queue if command.response]
+    proposal.queue = [command for command in proposal.queue if not command.response]
+    return repeats
 
 
 def _needs_clock(proposal: Proposal) -> bool:

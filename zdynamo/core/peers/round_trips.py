@@ -75,16 +75,16 @@ class RoundTrips(Component):
                 pings.append(Send(peer, Ping(0, now_ms)))
         return pings
 
-    def lagging(self, peers: Sequence[NodeId], needed: int, now_ms: int) -> list[NodeId]:
-        """Return those of the peers that lag behind at least `needed` others. Call `probe` to keep this current."""
+    def lagging(self, peers: Sequence[NodeId], needed: int, now_ms: int, *, allowed_ms: int = 0) -> list[NodeId]:
+        """Return the peers that lag behind `needed` others by more than `allowed_ms`. `probe` keeps this current."""
         if not 0 < needed < len(peers):
             return []
-        return [peer for peer in peers if self._count_faster(peer, peers, now_ms) >= needed]
+        return [peer for peer in peers if self._count_faster(peer, peers, now_ms, allowed_ms) >= needed]
 
-    def _count_faster(self, peer: NodeId, others: Iterable[NodeId], now_ms: int) -> int:
+    def _count_faster(self, peer: NodeId, others: Iterable[NodeId], now_ms: int, allowed_ms: int) -> int:
         """Count the peers that are far less delayed. Their pings must be as recent, because all may have slowed."""
         ping = self._slowest_ping(peer, now_ms)
-        excess_ms = ping.duration_ms - _near_limit_ms(self.usual_ms(peer))
+        excess_ms = ping.duration_ms - allowed_ms - _near_limit_ms(self.usual_ms(peer))
         if excess_ms <= 0:
             return 0
         recent = [other for other in others if other != peer and self._last_ping(other).sent_at_ms >= ping.sent_at_ms]

@@ -4,7 +4,7 @@ A dot is `(actor, birth, counter)`. The actor is chosen at random at each start,
 dot. The birth is the counter of the actor's first write to its local copy of the key. Counters are node-wide and come
 from blocks whose reservation is fsynced before use.
 
-Actors must never be reused across restarts. A coordinator replicates a write before committing it, so after a crash its
+Actors must never be reused across restarts. A coordinator replicates a write before its fsync, so after a power cut its
 copy can lack one of its own dots. A later write by the same actor would cover that dot and discard the write.
 """
 

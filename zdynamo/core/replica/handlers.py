@@ -77,11 +77,12 @@ class ReplicaHandlers(Component):
         apart: list[int] = []
         effects: list[Effect] = []
         matches = self._replica.matches
+        unsynced = self._replica.store.syncs.unsynced  # Such a key waits for its fsync alone.
         for index, entry in enumerate(message.group):
-            if not matches(entry.key, entry.known, entry.round):
+            if entry.key in unsynced or not matches(entry.key, entry.known, entry.round):
                 apart.append(index)
                 effects += self.fetch(sender, message.alone(index), placement, now)
-        return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *effects]
+        return [Send(sender, ReplicasAgreed(message.request, tuple(apart)), after=0), *effects]
 
     def fetch(self, sender: NodeId, message: FetchReplica, placement: Placement, now: Now) -> list[Effect]:
         """Respond with a record, or defer the request if the record exceeds the peer's response budget."""
@@ -93,7 +94,7 @@ class ReplicaHandlers(Component):
             return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
         response = self._replica.read_for_peer(message.request, message.key, message.known)
         if len(response.record) <= SMALL_BYTES or self._deferred.budget.reserve(sender, len(response.record)):
-            return [Send(sender, response)]
+            return [Send(sender, response, after=self._replica.store.syncs.unsynced.get(message.key, 0))]
         self._deferred.add(sender, message, now)
         return []
 
@@ -103,7 +104,7 @@ class ReplicaHandlers(Component):
         if looks_like_storage_key(message.key, placement.partitions) and buckets.is_dropping_key(message.key):
             # `merge` would discard the record, but the sender's layout may already have a new bucket of this name.
             return [Send(sender, ReplicaRefused(message.request, "recovering"))]
-        self._replica.store.want_background_sync()
+        self._replica.store.syncs.require()
         return self.store(sender, message, placement, now)
 
     def store_hint(self, sender: NodeId, message: StoreHint, placement: Placement, now: Now) -> list[Effect]:

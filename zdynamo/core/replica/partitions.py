@@ -161,7 +161,7 @@ class Partition:
         if round > self.round:
             self.round = round
             self._save()
-            self._store.want_background_sync()
+            self._store.syncs.require()
 
     def is_stale_round(self, round: int) -> bool:
         """Return True if a record that was read or written in tombstone GC round `round` is too old to be stored.

@@ -299,7 +299,7 @@ class Replica:
         """Stage a proposed register like `merge`, in a partition that has promised the ballot's term."""
         key = ballot.key
         if self.succeed(ballot):
-            self.store.want_sync(may_overlap=True)  # As for any register.
+            self.store.syncs.request(key)  # As for any register.
             return ""
         if self.partitions.of(key).is_stale_round(ballot.round):
             return "stale round"
@@ -333,7 +333,7 @@ class Replica:
             self.tombstones.replace(key, local, record)
         elif new.expires_ms or old.expires_ms or not new.version or not old.version:
             self.tombstones.move(key, old.reap_at_ms if old.stamp else None, new.reap_at_ms, has_value=new.version > 0)
-        self.store.want_sync(may_overlap=True)
+        self.store.syncs.request(key)
         return ""
 
     def acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:

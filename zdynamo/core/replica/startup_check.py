@@ -31,7 +31,7 @@ class _SavedSession(Struct, array_like=True):
     clean: bool = False  # The process stopped cleanly, with all writes on disk.
     old_copy: int = 0  # The number of the last stale-copy report from other members.
     place: str = ""  # The last known location of the store.
-    fsyncs_always: bool = False  # The process fsynced every commit. Release 0.2 ignores and erases this field.
+    fsyncs_always: bool = False  # The process revealed no unsynced write. Release 0.2 ignores and erases this field.
 
 
 class StartupCheck:

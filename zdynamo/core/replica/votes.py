@@ -87,6 +87,15 @@ class Votes:
     def horizon_ms(self, partition: int) -> int:
         return self._partitions[partition].horizon_ms
 
+    def promise_fsync(self, key: bytes) -> int:
+        """Return the fsync of the promise and the horizon of a storage key's partition, or 0 if they are on disk."""
+        return self._store.syncs.unsynced.get(PARTITION_KEY + key[:PREFIX_BYTES], 0)
+
+    def vote_fsync(self, key: bytes) -> int:
+        """Return the fsync after which this node's vote on a storage key survives a power cut."""
+        unsynced = self._store.syncs.unsynced
+        return max(unsynced.get(key, 0), self.promise_fsync(key)) if unsynced else 0
+
     def is_complete(self, partition: int) -> bool:
         return self._partitions[partition].majority > 0
 
@@ -241,11 +250,12 @@ class Votes:
     def _mark(self, partition: int, majority: int) -> None:
         if majority != self._partitions[partition].majority:
             self._partitions[partition].majority = majority
-            self._save(partition)
+            self._save(partition, synced=True)
 
-    def _save(self, partition: int) -> None:
+    def _save(self, partition: int, *, synced: bool = False) -> None:
         key = PARTITION_KEY + partition.to_bytes(PREFIX_BYTES, "big")
-        self._store.put(key, msgpack.encode(self._partitions[partition]), synced=True)
+        self._store.put(key, msgpack.encode(self._partitions[partition]), synced=synced)
+        self._store.syncs.request(key)
 
 
 def _is_acceptor(partition: int, placement: Placement) -> bool:

@@ -197,7 +197,7 @@ class PartitionCleanup(Job):
             return []
         if placement.me not in placement.writers[number] or len(message.items) > PAGE_RECORDS:
             return []
-        self._store.want_background_sync()
+        self._store.syncs.require()
         local = self._replica.copies([key for key, _ in message.items])
         is_settled = self._partitions[number].is_settled  # Otherwise the copy may be quarantined later.
         differs = tuple(

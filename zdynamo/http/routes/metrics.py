@@ -118,7 +118,7 @@ METRICS: dict[str, Metric] = {
         "store_write_stalls_total", "Times that RocksDB delayed or stopped writes to let flushes or compactions finish."
     ),
     "store.slow": Metric("store_slow", "1 if three of the last five fsyncs took over 100 ms, or one has run for 1 s."),
-    "store.messages_held": Metric("store_messages_held_total", "Messages withheld because an fsync was overdue."),
+    "store.messages_held": Metric("store_messages_held_total", "Messages withheld because an fsync was slow."),
     "store.salvages": Metric("store_recent_salvages", "Salvages of a damaged store in the last 30 days."),
     "store.damaged_kept": Metric("store_damaged_kept", "Damaged stores that may have the last copy of a write."),
     "scrub.age_s": Metric("scrub_age_seconds", "Time since the last complete scrub, or since scrubs were enabled."),

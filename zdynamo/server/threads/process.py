@@ -2,7 +2,7 @@
 
 Each event-loop iteration reads a batch, steps the node, and commits once (see `Turn`). No write is acknowledged before
 it is as durable as configured. An iteration's messages to a peer are batched into frames. The thread sleeps until the
-next message or deadline.
+next message, deadline or finished fsync.
 """
 
 import contextlib
@@ -42,6 +42,7 @@ from zdynamo.server.threads.channels import (
 )
 from zdynamo.system import monotonic
 from zdynamo.system.backlog import Backlog
+from zdynamo.system.waker import new_waker
 
 if TYPE_CHECKING:
     from zdynamo.server.tracing import Tracer
@@ -97,6 +98,9 @@ class Processor:
         self._readiness = Readiness(
             clients, self._inbox, self._views, self._from_router, self._failures, self._commands
         )
+        self._synced = new_waker()
+        self._readiness.watch(self._synced.fd)
+        node.store.on_synced = self._synced.wake
 
     def run(self) -> None:
         """Run the event loop until the `END` command arrives. Raises StoreFailed."""
@@ -107,7 +111,6 @@ class Processor:
                     self._report_if_drained(self._stop_at_ms)
             self._clients.close(LINGER_MS)  # Clients fail over now, instead of sending requests that nothing reads.
             self._node.commit_clean_stop()
-            self._node.store.sync()
         finally:
             self._close()
 
@@ -141,6 +144,8 @@ class Processor:
         fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # The poll blocked, so its messages have just arrived.
         incoming = Incoming(self._backlog.waited_ms(self._polled_at_ms, woken_ms, fresh=fresh))
         self._polled_at_ms = woken_ms
+        if self._synced.fd in ready:
+            self._synced.drain()
         if self._commands in ready:
             self._read_commands()
         # A view must precede messages to the members that it adds.
@@ -163,8 +168,6 @@ class Processor:
         if self._client_links.unsent:
             self._client_links.count_sent()
         self._turn.begin(incoming, moment)
-        if early := self._turn.before_commit():
-            self._execute(early)
         self._execute(self._turn.end())
         if woken_ms >= self._flush_due_ms:
             self._flush(woken_ms)

@@ -53,14 +53,14 @@ def _pause_in_turn(faults: FaultSchedule) -> ActiveFault:
 
 
 def _kill_in_turn(faults: FaultSchedule) -> ActiveFault:
-    """Kill a node before it commits its next client write, which it may already have sent to the replicas."""
+    """Kill a node before it commits its next client write. Under `always`, cut its power once it has sent the write."""
     name = faults.victim()
     node = faults.simulation.nodes[name]
-    node.crashes_before_commit = True
+    node.crashes_in_turn = True
     faults.down.add(name)
 
     def end() -> None:
-        node.crashes_before_commit = False
+        node.crashes_in_turn = False
         faults.up(name)
 
     return ActiveFault(name, faults.span(1_000, 6_000), end)

@@ -25,7 +25,7 @@ from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 HEDGED_MS_MAX = 150
-TAKEOVER_SYNCS_MAX = 15  # A linearizable call may take as long as this many fsyncs instead, if that is longer.
+TAKEOVER_SYNCS_MAX = 12  # A linearizable call may take as long as this many fsyncs instead, if that is longer.
 CONDITIONAL_MS_MAX = 1_500  # The client's timeout, and then the next owner's wait for the first.
 PACE = 0.2  # The fault lasts this share of the time of an eventually consistent run.
 NODES = (3, 3, 5)
