@@ -8,7 +8,7 @@ instead, because a callback may use objects that belong to the caller's thread.
 from _queue import SimpleQueue  # not from `queue`, where gevent puts its own
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from sys import is_finalizing
@@ -35,6 +35,7 @@ class CallFuture(Future[Any]):
         super().__init__()
         self.set_running_or_notify_cancel()
         self.within_ms = within_ms
+        self.arrived: tuple[Callable[[Any], Any], Any] | None = None  # Under gevent, the read function and the outcome.
         self._end_s = monotonic() + (within_ms + GRACE_MS) / 1000
 
     @property
@@ -72,7 +73,16 @@ class CallFuture(Future[Any]):
         try:
             return super().exception(left_s)
         except TimeoutError:
-            raise overdue(self.within_ms) from None
+            if self.arrived is None:
+                raise overdue(self.within_ms) from None
+        _complete_once(self, *self.arrived)  # Code that does not yield has kept the future's greenlet from running.
+        return super().exception()
+
+
+def _complete_once(future: CallFuture, read: Callable[[Any], Any], outcome: Any) -> None:
+    """Complete a future for which its greenlet and a waiting caller may compete."""
+    with suppress(InvalidStateError):
+        complete(future, read, outcome)
 
 
 Arrival = tuple[CallFuture, Callable[[Any], Any], Any]  # (future, read function, outcome)
@@ -106,9 +116,14 @@ class FutureQueue:
             return partial(self.put, future, read)
         outcomes = new_queue()
         spawn_greenlet(
-            partial(complete, future, lambda queue: read(wait_for_outcome(queue, future.within_ms)), outcomes)
+            partial(_complete_once, future, lambda queue: read(wait_for_outcome(queue, future.within_ms)), outcomes)
         )
-        return outcomes.put
+
+        def on_outcome(outcome: Any) -> None:
+            future.arrived = (read, outcome)
+            outcomes.put(outcome)
+
+        return on_outcome
 
     def put(self, future: CallFuture, read: Callable[[Any], Any], outcome: Any) -> None:
         if self._closed or is_finalizing() or not (self._workers or self._begin()):

@@ -32,6 +32,17 @@ def check_calls_and_futures_yield():
         assert call(KEY).value == 0
 
 
+def check_a_future_that_is_read_after_its_deadline_has_its_result():
+    os.kill(NODE_PID, signal.SIGSTOP)
+    future = db.submit_get(KEY)
+    gevent.sleep(0)
+    os.kill(NODE_PID, signal.SIGCONT)
+    while future.arrived is None:
+        monkey.get_original("time", "sleep")(0.01)
+    future._end_s = 0  # As if no greenlet had yielded for the whole deadline.
+    assert future.result().value == 0
+
+
 def check_a_killed_greenlet_abandons_only_its_call():
     killed, other = gevent.spawn(db.get, KEY), gevent.spawn(db.get, KEY)
     gevent.sleep(0)
