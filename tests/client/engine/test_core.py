@@ -21,8 +21,9 @@ from zdynamo.client.engine.events import (
 )
 from zdynamo.client.engine.flow.control import BYTES_MAX
 from zdynamo.client.engine.health import PROBE_MARK, HealthMonitor
-from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
+from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, fail, raw_outcome
 from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, RUN_BYTES_MAX, RUN_REQUESTS_MAX, Routes
+from zdynamo.errors import DeadlineExceeded
 from zdynamo.protocol.client import (
     REDIS_SORTED_SET,
     Absent,
@@ -281,11 +282,20 @@ def test_nothing_is_sent_after_its_deadline():
     core = core_that_knows(A)
     over = DeadlinePassed(100, 0, "")
 
-    assert core.step(first := call(PUT, 100, at_ms=-100), 0) == [Complete(first, over)]
+    assert core.step(first := call(PUT, 100, at_ms=-100), 0) == [Complete(first, replace(over, started_late=True))]
     assert core.step(second := call(PUT, 1_000, at_ms=-400), 0) == [sent(A, second, left_ms=550)]
     core.step(Disconnected(A), 0)
     assert core.step(third := call(PUT, 100), 0) == []
     assert Complete(third, over) in core.step(Connected(A), 100)
+
+
+def test_a_call_that_starts_after_its_deadline_reports_a_busy_process():
+    (complete,) = core_that_knows(A).step(call(PUT, 100, at_ms=-100), 0)
+
+    with pytest.raises(DeadlineExceeded, match="this process was busy") as raised:
+        fail(complete.outcome)
+
+    assert not raised.value.may_be_applied
 
 
 def test_a_lost_node_is_used_again_as_soon_as_it_is_connected():

@@ -119,7 +119,7 @@ def test_a_batch_whose_deadline_has_passed_is_not_sent():
     core = core_that_knows(A)
 
     assert core.step(many := batch([PUT, GET], 100, at_ms=-100), 0) == [
-        Complete(many, [DeadlinePassed(100, 0, "")] * 2)
+        Complete(many, [DeadlinePassed(100, 0, "", started_late=True)] * 2)
     ]
 
 

@@ -29,7 +29,7 @@ from zdynamo.client.engine.failover import BACKOFF_MS, Failover, take_backoff_ms
 from zdynamo.client.engine.flow.control import FlowControl
 from zdynamo.client.engine.health import NEVER_MS, HealthMonitor
 from zdynamo.client.engine.limits import Limits
-from zdynamo.client.engine.outcomes import NoNodeReached, Outcome
+from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
 from zdynamo.client.engine.owners_first import OwnersFirst
 from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, Link, Routes
 from zdynamo.client.engine.timers import Timers
@@ -101,6 +101,8 @@ class Attempts:
         self._routes.is_pipelining = now_ms < self._pipelining_until_ms
         owners = self._routes.owners(call.request)
         call.owners_only = self._owners_first.applies_to(call, owners, now_ms)
+        if now_ms >= call.due_ms and not self._routes.unreached:
+            return self._finish(call, DeadlinePassed(call.deadline_ms, attempts=0, last="", started_late=True))
         if now_ms < call.due_ms and not (call.bound_to or self._limits.violation(call.request, call.value_bytes)):
             return self._send_first(call, owners, now_ms)
         if self._limits.known and self._limits.level_error(call.request):

@@ -22,6 +22,7 @@ class DeadlinePassed(Struct, frozen=True):
     attempts: int
     last: str  # A summary of the last response, if any.
     is_read: bool = False
+    started_late: bool = False  # The deadline had passed when the core received the call.
 
 
 class NoNodeReached(Struct, frozen=True):
@@ -117,6 +118,12 @@ def fail(outcome: Outcome) -> NoReturn:
 
 
 def _deadline_error(passed: DeadlinePassed) -> errors.DeadlineExceeded:
+    if passed.started_late:
+        return errors.DeadlineExceeded(
+            f"nothing was sent within {passed.deadline_ms} ms because this process was busy: avoid blocking its event "
+            "loop, start fewer calls at a time, or increase the deadline",
+            may_be_applied=False,
+        )
     if not passed.attempts:
         return errors.DeadlineExceeded(
             f"nothing was sent within {passed.deadline_ms} ms because the client was still connecting or resolving "
