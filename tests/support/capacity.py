@@ -1,6 +1,7 @@
 """Client cores and a cluster of limited capacity, in virtual time.
 
-The cluster is one queue that serves requests in order, even those whose callers have given up.
+The cluster is one queue that serves requests in order, even those whose callers have given up. A range costs as much
+as four puts, and one more for every four keys.
 """
 
 from heapq import heappop, heappush
@@ -13,7 +14,7 @@ from support.nodes import layout_owned_by
 from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connected, Send, Tick
-from zdynamo.protocol.client import DescribeCluster, Done, Put, Refused
+from zdynamo.protocol.client import GROUP, DescribeCluster, Done, KeysListed, ListKeys, Put, Refused
 from zdynamo.protocol.levels import NEWEST
 
 LAYOUT = layout_owned_by(*[[name * 16 for name in owners] for owners in ("abc", "bca", "cab", "abc")])
@@ -28,6 +29,7 @@ class Cluster:
         self.busy_until_ms = 0.0
         self.longest_backlog_ms = 0.0
         self.stalled_keys = set()  # Their requests get no response.
+        self.group = ()  # The `Found` of each key in any group.
         self.received = set()  # Request IDs.
         self.results = {}  # The time and outcome of each submission.
         self.cores = [ClientCore([A], client=b"%08d" % number) for number in range(clients)]
@@ -47,6 +49,12 @@ class Cluster:
         batch = Batch(requests, read=list, deadline_ms=deadline_ms, due_ms=self.now_ms + deadline_ms)
         self.step(self.cores[0], batch)
         return batch
+
+    def range(self, limit, deadline_ms=5_000):
+        request = ListKeys(b"", "", 0, "default", GROUP, b"%d/" % next(self._numbers), limit=limit, with_values=True)
+        page = call(request, deadline_ms, at_ms=self.now_ms)
+        self.step(self.cores[0], page)
+        return page
 
     def offer(self, per_s, for_ms, deadline_ms):
         """Submit puts at a constant rate from all clients in turn, and return them."""
@@ -69,7 +77,7 @@ class Cluster:
         return outcomes
 
     def successes(self, submissions):
-        return sum(isinstance(outcome, Done) for outcome in self.outcomes(submissions))
+        return sum(isinstance(outcome, Done | KeysListed) for outcome in self.outcomes(submissions))
 
     def latency_ms(self, submission):
         self.outcomes([submission])
@@ -100,6 +108,10 @@ class Cluster:
         self.busy_until_ms = max(self.busy_until_ms, self.now_ms)
         if isinstance(message, DescribeCluster):
             response = replace(TOPOLOGY, request=message.request)
+        elif isinstance(message, ListKeys) and message.with_values:
+            values = self.group[: message.limit]
+            response = KeysListed(message.request, (b"k",) * len(values), b"", values != self.group, values=values)
+            self.busy_until_ms += (4 + len(values) / 4) * 1000 / self.per_s
         elif not isinstance(message, Put):
             response = Refused(message.request, "a sign of life")
         elif message.key in self.stalled_keys:

@@ -9,6 +9,7 @@ from zdynamo.client.engine.flow.control import RESERVED_PLACES
 from zdynamo.client.engine.flow.window import WINDOW
 from zdynamo.client.engine.outcomes import NOT_STARTED, NoNodeReached
 from zdynamo.keyspace import partition_of
+from zdynamo.protocol.client import Found, SiblingValue
 
 KEYS = [b"key-%d" % number for number in range(3_000)]
 slow = pytest.mark.slow
@@ -20,6 +21,10 @@ def gather(cluster, keys, deadline_ms=5_000):
 
 def put_many(cluster, keys, deadline_ms=5_000):
     return [cluster.put_many(keys, deadline_ms)]
+
+
+def group_of(keys, value_bytes=0):
+    return (Found(b"", b"", (SiblingValue("", bytes(value_bytes), 0),)),) * keys
 
 
 def key_in(partition):
@@ -103,6 +108,64 @@ def test_at_three_times_the_capacity_the_excess_is_refused_at_once_and_unsent(pe
     assert cluster.successes(puts) >= 0.8 * 2 * per_s
     assert sum(cluster.latency_ms(put) == 0 for put in refused) >= 0.9 * (len(puts) - cluster.successes(puts))
     assert not cluster.received & {put.id for put in refused}
+
+
+@pytest.mark.parametrize("clients", [1, pytest.param(4, marks=slow)])
+def test_mixed_deadlines_keep_the_goodput_at_three_times_the_capacity(clients):
+    cluster = Cluster(200 * clients, clients=clients)
+    puts = []
+
+    for _ in range(600):
+        puts += [cluster.put(25 << power, client=client) for power in range(6) for client in range(clients)]
+        cluster.run(10)
+
+    assert cluster.successes(puts[-1_200 * clients :]) >= 0.7 * 400 * clients
+
+
+@pytest.mark.parametrize("submit", [gather, put_many])
+def test_a_burst_with_a_long_deadline_does_not_block_calls_with_a_short_one(submit):
+    cluster = Cluster(5_000)
+    submit(cluster, KEYS, deadline_ms=60_000)
+    cluster.run(60)
+
+    assert cluster.successes(submit(cluster, KEYS[:20], deadline_ms=300)) == 20
+
+
+def test_a_burst_of_large_ranges_delays_neither_other_clients_nor_other_calls():
+    cluster = Cluster(20_000)
+    cluster.group = group_of(500)
+
+    ranges = [cluster.range(limit=500) for _ in range(100)]
+
+    assert cluster.latency_ms(cluster.put()) <= 100
+    assert max(map(cluster.latency_ms, ranges)) <= 1.05 * 645
+    assert cluster.longest_backlog_ms <= 200
+
+
+@pytest.mark.parametrize(
+    ("group", "limit", "in_flight"),
+    [(group_of(5), 1_000, [200]), (group_of(1_000), 1_000, range(10)), (group_of(2, 2**20), 2, range(30))],
+)
+def test_a_range_weighs_as_much_as_the_recent_pages_of_similar_ranges(group, limit, in_flight):
+    cluster = Cluster(20_000)
+    cluster.group = group
+    for _ in range(20):
+        cluster.outcomes([cluster.range(limit)])
+    cluster.outcomes([cluster.put()])
+
+    for _ in range(200):
+        cluster.range(limit)
+
+    assert cluster.cores[0].in_flight in in_flight
+
+
+def test_pages_that_are_smaller_than_expected_do_not_enlarge_the_window():
+    cluster = Cluster(20_000)
+    cluster.outcomes([cluster.range(limit=1_000)])
+
+    gather(cluster, KEYS[: 2 * WINDOW])
+
+    assert cluster.cores[0].in_flight <= WINDOW + 3 * RESERVED_PLACES
 
 
 def test_the_expiry_of_a_short_deadline_does_not_affect_longer_ones():

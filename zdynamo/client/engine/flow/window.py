@@ -57,6 +57,7 @@ class Window:
         self.size: float = WINDOW
         self.load = 0
         self.latency_ms = 0.0  # Of the last round.
+        self.deadline_ms = 0.0  # The mean of the last round.
         self._standard_size: float = WINDOW  # Larger if even a light load has a long round trip.
         self._standard_ms = inf  # The latency with about a standard window or less.
         self._unloaded_ms = inf  # The latency with the smallest window.
@@ -69,8 +70,11 @@ class Window:
         self.load += call.weight
         self._calls[call] = self.load
 
-    def remove(self, call: Call[Any], outcome: Outcome, now_ms: int) -> None:
-        """Free the place of a finished call, and resize the window if that ends the round."""
+    def remove(self, call: Call[Any], outcome: Outcome | None, now_ms: int) -> None:
+        """Free the place of a finished call, and resize the window if that ends the round.
+
+        A call without an `outcome` does not count towards the round.
+        """
         latency_ms = now_ms - call.started_at_ms + 1
         is_served = type(outcome) in SERVED
         if is_served:
@@ -103,13 +107,13 @@ class Window:
 
     def _resize(self, totals: Round, latency_ms: float) -> None:
         load = totals.load
-        deadline_ms = totals.deadlines_ms / totals.finished
+        self.deadline_ms = totals.deadlines_ms / totals.finished
         self.latency_ms = latency_ms
         if totals.served > totals.finished / 2:
             self._update_baselines(load, latency_ms)
         presumed_size = max(WINDOW, min(PRESUMED_WINDOW_MAX, PRESUMED_CALLS_PER_MS * latency_ms))
         if load < WINDOW_MIN:
-            if totals.served and latency_ms < deadline_ms / 4:
+            if totals.served and latency_ms < self.deadline_ms / 4:
                 self.size = self._standard_size = presumed_size
             return
         self._standard_size = min(self._standard_size, presumed_size)
@@ -118,7 +122,7 @@ class Window:
         if by_queueing > load:  # The round has not shown that a larger window would queue.
             by_queueing = max(by_queueing, self.size)
         unloaded_ms = min(self._unloaded_ms, latency_ms)
-        by_deadline = calls_per_ms * (unloaded_ms + (deadline_ms - unloaded_ms) / 4)
+        by_deadline = calls_per_ms * (unloaded_ms + (self.deadline_ms - unloaded_ms) / 4)
         halved = min(load, self.size) / 2  # One bad round may be only a pause.
         self.size = max(WINDOW_MIN, halved, min(by_queueing, by_deadline))
 
