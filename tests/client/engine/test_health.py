@@ -386,6 +386,17 @@ def test_a_slow_conditional_put_does_not_delay_the_hedges_of_other_puts():
     assert world.targets() == [B] * 6
 
 
+@pytest.mark.parametrize(("bucket", "expected"), [("exact", [A, B]), ("default", [A])])
+def test_a_conditional_put_that_precedes_the_topology_is_hedged_only_in_a_linearizable_bucket(bucket, expected):
+    world = World()
+    world.nodes[A].quorum_ms = 60_000
+
+    world.submit(replace(PUT, bucket=bucket, condition="absent"))
+    world.run(250)
+
+    assert world.targets() == expected
+
+
 def test_a_hedged_write_whose_attempts_are_both_stale_is_reissued():
     world = World().warm_up()
     for node in world.nodes.values():

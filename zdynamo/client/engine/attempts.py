@@ -197,6 +197,12 @@ class Attempts:
         if isinstance(call.request, DataRequest) and call.request.bucket not in self._routes.linearizable:
             self._routes.linearizable.add(call.request.bucket)
             self._discovery.refresh_at_ms = -1
+            self.update_policies()
+
+    def update_policies(self) -> None:
+        """Apply new information about the buckets or the feature level to the calls in flight."""
+        for call in self.calls.values():
+            self._failover.classify(call)
 
     def advance_direct(
         self, call: Call[Any], read: DirectRead, result: ClientAnswer | Get | None, now_ms: int
@@ -331,7 +337,7 @@ class Attempts:
         if now_ms >= timeout_at_ms:
             call.detach()
             return [self._send(call, decision, now_ms)]
-        call.may_hedge = False
+        call.is_hedged = True
         call.hedge_after_ms = 0
         call.tried = [*call.tried, decision]
         self.timers.wake(call, min(call.due_ms, timeout_at_ms))

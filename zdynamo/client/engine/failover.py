@@ -56,25 +56,30 @@ class Failover:
         self._gets_budget = Budget(HEDGED_GETS_SHARE, RETRY_BURST)
 
     def begin(self, call: Call[Any], hedge_after_ms: int) -> None:
-        """Count a new call, set its timeout, and decide whether it may be hedged.
-
-        A conditional put in an ordinary bucket is not, because a second coordinator allows a second winner.
-        """
+        """Count a new call, and set its timeout and the delay of its hedge."""
         self.calls += 1
         request = call.request
         call.timeout_ms = _timeout_ms(call.deadline_ms, self._health.silence_ms)
+        self.classify(call)
+        if hedge_after_ms and call.is_comparable and type(request) is Get and not self._routes.is_linearizable(request):
+            call.hedge_after_ms = hedge_after_ms
+            self._hedgeable_gets += 1
+
+    def classify(self, call: Call[Any]) -> None:
+        """Decide whether a call can be late. Repeat this whenever the client learns about buckets.
+
+        A conditional put in an ordinary bucket cannot, because a second coordinator allows a second winner.
+        """
+        request = call.request
         if type(request) in DATA_REQUESTS or (type(request) is ListKeys and request.with_values):
-            is_exclusive = type(request) is Put and request.condition and not self._routes.is_linearizable(request)
+            is_ordinary = self._routes.topology is not None and not self._routes.is_linearizable(request)
+            is_exclusive = type(request) is Put and request.condition and is_ordinary
             call.is_comparable = not (is_exclusive or call.bound_to) and call.value_bytes <= SMALL_BYTES_MAX
-            call.may_hedge = call.is_comparable
-            if hedge_after_ms and call.may_hedge and type(request) is Get and not self._routes.is_linearizable(request):
-                call.hedge_after_ms = hedge_after_ms
-                self._hedgeable_gets += 1
 
     def first_check_at_ms(self, call: Call[Any], link: Link, now_ms: int) -> int:
         """Return the earliest time at which a call that is sent to `link` now may need a decision."""
         wait_ms = call.timeout_ms
-        if call.may_hedge:
+        if call.is_comparable and not call.is_hedged:
             request_type = type(call.request)
             fastest_ms = self._health.fastest_ms.get(request_type, link.presumed_ms)
             fastest_ms = min(fastest_ms, link.peaks_ms.get(request_type, fastest_ms))
@@ -91,7 +96,7 @@ class Failover:
         timeout_at_ms = link.outstanding[call.id] + call.timeout_ms
         if now_ms >= timeout_at_ms:
             return self._on_timeout(call, link, now_ms)
-        return self._on_late(call, link, now_ms) if call.may_hedge else timeout_at_ms
+        return self._on_late(call, link, now_ms) if call.is_comparable and not call.is_hedged else timeout_at_ms
 
     def _on_late(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Decide on the hedge of a call that `link` has not answered yet."""
