@@ -191,14 +191,8 @@ class Failover:
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
     def on_overtaking(self, call: Call[Any], link: Link, now_ms: int) -> None:
-        """Compare the nodes of a call that had stalled, and that `link` has completed.
-
-        The nodes at which it stalled before it went to `link` are avoided. A hedge that lost is not sent as soon again.
-        """
+        """Avoid the nodes at which a call stalled before it went to `link`, which has completed it."""
         self._avoid(takewhile(lambda stalled: stalled is not link, call.stalled_at), call, now_ms)
-        for other in call.tried if call.is_comparable else ():
-            if other is not link and other not in call.stalled_at and call.id in other.outstanding:
-                other.on_outrun(type(call.request), now_ms - other.outstanding[call.id])
 
     def _avoid(self, links: Iterable[Link], call: Call[Any], now_ms: int) -> None:
         if probe := self._routes.quorum_probe(call.request):
