@@ -25,12 +25,13 @@ from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import NOTHING_SEEN, decode_record
 from zdynamo.core.replica.partitions import Transfer
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
+from zdynamo.core.ring.layout import build_layout
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, RETRY_MS, TIMEOUT_MS
+from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, LAYOUT_RETRY_MS, RETRY_MS, TIMEOUT_MS
 from zdynamo.core.transfer.progress import STALL_MS
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
-from zdynamo.protocol.client import Absent, Found, OutcomeUnknown, QuorumNotMet
+from zdynamo.protocol.client import Absent, DescribeNode, Found, OutcomeUnknown, QuorumNotMet
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import (
@@ -1097,3 +1098,43 @@ def test_a_source_with_waiting_clients_sets_a_longer_delay() -> None:
         rests.append(page.rest_ms)  # type: ignore[attr-defined]
 
     assert rests[0] < rests[1]
+
+
+def successor_of_a(others: str = "abc", down: str = "") -> RecoveringNode:
+    """Return node `d`, which takes over partition 0 from `a`, but is in the zone of `c`."""
+    zones = dict(zip("abcd", "xxyy", strict=True))
+    moves = ((1, 2, 3), *[()] * (PARTITIONS - 1))
+    layout = build_layout(2, "taking", layout_changing("abc", "abcd").members, ((0, 1, 2),) * PARTITIONS, moves)
+    seen = view("d", others, layout=layout, down=down)
+    members = tuple(replace(each, record=replace(each.record, zone=zones[each.record.id])) for each in seen.members)
+    return RecoveringNode(replace(seen, members=members))
+
+
+def test_a_new_owner_copies_from_its_own_zone_and_then_compares_with_its_predecessor() -> None:
+    node = successor_of_a()
+    first, _ = node.asked_for
+
+    node.gets(((keys_in(0, 1)[0], record()),))
+
+    second, request = node.asked_for
+    assert (first, second, len(request.ranges)) == ("c", "a", 1)
+
+
+@pytest.mark.parametrize(("after_ms", "source"), [(0, "c"), (RETRY_MS, "a")])
+def test_a_source_has_a_second_to_learn_a_new_layout(after_ms: int, source: str) -> None:
+    node = successor_of_a()
+    node.tick(after_ms)
+    (peer, request), node.asked_for = node.asked_for, None
+
+    node.follow(node.receive(peer, PartitionPage(request.request, 0, False, 0, (), False, request.layout - 1)))
+    node.tick(LAYOUT_RETRY_MS)
+
+    assert node.asked_for[0] == source
+
+
+def test_a_transfer_waits_for_an_owner_that_is_down_but_not_for_a_removed_one() -> None:
+    node = successor_of_a(others="bc", down="b")
+
+    [status] = responses(node.submit(DescribeNode(bytes(16), "")))
+
+    assert any(notice.endswith("; waiting for b") for notice in status.notices)

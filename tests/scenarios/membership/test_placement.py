@@ -1,16 +1,18 @@
 """Zones, priorities, the even spread and neighbour placement take effect in a running cluster."""
 
 import pytest
-from support.scenarios import all_own, get, put, request_id, send_request, values
+from support.scenarios import BUCKET, all_own, get, put, request_id, send_request, stored_record, values
 
 from zdynamo.admin.zones import zone_warning
+from zdynamo.core.settings import NodeLimits
+from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import ConvertPlacement, DescribeCluster, FinalizeUpgrade, Refused
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.simulation.simulator import Simulation
 
 
-def started(zones, *, level=3, n=3, partitions=8, **priorities):
-    simulation = Simulation(1, n=n, partitions=partitions, min_members=len(zones))
+def started(zones, *, level=3, n=3, partitions=8, limits=None, **priorities):
+    simulation = Simulation(1, n=n, partitions=partitions, min_members=len(zones), limits=limits)
     simulation.zones, simulation.priorities = dict(zip("abcdef", zones, strict=False)), priorities
     simulation.bootstrap_level = FeatureLevel(level, level)
     for name in simulation.zones:
@@ -135,3 +137,30 @@ def test_a_member_that_starts_without_a_zone_keeps_its_zone(loses_disk):
     simulation.run_until(lambda: simulation.all_see("abc"))
 
     assert sorted(member.record.zone for member in simulation.nodes["b"].view.members) == ["x", "y", "z"]
+
+
+@pytest.mark.slow
+def test_finalizing_during_a_rebalance_leaves_every_write_on_w_of_the_new_owners():
+    limits = NodeLimits(repair_interval_ms=0, background_bytes_per_s=2**16)
+    simulation = started("xyz", level=4, partitions=16, limits=limits)
+    keys = [b"%d" % number for number in range(96)]
+    for key, missed_by in zip(keys, "abc" * 32, strict=True):
+        put(simulation, "a", key, bytes(10_000), w=3)
+        simulation.nodes[missed_by].node.replica.drop(simulation.storage_key(BUCKET, key))
+    for name, zone in zip("def", "zxy", strict=True):
+        simulation.zones[name] = zone
+        simulation.start(name, "a")
+    simulation.run_until(lambda: simulation.newest_layout.step == "taking")
+    simulation.run(1_000)
+
+    refusal = send_request(simulation, "a", FinalizeUpgrade(request_id(), "", 5))
+    assert "being rebalanced" in refusal.reason
+    simulation.nodes["a"].membership.cluster.level = FeatureLevel(4, 5)  # A request just before the change is accepted.
+    simulation.run_until(lambda: all(node.view.level.active == 5 for node in simulation.nodes.values()))
+    assert simulation.newest_layout.step == "taking"
+    simulation.run_until(lambda: simulation.newest_layout.step != "taking")
+
+    names = {node.view.me.id: name for name, node in simulation.nodes.items()}
+    for key in keys:
+        owners = simulation.newest_layout.owners[partition_of_storage_key(simulation.storage_key(BUCKET, key))]
+        assert sum(stored_record(simulation, names[owner], key) is not None for owner in owners) >= 2

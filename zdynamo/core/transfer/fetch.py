@@ -69,8 +69,9 @@ class PartitionTransfers(Service):
         self._in_flight: dict[int, Request] = {}  # By partition.
         self._requests = 0
         self._layout = 0
+        self._layout_since_ms = 0
         self._backoff_until_ms: dict[NodeId, int] = {}  # When each peer's backoff ends.
-        self._paused_until_ms = 0  # The end of the pause that a peer requested.
+        self._paused_until_ms = 0  # The end of the pause that a peer requested or needs.
         self._merger = PageMerger(context)
         self._countdown = Countdown("transfers.remaining_ms")
         self._settled = 0  # Partitions settled since the queue was last empty.
@@ -90,6 +91,7 @@ class PartitionTransfers(Service):
         if before is None or before.layout != placement.layout:
             self._owned = sum(placement.me in owners for owners in placement.writers)
             self._layout, self._in_flight = placement.layout, {}  # A page of the previous layout is invalid.
+            self._layout_since_ms = now.monotonic_ms
             reason = self._replica.adopt(placement, before)
         self._replica.votes.adopt(placement, before)
         if self._startup_check.record_stale_report(view.old_copy):
@@ -153,6 +155,8 @@ class PartitionTransfers(Service):
         self._paused_until_ms = max(self._paused_until_ms, now.monotonic_ms + min(message.rest_ms, PAUSE_MS_MAX))
         if message.layout != placement.layout:
             self._back_off(sender, now, LAYOUT_RETRY_MS)
+            if now.monotonic_ms < self._layout_since_ms + RETRY_MS:  # Wait for this source while the layout spreads.
+                self._paused_until_ms = max(self._paused_until_ms, self._backoff_until_ms[sender])
             return self._advance(placement, now)
         effects = self.on_peer_round(sender, number, message.round, placement)
         partition = self._partitions[number]
@@ -250,8 +254,12 @@ class PartitionTransfers(Service):
         return next_ms
 
     def _choose_source(self, partition: Partition, placement: Placement, now: Now) -> NodeId | None:
-        """Choose an owner to copy from: the one being replaced, else one in progress, else the nearest settled one."""
-        candidates = []
+        """Choose an owner to copy from.
+
+        Owners in this node's zone come first, so that other zones send only the differences. Among equals, choose the
+        one being replaced, else one in progress, else the nearest settled one.
+        """
+        ranks = {}
         before = placement.predecessor(partition.number) if partition.taken_under else None
         for peer in self._round_trips.nearest_first(sorted(placement.readers[partition.number])):
             transfer = partition.transfer_from(peer)
@@ -262,8 +270,9 @@ class PartitionTransfers(Service):
             if not self._has_handshake(peer):
                 self._backoff_until_ms[peer] = now.monotonic_ms + HANDSHAKE_POLL_MS
                 continue
-            candidates.append((peer != before or not transfer.sure, not transfer.after, not transfer.sure, peer))
-        return min(candidates, key=lambda each: each[:3])[3] if candidates else None
+            is_local = transfer.sure and placement.zones[peer] == placement.zones[placement.me]
+            ranks[peer] = (is_local, transfer.sure and peer == before, bool(transfer.after), transfer.sure)
+        return max(ranks, key=ranks.__getitem__, default=None)
 
     def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> Effect:
         self._requests += 1
@@ -378,6 +387,6 @@ def _other_transfers(partition: Partition, placement: Placement) -> list[Transfe
 
 
 def _missing_sources(partition: Partition, placement: Placement) -> list[NodeId]:
-    """Return the owners that are down and whose transfer is incomplete."""
+    """Return the owners that are down and whose transfer is incomplete. No transfer waits for a removed owner."""
     owners = placement.readers[partition.number]
-    return [owner for owner in owners if placement.is_down(owner) and not partition.transfer_from(owner).whole]
+    return [owner for owner in owners if owner in placement.down and not partition.transfer_from(owner).whole]
