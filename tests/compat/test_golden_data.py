@@ -184,7 +184,7 @@ def test_a_level_1_membership_is_written_with_the_fields_of_0_2():
     layout = original.pop("layout")
     for member in (*layout[3], *original["records"]):
         member.append(0)  # The priority.
-    assert written.pop("layout") == [*layout, [], [], 0, [], "scattered"]
+    assert written.pop("layout") == [*layout, [], [], 0, [], "scattered", []]
     assert written.pop("vote").items() >= original.pop("vote").items()
     assert written.items() >= original.items()
 

@@ -78,7 +78,7 @@ RELEASES = {
         level=4,
         schema=wire_0_5,
         former_names={},
-        gated_fields={},
+        gated_fields={"Layout": ("deferred",)},
         gated_types=set(),
         gated_messages=set(),
     ),

@@ -122,6 +122,7 @@ class Rebalance(Struct):
     left_over: int  # Partitions that still have data on leaving nodes.
     hints: int  # Hints that remain on leaving nodes.
     waits_for: list[Blocker]
+    deferred: int = 0  # Partitions that move in later stages, which `copies` does not include.
 
     @property
     def remedies(self) -> list[str]:
@@ -148,6 +149,7 @@ def current_rebalance(snapshot: ClusterSnapshot) -> Rebalance | None:
         left_over=sum(node.counters.get("partitions.left_over", 0) for node in leaving_nodes),
         hints=sum(hints.count for node in leaving_nodes for hints in node.hints),
         waits_for=list(find_blockers(snapshot, {node for node, count in pending.items() if count})),
+        deferred=sum(map(bool, topology.layout.deferred)),
     )
 
 
@@ -160,6 +162,8 @@ def summarize_rebalance(rebalance: Rebalance, *, with_counts: bool = True) -> st
         parts.append(f"{rebalance.left_over} partitions and {rebalance.hints} hints left to hand off")
     elif with_counts:
         parts.append(f"{rebalance.moved} of {rebalance.copies} partition replicas transferred")
+    if rebalance.deferred:
+        parts.append(f"partitions in later stages: {rebalance.deferred}")
     if rebalance.takers:
         parts.append(f"receiving: {join_names(rebalance.takers)}")
     if rebalance.leavers:

@@ -168,6 +168,7 @@ class Layout(Struct, array_like=True, frozen=True):
     amendments: int = 0  # the number of consecutive layouts, up to this one, that changed only buckets or voter IDs
     drops: tuple[BucketDrop, ...] = ()  # sorted by name; always empty below feature level 3
     placement: PlacementMode = "scattered"  # how the next owners are chosen; always scattered below feature level 4
+    deferred: tuple[tuple[int, ...], ...] = ()  # like `others`, for later stages; always empty below feature level 5
 
     @property
     def owners(self) -> Owners:

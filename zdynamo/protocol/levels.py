@@ -43,6 +43,7 @@ TRAFFIC_LEVEL = 4  # Nodes report their busiest keys and clients; see `core/admi
 GROUPS_LEVEL = 4  # Buckets may be grouped; see `keyspace.py`.
 LARGE_PASSES_LEVEL = 4  # A reaping pass may have more than 256 keys.
 OWNERS_FIRST_LEVEL = 5  # Nodes honour `owners_only`; see `client/engine/owners_first.py`.
+STAGES_LEVEL = 5  # Layouts may defer moves to later stages; see `core/ring/layout.py`.
 MACHINES_LEVEL = 5  # Fallbacks and backups count the nodes of a machine once; see `core/ring/machines.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.

@@ -11,7 +11,7 @@ import typer
 from msgspec.structs import replace
 
 from zdynamo.admin.documents import member_document
-from zdynamo.admin.ownership import partitions_owned, target_owners
+from zdynamo.admin.ownership import needs_rebalance, partitions_owned, target_owners
 from zdynamo.admin.plans import plan_rebalance
 from zdynamo.admin.safety import check_requests, removal_violations, surviving_replicas
 from zdynamo.admin.snapshot import CONCURRENCY, ClusterSnapshot, take_snapshot
@@ -254,8 +254,9 @@ def _status(node: NodeId, topology: Topology) -> str:
 
 
 def _have_joined(nodes: set[NodeId], topology: Topology) -> bool:
-    """Return True if all of `nodes` are owners and no rebalance is in progress."""
-    return topology.layout.step == "rest" and nodes <= topology.layout.voters
+    """Return True if all of `nodes` are owners and no stage of a rebalance is in progress or due."""
+    is_stage_due = any(topology.layout.deferred) and needs_rebalance(topology)
+    return topology.layout.step == "rest" and nodes <= topology.layout.voters and not is_stage_due
 
 
 def _are_removed(nodes: set[NodeId], topology: Topology) -> bool:

@@ -6,6 +6,9 @@ taking    New owners copy the data and receive all writes. The old owners serve 
 leaving   New owners have all data and serve reads. Old owners still receive writes, for nodes on the previous layout.
 rest      All nodes know the new owners. The old owners hand off their remaining records.
 
+Owners delete data only at rest. A change that would overfill a member therefore repeats these steps in *stages*. The
+layout lists the deferred moves, because a new plan for a partly changed table can move more data, and might never end.
+
 Every transition keeps the buckets, drops and voter IDs. An *amendment* changes only those or the placement, in any
 step. Each partition's owners are ordered by descending priority. A new order moves no data, and takes a single layout.
 """
@@ -32,12 +35,13 @@ from zdynamo.protocol.cluster import (
     NodeId,
     PlacementMode,
 )
-from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL, NEWEST_LEVEL, PLACEMENT_LEVEL
+from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL, NEWEST_LEVEL, PLACEMENT_LEVEL, STAGES_LEVEL
 
 _encode = msgspec.msgpack.Encoder().encode
 
 NUMBER_MAX = 2**53  # Higher than any real layout number.
 RESTORE_SLOWDOWN_MAX = 1.75  # If closing the circle would delay lost replicas by more, it becomes a second change.
+OVERFILL_MAX = 0.1  # The fraction by which a stage may fill a member beyond its final share. Further moves wait.
 
 Table = tuple[tuple[int, ...], ...]  # For each partition, indexes into the layout's members.
 
@@ -115,18 +119,55 @@ def plan_change(
     removed: Collection[NodeId],
     level: int,
 ) -> Layout:
-    """Like `change_to`, but first restore the replicas of `removed` owners if that is much faster on its own.
+    """Like `change_to`, but return only the next stage of the change. The placement is pending until the last one.
 
-    Closing a gap in the circle puts most of the copying on two nodes, whereas all nodes can share the lost replicas.
-    The placement then stays pending, so the next change restores the circle.
+    If all owners stay, each stage has the moves for which the receivers have room. The replicas of `removed` owners are
+    restored first if that is much faster on its own: closing a gap in the circle puts most of the copying on two nodes,
+    whereas all nodes can share the lost replicas.
     """
-    desired = tuple(desired)
+    desired = with_effective_zones(desired, layout)
+    if _can_resume(layout, desired, away):
+        return _next_stage(layout, layout.deferred, layout.number + 1)
     direct = change_to(desired, layout, constants, away, level=level)
-    if direct.placement != "neighbours" or layout.voters.isdisjoint(removed):
+    if direct.placement != "neighbours" or direct.step == "rest":
+        return direct
+    if level >= STAGES_LEVEL and layout.voters <= {member.id for member in desired}:
+        return _next_stage(direct, direct.others, direct.number)
+    if layout.voters.isdisjoint(removed):
         return direct
     shared = change_to(desired, replace(layout, placement="scattered"), constants, away, level=level)
     is_faster = _received_max(direct) > RESTORE_SLOWDOWN_MAX * _received_max(shared)
     return replace(shared, placement="pending") if is_faster else direct
+
+
+def _can_resume(layout: Layout, desired: tuple[LayoutMember, ...], away: Collection[NodeId]) -> bool:
+    """Return True if moves are deferred, and the members that they were planned for are unchanged and available."""
+    involved = {layout.members[index] for places in (*layout.places, *layout.deferred) for index in places}
+    are_unchanged = involved <= set(desired) <= set(layout.members)
+    return any(layout.deferred) and are_unchanged and all(member.id not in away for member in desired)
+
+
+def _next_stage(layout: Layout, moves: Table, number: int) -> Layout:
+    """Return the layout that starts the moves whose receivers have room, and defers the others."""
+    starting = _moves_with_room(layout.places, moves)
+    others = tuple(new if partition in starting else () for partition, new in enumerate(moves))
+    deferred = tuple(() if partition in starting else new for partition, new in enumerate(moves))
+    layout = replace(layout, placement="pending" if any(deferred) else "neighbours")
+    return _successor(layout, "taking", layout.members, layout.places, others, number=number, deferred=deferred)
+
+
+def _moves_with_room(places: Table, moves: Table) -> set[int]:
+    """Return the partitions that can move together without overfilling a member, or a single one if none can."""
+    stored = Counter(member for old in places for member in old)
+    final = Counter(member for old, new in zip(places, moves, strict=True) for member in new or old)
+    room = Counter({member: share + max(1, int(share * OVERFILL_MAX)) for member, share in final.items()}) - stored
+    receivers = {partition: set(new).difference(places[partition]) for partition, new in enumerate(moves) if new}
+    starting = set()
+    for partition, members in receivers.items():
+        if all(room[member] for member in members):
+            room.subtract(members)
+            starting.add(partition)
+    return starting or {min(receivers)}
 
 
 def _received_max(plan: Layout) -> int:
@@ -151,16 +192,16 @@ def with_reads_moved(layout: Layout) -> Layout:
     pairs = list(zip(layout.places, layout.others, strict=True))
     readers = tuple(other or places for places, other in pairs)
     others = tuple(places if other else () for places, other in pairs)
-    return _successor(layout, "leaving", layout.members, readers, others)
+    return _successor(layout, "leaving", layout.members, readers, others, deferred=layout.deferred)
 
 
 def at_rest(layout: Layout) -> Layout:
     """Return the final ring layout of a rebalance, keeping only the owners that serve reads."""
-    return _successor(layout, "rest", layout.members, layout.places)
+    return _successor(layout, "rest", layout.members, layout.places, deferred=layout.deferred)
 
 
 def roll_back(partitions: Collection[int], layout: Layout, number: int = 0) -> Layout:
-    """Return the layout without the moves of these partitions. By default it has the next number."""
+    """Return the layout without the moves of these partitions or later stages. By default it has the next number."""
     others = tuple(() if index in partitions else new for index, new in enumerate(layout.others))
     if layout.placement == "neighbours":  # The remaining moves alone leave the members out of balance.
         layout = replace(layout, placement="pending")
@@ -214,8 +255,9 @@ def is_valid_layout(layout: Layout, constants: Constants) -> bool:
         and all(one < other for one, other in pairwise(ids))
         and all(member.weight >= 1 for member in layout.members)
         and len(layout.places) == len(others) == constants.partitions
+        and len(layout.deferred) in (0, constants.partitions)
         and all(places and _are_distinct(places, len(ids), constants.n) for places in layout.places)
-        and all(_are_distinct(places, len(ids), constants.n) for places in others)
+        and all(_are_distinct(places, len(ids), constants.n) for places in (*others, *layout.deferred))
         and (layout.step == "rest") == (not any(others))
         and is_valid_table(layout.buckets, constants.n)
         and are_valid_drops(layout.drops)
@@ -240,6 +282,7 @@ def _successor(
     others: Table = (),
     *,
     number: int = 0,
+    deferred: Table = (),
 ) -> Layout:
     """Build the next layout, with the same buckets, drops and placement, and the remaining members' voter IDs."""
     ids = {member.id for member in members}
@@ -247,7 +290,8 @@ def _successor(
     places, others = _by_priority(places, members), _by_priority(others, members)
     number = number or layout.number + 1
     following = replace(layout, number=number, step=step, members=members, places=places, others=others)
-    return _with_digest(replace(following, voter_ids=voter_ids, amendments=0))
+    deferred = deferred if any(deferred) else ()
+    return _with_digest(replace(following, deferred=deferred, voter_ids=voter_ids, amendments=0))
 
 
 def _by_priority(table: Table, members: tuple[LayoutMember, ...]) -> Table:
@@ -260,6 +304,7 @@ def _with_digest(layout: Layout) -> Layout:
     members = [each if each.priority else (each.id, each.zone, each.weight) for each in layout.members]
     fields = layout.number, layout.step, members, layout.places, layout.others
     added = [each.digested for each in layout.buckets], layout.voter_ids, layout.amendments, *layout.drops
+    added += layout.deferred
     return replace(layout, digest=xxhash.xxh3_64_intdigest(_encode((*fields, *added) if any(added) else fields)))
 
 

@@ -1,0 +1,112 @@
+"""A change in which all owners stay runs in stages, so that members hand off partitions before they receive others."""
+
+import pytest
+from msgspec.structs import replace
+
+from zdynamo.admin.ownership import partitions_owned
+from zdynamo.core.ring.layout import (
+    amended,
+    at_rest,
+    build_layout,
+    change_to,
+    first_layout,
+    is_valid_layout,
+    plan_change,
+    roll_back,
+    with_reads_moved,
+)
+from zdynamo.core.ring.ring import ring_of
+from zdynamo.keyspace import HASH_VERSION
+from zdynamo.protocol.cluster import Constants, LayoutMember
+
+CONSTANTS = Constants(64, 3, HASH_VERSION, 1)
+NINE = [LayoutMember(name, "", 1) for name in "abcdefghi"]
+EIGHT_OWNERS = first_layout(NINE[:-1], CONSTANTS)
+
+
+def next_stage(members, layout, *, away=(), level=5):
+    return plan_change(members, layout, CONSTANTS, away, removed=(), level=level)
+
+
+def completed(stage):
+    return at_rest(with_reads_moved(stage))
+
+
+def copies(stage):
+    """Return the partition and the receiver of each copy."""
+    ring = ring_of(stage)
+    return [(at, node) for at, new in ring.changing.items() for node in new if node not in ring.owners[at]]
+
+
+FIRST_STAGE = next_stage(NINE, EIGHT_OWNERS)
+
+
+@pytest.mark.parametrize(
+    ("zones", "weights", "placement", "growth_max"),
+    [
+        ("x" * 9, "1" * 9, "neighbours", 1.0),
+        ("xyz" * 3, "1" * 9, "neighbours", 1.1),
+        ("x" * 9, "214124211", "neighbours", 1.1),
+        ("x" * 9, "1" * 9, "scattered", 1.1),
+    ],
+    ids=["equal", "zones", "weights", "with a conversion"],
+)
+def test_a_join_makes_the_planned_copies_without_filling_old_owners(zones, weights, placement, growth_max) -> None:
+    members = [LayoutMember(*each) for each in zip("abcdefghi", zones, map(int, weights), strict=True)]
+    before = replace(first_layout(members[:-1], CONSTANTS, placement=placement), placement="pending")
+    direct = change_to(members, before, CONSTANTS)
+
+    stages = [next_stage(members, before)]
+    while stages[-1].placement == "pending" and len(stages) < 10:
+        stages.append(next_stage(members, completed(stages[-1])))
+
+    needed = partitions_owned(before.owners) | partitions_owned(completed(direct).owners)
+    for stage in stages:
+        stored = partitions_owned(ring_of(stage).writers)
+        assert max(stored[node] / needed[node] for node in stored) <= growth_max
+        assert is_valid_layout(stage, CONSTANTS)
+    assert sorted(copy for stage in stages for copy in copies(stage)) == sorted(copies(direct))
+    assert (completed(stages[-1]).owners, stages[-1].deferred) == (completed(direct).owners, ())
+
+
+def test_a_join_below_feature_level_5_has_one_stage() -> None:
+    assert next_stage(NINE, EIGHT_OWNERS, level=4) == change_to(NINE, EIGHT_OWNERS, CONSTANTS) != FIRST_STAGE
+
+
+def test_a_change_with_a_departing_owner_has_one_stage() -> None:
+    before = replace(first_layout(NINE, CONSTANTS, placement="scattered"), placement="pending")
+
+    assert next_stage(NINE[1:], before) == change_to(NINE[1:], before, CONSTANTS)
+
+
+@pytest.mark.parametrize("members", [NINE[1:], [*NINE, LayoutMember("j", "", 1)]], ids=["leave", "join"])
+def test_another_change_does_not_wait_for_deferred_moves(members) -> None:
+    assert completed(next_stage(members, completed(FIRST_STAGE))).voters == {member.id for member in members}
+
+
+def test_an_unavailable_member_receives_no_deferred_partition() -> None:
+    stage = next_stage(NINE, completed(FIRST_STAGE), away=set("abcdefgh"))
+
+    assert {node for _, node in copies(stage)} == {"i"}
+
+
+def test_deferred_moves_survive_an_amendment_but_not_a_rollback() -> None:
+    assert amended(FIRST_STAGE, (), ()).deferred == FIRST_STAGE.deferred != ()
+    assert roll_back(range(64), FIRST_STAGE).deferred == ()
+
+
+def test_one_partition_moves_if_every_move_has_a_receiver_without_room() -> None:
+    places = ((0, 1), (0, 1), (2, 3), (2, 3))
+    deferred = ((2, 4), (3, 4), (0, 4), (1, 4))
+    layout = replace(build_layout(1, "rest", tuple(NINE[:5]), places), deferred=deferred)
+
+    assert sum(map(bool, next_stage(NINE[:5], layout).others)) == 1
+
+
+@pytest.mark.parametrize("deferred", [((0, 1, 2),), ((0, 1, 9),) * 64], ids=["partitions", "unknown owner"])
+def test_invalid_deferred_moves_are_detected(deferred) -> None:
+    assert not is_valid_layout(amended(replace(FIRST_STAGE, deferred=deferred), (), ()), CONSTANTS)
+
+
+def test_the_digest_covers_the_deferred_moves() -> None:
+    assert not is_valid_layout(replace(FIRST_STAGE, deferred=()), CONSTANTS)
