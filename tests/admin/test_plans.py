@@ -80,7 +80,7 @@ def test_a_plan_warns_if_linearizable_buckets_would_lose_their_majority() -> Non
     one_down = voting_snapshot(description("a"), description("b"), "down", down="c")
     remaining = owners_after("remove", ["b", "c"], healthy.topology)
 
-    assert planned("leave", "b").warnings == planned("join", "1", seen=healthy).warnings == []
+    assert planned("leave", "b").warnings == planned("join", "3", seen=healthy).warnings == []
     assert planned("leave", "b", seen=one_down).warnings == [
         "16 partitions would have no voting majority: start the nodes that are down",
         "with fewer than three owners, linearizable buckets are unavailable while any owner is down",

@@ -30,10 +30,11 @@ class ClusterSnapshot(NamedTuple):
         return by_name(self.topology)
 
     def missing_majorities(
-        self, *, without: Collection[NodeId] = (), removed: Collection[NodeId] = ()
+        self, *, without: Collection[NodeId] = (), removed: Collection[NodeId] = (), added: Collection[NodeId] = ()
     ) -> MissingMajorities:
-        """Return the partitions without a voting majority, assuming that further nodes are stopped or removed."""
+        """Return the partitions without a voting majority, assuming that nodes are stopped, removed or added."""
         not_voting = {node: each.not_voting for node, each in self.descriptions.items() if node not in without}
+        not_voting |= dict.fromkeys(added, ())
         return missing_majorities(self.topology.layout, not_voting, (*self.topology.removed, *removed))
 
     def round_trip_ms(self, node: NodeId) -> int | None:

@@ -54,8 +54,8 @@ def plan(
     """Preview the data that a membership change would move.
 
     BEFORE and AFTER count the partition replicas that a node owns, and RECEIVES those that it must copy. Key and byte
-    counts are estimates, which assume that a node's partitions are equal in size. PEAK is its disk use just before it
-    deletes the partitions that it hands off.
+    counts are estimates, which assume that a node's partitions are equal in size. So does PEAK, its highest disk use
+    during the change. All figures cover every stage of the change.
 
     REPLICAS is the number of copies per key, and ZONES the number of zones that they span. FULLEST is the largest
     node's share relative to the weighted mean. If finalizing an upgrade will move data, a second plan shows how much.
@@ -160,7 +160,7 @@ def show(plan: "Plan") -> None:
         shares,
         right=("BEFORE", "AFTER", "RECEIVES", "PEAK"),
     )
-    print(flush=True)
+    print("ESTIMATE and PEAK assume that a node's partitions are equal in size.\n", flush=True)
     spreads = (("before", plan.before), ("after", plan.after))
     show_table(
         ("", "REPLICAS", "ZONES", "FULLEST"),
