@@ -13,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zdynamo.core.ring.assignment import next_owners, target_shares
+from zdynamo.core.ring.neighbours import circle_of
 from zdynamo.protocol.cluster import LayoutMember, NodeId
 
 PARTITIONS = 256
@@ -257,3 +258,10 @@ def test_giving_one_member_after_another_its_own_zone_moves_nothing() -> None:
         given_zones[index] = (f"own {index}", 1)
 
         assert moved(before, owners(members(*given_zones), before)) == 0
+
+
+def test_the_circle_is_read_from_the_table_and_not_from_the_order_of_the_ids() -> None:
+    circle = "adgbehcf"
+    table = [tuple((circle * 2)[start : start + 3]) for start in range(len(circle))]
+
+    assert "".join(circle_of(table)) == circle
