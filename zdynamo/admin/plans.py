@@ -12,6 +12,7 @@ from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.admin.zones import dominant_zone_warning, machine_warning
 from zdynamo.core.ring.layout import at_rest, needs_spreading, plan_change, with_reads_moved
 from zdynamo.core.ring.placement import UNAVAILABLE
+from zdynamo.core.ring.ring import ring_of
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
@@ -52,15 +53,6 @@ class Plan(Struct):
     members: list[Share]
     warnings: list[str] = []  # How the change would affect availability.
     finalizing: "Plan | None" = None  # The further change that finalizing the upgrade would cause, if any.
-
-
-class _Intake(Struct):
-    """The data that a node receives during a change."""
-
-    partitions: int = 0
-    keys: float = 0
-    bytes: float = 0
-    growth_max: float = 0  # In bytes, relative to the disk use before the change.
 
 
 def plan_rebalance(
@@ -119,22 +111,29 @@ def _estimate(snapshot: ClusterSnapshot, stages: list[Layout], removed: Collecti
     _, after = owners_before_and_after(stages[-1])
     owned_before = partitions_owned(before)
     owned_after = partitions_owned(after)
-    intakes = _intakes(stages, _partition_sizes(snapshot, before))
+    stores = {node: each.statistics.store for node, each in snapshot.descriptions.items()}
+    stored = {node: store.disk_bytes for node, store in stores.items()}
+    partition_bytes = _per_partition(stored, before)
+    receivers = _receivers(stages)
+    received = partitions_owned(receivers)
+    keys = _per_node(_per_partition({node: store.keys for node, store in stores.items()}, before), receivers)
+    size = _per_node(partition_bytes, receivers)
+    initial = _per_node(partition_bytes, before)
+    during = [_per_node(partition_bytes, ring_of(stage).writers) for stage in stages]
+    growth = {node: max(each[node] for each in during) - initial[node] for node in owned_before | owned_after}
     names = {member.record.id: member.record.name for member in topology.members}
-    stored = {node: each.statistics.store.disk_bytes for node, each in snapshot.descriptions.items()}
     shares = [
         Share(
-            names.get(node, node), owned_before[node], owned_after[node], intake.partitions,
-            round(intake.keys), round(intake.bytes), _has_space(intake.growth_max, snapshot.descriptions.get(node)),
-            peak_bytes=stored.get(node, 0) + round(intake.growth_max),
+            names.get(node, node), owned_before[node], owned_after[node], received[node],
+            round(keys[node]), round(size[node]), _has_space(growth[node], snapshot.descriptions.get(node)),
+            peak_bytes=stored.get(node, 0) + round(growth[node]),
         )
-        for node, intake in intakes.items()
-        if node in owned_before or node in owned_after
+        for node in growth
     ]  # fmt: skip
     return Plan(
-        sum(each.partitions for each in intakes.values()),
-        round(sum(each.keys for each in intakes.values())),
-        round(sum(each.bytes for each in intakes.values())),
+        received.total(),
+        round(sum(keys.values())),
+        round(sum(size.values())),
         _distribution(before, stages[0]),
         _distribution(after, stages[-1]),
         sorted(shares, key=lambda share: share.name),
@@ -142,22 +141,13 @@ def _estimate(snapshot: ClusterSnapshot, stages: list[Layout], removed: Collecti
     )
 
 
-def _intakes(stages: list[Layout], sizes: list[tuple[float, float]]) -> dict[NodeId, _Intake]:
-    """Add up the data that each member receives. The space of a partition that it hands off is free a stage later."""
-    intakes = {member.id: _Intake() for member in stages[-1].members}
-    freed = defaultdict[NodeId, float](float)
-    for stage in stages:
-        freed_earlier = freed.copy()
-        for old, new, (keys, size) in zip(*owners_before_and_after(stage), sizes, strict=True):
-            for node in set(new).difference(old):
-                intake = intakes[node]
-                intake.partitions += 1
-                intake.keys += keys
-                intake.bytes += size
-                intake.growth_max = max(intake.growth_max, intake.bytes - freed_earlier[node])
-            for node in set(old).difference(new):
-                freed[node] += size
-    return intakes
+def _receivers(stages: list[Layout]) -> Owners:
+    """Return the nodes that copy each partition, once for each stage in which they do."""
+    moves_by_stage = [zip(*owners_before_and_after(stage), strict=True) for stage in stages]
+    return tuple(
+        tuple(node for old, new in moves for node in new if node not in old)
+        for moves in zip(*moves_by_stage, strict=True)
+    )
 
 
 def _voting_warnings(snapshot: ClusterSnapshot, planned: Layout, removed: Collection[NodeId]) -> Iterator[str]:
@@ -188,17 +178,19 @@ def _final_layout(layout: Layout) -> Layout:
     return at_rest(with_reads_moved(layout) if layout.step == "taking" else layout)
 
 
-def _partition_sizes(snapshot: ClusterSnapshot, table: Owners) -> list[tuple[float, float]]:
-    """Estimate the keys and bytes of each partition, assuming that the partitions of a node are equal."""
+def _per_partition(totals: dict[NodeId, int], table: Owners) -> list[float]:
+    """Estimate each partition's keys or bytes from its owners' totals, as if a node's partitions were equal."""
     owned = partitions_owned(table)
-    stores = {node: each.statistics.store for node, each in snapshot.descriptions.items()}
-    return [
-        (
-            fmean([stores[node].keys / owned[node] for node in owners if node in stores] or [0]),
-            fmean([stores[node].disk_bytes / owned[node] for node in owners if node in stores] or [0]),
-        )
-        for owners in table
-    ]
+    return [fmean([totals[node] / owned[node] for node in owners if node in totals] or [0]) for owners in table]
+
+
+def _per_node(amounts: list[float], table: Owners) -> defaultdict[NodeId, float]:
+    """Add each partition's keys or bytes to the total of each node that the table lists for it."""
+    totals = defaultdict[NodeId, float](float)
+    for amount, nodes in zip(amounts, table, strict=True):
+        for node in nodes:
+            totals[node] += amount
+    return totals
 
 
 def _has_space(size: float, description: NodeDescription | None) -> bool:
