@@ -1,7 +1,5 @@
 """Every call completes exactly once and by its deadline, under arbitrary node and network behaviour."""
 
-from random import Random
-
 from client.engine.test_core import CLIENT, GET, PUT, STATUS, A, B, C, D, call, question, topology
 from client.engine.test_core_batches import batch
 from hypothesis import given, settings
@@ -24,11 +22,8 @@ from zdynamo.client.engine.events import (
 from zdynamo.protocol.client import (
     ClientRequest,
     ConditionFailed,
-    Delete,
     DescribeCluster,
     Done,
-    Modify,
-    Mutate,
     OutcomeUnknown,
     Overloaded,
     QuorumNotMet,
@@ -66,10 +61,9 @@ moves = st.one_of(
 class World:
     """A model of the driver and the nodes."""
 
-    def __init__(self, core_type=ClientCore) -> None:
-        self.core = core_type([A, B], client=CLIENT, in_flight_max=WINDOW, wall_ms=lambda: 10**12 + self.now_ms)
+    def __init__(self) -> None:
+        self.core = ClientCore([A, B], client=CLIENT, in_flight_max=WINDOW, wall_ms=lambda: 10**12 + self.now_ms)
         self.now_ms = 0
-        self.effects: list = []  # With the times, and with indexes in place of submissions.
         self.unanswered: list[Send] = []
         self.opened: set[str] = set()
         self.up: set[str] = set()
@@ -79,8 +73,6 @@ class World:
 
     def step(self, event) -> None:
         for effect in self.core.step(event, self.now_ms):
-            is_end = isinstance(effect, Complete)
-            self.effects += self.now_ms, (self.submitted.index(effect.submission), effect.outcome) if is_end else effect
             if isinstance(effect, Send):
                 assert effect.address in self.up, "only connected nodes are sent to"
                 self.unanswered.append(effect)
@@ -156,28 +148,3 @@ def test_each_call_ends_exactly_once_by_its_deadline_unless_cancelled(script):
     assert world.core.in_flight == 0
     world.step(Answered(A, topology(question(1), A, B, C)))
     assert D not in world.opened, "nothing is kept for a call that is over"
-
-
-class CoreWithoutShortcut(ClientCore):
-    def __init__(self, *arguments, **options):
-        super().__init__(*arguments, **options)
-        self._attempts._send_first = lambda call, owners, now_ms: self._attempts._route(call, now_ms)
-
-
-def test_the_shortcut_for_first_attempts_has_the_effects_of_the_general_path():
-    named = (bytes(16), "", 0, "default", b"cart")
-    requests = [PUT, GET, GET, replace(PUT, condition="absent"), Delete(*named), Mutate(*named, "put"), STATUS]
-    requests.append(Modify(*named, "counter", amount=1))
-    random, script = Random(0), []
-    for _ in range(250):
-        script += [("call", random.choice(requests)), ("connect", random.choice(ADDRESSES))]
-        script += [("answer", (random.randrange(50), random.choice([ANSWERS[0], *ANSWERS]))) for _ in range(3)]
-        script += random.choices([("wait", 40), ("call_many", 2), ("disconnect", random.choice(ADDRESSES))], [6, 1, 1])
-    worlds = World(), World(CoreWithoutShortcut)
-
-    for world in worlds:
-        for move, argument in script:
-            getattr(world, move)(argument)
-
-    assert worlds[0].effects == worlds[1].effects
-    assert {type(each.message) for each in worlds[0].effects if type(each) is Send} >= set(map(type, requests))

@@ -103,28 +103,10 @@ class Attempts:
         call.owners_only = self._owners_first.applies_to(call, owners, now_ms)
         if now_ms >= call.due_ms and not self._routes.unreached:
             return self._finish(call, DeadlinePassed(call.deadline_ms, attempts=0, last="", started_late=True))
-        if now_ms < call.due_ms and not (call.bound_to or self._limits.violation(call.request, call.value_bytes)):
-            return self._send_first(call, owners, now_ms)
         if self._limits.known and self._limits.level_error(call.request):
             self._limits.known = False  # The upgrade may have been finalized since the last topology.
             return self._discovery.refresh(now_ms) + self._route(call, now_ms)
-        return self._route(call, now_ms)
-
-    def _send_first(self, call: Call[Any], owners: tuple[Link, ...], now_ms: int) -> list[Effect]:
-        """Send the first attempt of a valid call. This shortcut omits the steps of `_route` that concern retries."""
-        request = call.request
-        link = self._routes.pick(request, (), owners)
-        if link is None or not link.up:
-            return self._park(call, link, now_ms)
-        call.state = "sent"
-        call.link = call.first_coordinator = link
-        call.attempts = call.attempts_open = 1
-        self.timers.wake(call, self._failover.first_check_at_ms(call, link, now_ms))
-        link.outstanding[call.id] = now_ms
-        if type(request) in WRITE_REQUESTS and self._wall_ms:
-            call.issued_ms = self._wall_ms() + self._clock_offset_ms
-        message = call.message(self._discovery.cluster, now_ms, confirms=self._routes.has_receipts)
-        return self._first_get(call, link, message) if type(message) is Get else [Send(link.address, message)]
+        return self._route(call, now_ms, owners)
 
     def cancel(self, submission: Submission[Any]) -> None:
         """Forget a call, or the started calls of a batch."""
@@ -256,7 +238,7 @@ class Attempts:
         needs_topology = self._routes.topology is None or not self._limits.known
         return self._discovery.refresh(now_ms) if needs_topology and now_ms >= self._discovery.refresh_at_ms else []
 
-    def _route(self, call: Call[Any], now_ms: int) -> list[Effect]:
+    def _route(self, call: Call[Any], now_ms: int, owners: tuple[Link, ...] = ()) -> list[Effect]:
         """Send the call to the best node, or park it until a node is available. Never send after the deadline.
 
         A large request, or one that needs a newer feature level, stays parked until the cluster's limits are known.
@@ -269,20 +251,15 @@ class Attempts:
         if violation and self._limits.refuses(call.value_bytes):
             return self._finish(call, Refused(call.id, violation))
         call.detach()
-        link = None if violation else call.bound_to or self._routes.pick(call.request, call.tried)
+        link = None if violation else call.bound_to or self._routes.pick(call.request, call.tried, owners)
         if link is None or not link.up:
             return self._park(call, link, now_ms)
         send = self._send(call, link, now_ms)
-        return self._first_get(call, link, send.message) if type(send.message) is Get and call.attempts == 1 else [send]
-
-    def _first_get(self, call: Call[Any], link: Link, get: Get) -> list[Effect]:
-        """Send the first attempt of a get, as a direct read if possible."""
-        if not (call.bound_to or call.batch) and (
-            read := begin_direct_read(self._routes, get, link, self.calls.values())
-        ):
-            call.direct = read
+        if type(send.message) is Get and call.attempts == 1 and not (call.bound_to or call.batch):
+            call.direct = begin_direct_read(self._routes, send.message, link, self.calls.values())
+        if read := call.direct:
             return [Send(link.address, read.get), Send(read.witness.address, read.get_digest)]
-        return [Send(link.address, get)]
+        return [send]
 
     def _park(self, call: Call[Any], link: Link | None, now_ms: int) -> list[Effect]:
         call.state = "parked"
