@@ -13,8 +13,9 @@ from zlib import crc32
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zdynamo.client.engine.health import NEAR_MS, nearest, recovered
+from zdynamo.client.engine.health import nearest, recovered
 from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.hedging import NEAR_MS
 from zdynamo.protocol.client import Absent, ClientAnswer, ClientRequest, Found, Get, GetDigest, Vote, WriteRequest
 from zdynamo.protocol.levels import DIRECT_READS_LEVEL
 from zdynamo.protocol.traces import is_sampled

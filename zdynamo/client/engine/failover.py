@@ -18,9 +18,9 @@ from typing import Any
 from msgspec import DecodeError, Raw, msgpack
 
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
-from zdynamo.client.engine.flow.budget import Budget
 from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, QUEUED_PER_MS, SILENCE_MS_MIN, HealthMonitor
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
+from zdynamo.hedging import Budget
 from zdynamo.protocol.client import Get, ListKeys, Modify, Put
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.protocol.request_types import DATA_REQUESTS

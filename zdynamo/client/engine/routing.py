@@ -12,8 +12,9 @@ from collections.abc import Collection, Iterable, Sequence
 
 from msgspec.structs import replace
 
-from zdynamo.client.engine.health import NEAR_MS, NEVER_MS, NodeHealth, Rank, nearest, recovered
+from zdynamo.client.engine.health import NEVER_MS, NodeHealth, Rank, nearest, recovered
 from zdynamo.client.engine.outcomes import NoNodeReached
+from zdynamo.hedging import NEAR_MS
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import GROUP, ClientRequest, DataRequest, Get, ListKeys, Modify, Mutate, Put, Topology
 from zdynamo.protocol.levels import OWNERS_FIRST_LEVEL, RECEIPTS_LEVEL

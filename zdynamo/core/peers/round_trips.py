@@ -13,12 +13,12 @@ from typing import NamedTuple
 from zdynamo.core.component import Component
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.ring.placement import Placement
+from zdynamo.hedging import NEAR_MS, near_limit_ms
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Ping
 from zdynamo.protocol.statistics import RoundTrip
 
 SAMPLES = 3
-NEAR_MS = 10  # Shorter round trips count as zero, so that a LAN is treated uniformly.
 PROBE_MS = 10  # A peer is probed no sooner than this after its last pong.
 WINDOW_STEP_MS = 5  # Background copying keeps one more page in flight for each this much round trip.
 WINDOW_MAX = 16
@@ -62,7 +62,7 @@ class RoundTrips(Component):
         self._lowest_ms[zone] = min(sample_ms, self._lowest_ms.get(zone, sample_ms))
         self._update(peer, placement)
         confirmed_ms = min(samples_ms) if len(samples_ms) == SAMPLES else 0
-        return [Send(peer, Ping(0, now_ms))] if sample_ms > _near_limit_ms(confirmed_ms) else []
+        return [Send(peer, Ping(0, now_ms))] if sample_ms > near_limit_ms(confirmed_ms) else []
 
     def probe(self, peers: Iterable[NodeId], now_ms: int) -> list[Effect]:
         """Ping the peers without a fresh measurement. An unanswered probe is repeated, because it may be lost."""
@@ -84,7 +84,7 @@ class RoundTrips(Component):
     def _count_faster(self, peer: NodeId, others: Iterable[NodeId], now_ms: int, allowed_ms: int) -> int:
         """Count the peers that are far less delayed. Their pings must be as recent, because all may have slowed."""
         ping = self._slowest_ping(peer, now_ms)
-        excess_ms = ping.duration_ms - allowed_ms - _near_limit_ms(self.usual_ms(peer))
+        excess_ms = ping.duration_ms - allowed_ms - near_limit_ms(self.usual_ms(peer))
         if excess_ms <= 0:
             return 0
         recent = [other for other in others if other != peer and self._last_ping(other).sent_at_ms >= ping.sent_at_ms]
@@ -141,7 +141,7 @@ class RoundTrips(Component):
     def nearest_first(self, peers: Iterable[NodeId]) -> tuple[NodeId, ...]:
         """Sort peers by round trip. Those about as near as the nearest keep their order, which spreads the load."""
         round_trips_ms = {peer: self.far_ms.get(peer, 0) for peer in peers}
-        limit_ms = _near_limit_ms(min(round_trips_ms.values(), default=0))
+        limit_ms = near_limit_ms(min(round_trips_ms.values(), default=0))
         return tuple(sorted(round_trips_ms, key=lambda peer: max(limit_ms, round_trips_ms[peer])))
 
     def describe(self, placement: Placement) -> tuple[RoundTrip, ...]:
@@ -155,7 +155,7 @@ class RoundTrips(Component):
     def _is_slow(self, peer: NodeId, placement: Placement) -> bool:
         zone = placement.members[peer].record.zone
         usual_ms = 0 if zone == placement.view.me.zone else self._lowest_ms.get(zone, 0)
-        return self.far_ms.get(peer, 0) >= _near_limit_ms(usual_ms) + self._slow_ms
+        return self.far_ms.get(peer, 0) >= near_limit_ms(usual_ms) + self._slow_ms
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Name the slow peers. If all of several peers are slow, the cause is probably this node."""
@@ -165,8 +165,3 @@ class RoundTrips(Component):
             yield f"all peers respond slowly: {', '.join(slow)} (check this node's network, disk and load)"
         elif slow:
             yield f"slow: {', '.join(slow)} (check the network, disk and load, or set node.zone for a distant node)"
-
-
-def _near_limit_ms(round_trip_ms: int) -> int:
-    """Return the longest round trip that is about the same as this one."""
-    return round_trip_ms * 3 // 2 + NEAR_MS

@@ -15,6 +15,7 @@ from zdynamo.core.component import Component
 from zdynamo.core.events import Effect, Now, ToRouter
 from zdynamo.core.peers.round_trips import RoundTrips
 from zdynamo.core.ring.placement import Placement
+from zdynamo.hedging import Budget
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import PeerMessage, ReplicaFetched, ReplicaRefused, ReplicasAgreed, ReplicaStored
@@ -39,8 +40,7 @@ class PeerTimeouts(Component):
         self._peak_ms: dict[NodeId, float] = {}  # Recent peak latency of the peers that need a longer timeout.
         self.quick_ms = replica_timeout_ms // 2  # Latencies up to this need not be passed to `answered`.
         self._timeouts: dict[NodeId, tuple[int, int]] = {}  # Number of consecutive timeouts, and time of the last.
-        self._budget = FALLBACK_BURST  # Remaining budget of replacements.
-        self._refilled_at = 0  # The value of `requests` when the budget was last refilled.
+        self._budget = Budget(FALLBACK_SHARE, FALLBACK_BURST)
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Forget former members, and the latency of members that are down: only their responses could lower it."""
@@ -92,18 +92,11 @@ class PeerTimeouts(Component):
 
         Under overload all peers are slow, and unlimited replacements would add to the load.
         """
-        if suspect:
-            return True
-        self._budget = min(FALLBACK_BURST, self._budget + FALLBACK_SHARE * (self.requests - self._refilled_at))
-        self._refilled_at = self.requests
-        if self._budget < 1:
-            return False
-        self._budget -= 1
-        return True
+        return suspect or self._budget.spend(self.requests)
 
     def refund(self, replacements: int) -> None:
         """Return the cost of fallbacks that were not allowed to count, so that the client's retry can use them."""
-        self._budget += replacements
+        self._budget.tokens += replacements
 
 
 def path_lost(placement: Placement, member: NodeId, cause: Literal["lost", "timeouts"]) -> list[Effect]:
