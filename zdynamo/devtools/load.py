@@ -18,6 +18,7 @@ from msgspec import Struct, field
 from zdynamo.admin.rpc import connect, credential_for, send_nowait
 from zdynamo.client import Client
 from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read, paired_id
+from zdynamo.client.engine.policy import retry_policy
 from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, Link, Routes
 from zdynamo.console import counted, note
 from zdynamo.errors import ZdynamoError
@@ -194,7 +195,8 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
                 message = Get(request, self._cluster, DEADLINE_MS, bucket, key, token=token)
             session = self._idle.pop()
             routes = session.routes
-            link = routes.pick(message, (), routes.partitions[partition])
+            policy = retry_policy(message, routes, value_bytes=0, is_bound=False)
+            link = routes.pick(message, policy.first_node, (), routes.partitions[partition])
             assert link, "a live member is always connected"
             link.outstanding[request] = 0
             pending = self._pending[request] = session.in_flight[request] = PendingRequest(message, now, session, link)

@@ -3,7 +3,7 @@
 import asyncio
 from typing import TYPE_CHECKING
 
-from zdynamo.client.engine.limits import DEFAULTS
+from zdynamo.client.engine.flow.limits import DEFAULTS
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.redis_metrics import Metrics

@@ -10,7 +10,7 @@ from random import Random
 
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome, raw_outcome
-from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.client.engine.routing import FirstNode, Link, Routes
 from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Done, Found, OutcomeUnknown
 from zdynamo.simulation.checks.history import Operation, OperationOutcome
 from zdynamo.simulation.simulator import Simulation
@@ -37,10 +37,12 @@ class RandomRoutes(Routes):
     def suspend_direct_reads(self) -> None:
         """Do nothing, so that client-coordinated reads stay enabled and are tested under every fault."""
 
-    def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
+    def pick(
+        self, request: ClientRequest, first_node: FirstNode, tried: Collection[Link], owners: tuple[Link, ...] = ()
+    ) -> Link | None:
         chance = self._random.random()
         if chance >= 1 - PRODUCTION_RATIO:
-            return super().pick(request, tried)
+            return super().pick(request, first_node, tried)
         up = self.up()
         fresh = [link for link in up if link not in tried] or up
         candidates = [link for link in fresh if not link.is_unresponsive] or fresh

@@ -17,7 +17,7 @@ from zdynamo.client.api.validation import DEADLINE_MS_MAX, UNSENT, Duration
 from zdynamo.client.engine.calls import Call, Submission
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import NoNodeReached, answer_of
-from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.client.engine.routing import FirstNode, Link, Routes
 from zdynamo.client.io.completions import complete
 from zdynamo.client.io.futures import CallFuture
 from zdynamo.compat.names import with_former_counters
@@ -65,7 +65,9 @@ class PinnedRoutes(Routes):
         remedy = f"start node {self._name}, or create a client without via"
         return NoNodeReached((self._address,), remedy) if link and link.failed else None
 
-    def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
+    def pick(
+        self, request: ClientRequest, first_node: FirstNode, tried: Collection[Link], owners: tuple[Link, ...] = ()
+    ) -> Link | None:
         link = self.at(self._address)
         return link if link.up else None
 

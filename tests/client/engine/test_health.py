@@ -8,8 +8,9 @@ from support.snapshots import description
 from zdynamo.client.api.convergent import make_map_update, make_set_update
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connect, Connected, Disconnected, Send, Tick
-from zdynamo.client.engine.failover import HEDGED_NAMES_MAX, MISSED_QUORUM_NODES_MAX, PENDING_MS, RETRY_BURST
+from zdynamo.client.engine.failover import MISSED_QUORUM_NODES_MAX, PENDING_MS, RETRY_BURST
 from zdynamo.client.engine.health import OVERTAKEN_MS
+from zdynamo.client.engine.policy import HEDGED_NAMES_MAX
 from zdynamo.client.engine.routing import RUN_REQUESTS_MAX
 from zdynamo.hedging import Budget
 from zdynamo.protocol.client import (

@@ -3,7 +3,7 @@
 import pytest
 
 from zdynamo.client.api.ranges import make_range
-from zdynamo.client.engine.limits import Limits
+from zdynamo.client.engine.flow.limits import Limits
 
 
 @pytest.mark.parametrize("name", ["start", "end", "after"])

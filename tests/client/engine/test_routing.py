@@ -8,6 +8,7 @@ from client.engine.test_core import GET, PUT, A, B, topology
 from msgspec.structs import astuple, replace
 
 from zdynamo.client.api.convergent import make_counter_add
+from zdynamo.client.engine.policy import retry_policy
 from zdynamo.client.engine.routing import RUN_BYTES_MAX, Link, Routes
 from zdynamo.protocol.client import ListKeys
 from zdynamo.protocol.cluster import MemberView
@@ -53,7 +54,7 @@ def test_the_shortcut_to_the_longest_run_chooses_like_the_comparison_of_all_owne
         request = random.choice([GET, PUT, ListKeys(bytes(16), "", 0, "default", 0)])
         tried = random.choice([0, 0, 1])
         twins = tuple(map(copy, owners))
-        chosen = routes.pick(request, owners[:tried], owners)
+        chosen = routes.pick(request, "any_near", owners[:tried], owners)
         expected = routes._pick_near(request, twins[:tried], twins)
 
         assert (chosen and astuple(chosen)) == (expected and astuple(expected))
@@ -74,4 +75,6 @@ def test_a_write_goes_to_the_first_healthy_owner_or_joins_a_run(message, tried: 
     run = Link("run", member="alive", up=True, outstanding={b"a": 0}, run_requests_left=1, run_bytes_left=RUN_BYTES_MAX)
     owners = Link("disconnected", member="alive"), Link("first", member="alive", up=True), run
 
-    assert Routes([]).pick(message, owners[:tried], owners).address == expected
+    policy = retry_policy(message, Routes([]), value_bytes=0, is_bound=False)
+
+    assert Routes([]).pick(message, policy.first_node, owners[:tried], owners).address == expected

@@ -21,7 +21,7 @@ class OrderedRoutes(Routes):
         super().__init__(bootstrap)
         self._order = order
 
-    def pick(self, request, tried, owners=()):
+    def pick(self, request, first_node, tried, owners=()):
         links = [link for name in self._order for link in self.links.values() if f"/{name}:" in link.address]
         return next((link for link in links if link not in tried), links[0])
 

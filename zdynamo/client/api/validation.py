@@ -1,7 +1,7 @@
 """Validation of user arguments and construction of requests.
 
 The functions raise TypeError for a wrong type, and `Refused` for a value that the cluster would reject. Key and value
-size limits depend on the cluster, so `engine.limits` checks them.
+size limits depend on the cluster, so `engine.flow.limits` checks them.
 """
 
 import math

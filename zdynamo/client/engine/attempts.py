@@ -1,5 +1,8 @@
 """The attempts of a started call, from its first request to its outcome.
 
+The call's `RetryPolicy` states what is allowed. `_retry_or_finish` decides what follows a failure, `on_timer` what
+follows silence, and `_route` sends the next attempt.
+
 `Overloaded` and retryable `Refused` responses are retried on another node after a delay, until the deadline. `Failover`
 decides what follows a late response, `QuorumNotMet` or `OutcomeUnknown`, except that `OwnersFirst` continues a call
 that has missed a quorum of owners. `ConditionFailed` is not retried. A write with an unanswered earlier attempt is
@@ -27,10 +30,11 @@ from zdynamo.client.engine.events import (
 )
 from zdynamo.client.engine.failover import BACKOFF_MS, Failover, take_backoff_ms
 from zdynamo.client.engine.flow.control import FlowControl
+from zdynamo.client.engine.flow.limits import Limits
 from zdynamo.client.engine.health import NEVER_MS, HealthMonitor
-from zdynamo.client.engine.limits import Limits
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
 from zdynamo.client.engine.owners_first import OwnersFirst
+from zdynamo.client.engine.policy import retry_policy
 from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, Link, Routes
 from zdynamo.client.engine.timers import Timers
 from zdynamo.protocol.client import (
@@ -42,7 +46,6 @@ from zdynamo.protocol.client import (
     Done,
     Found,
     Get,
-    Modified,
     OutcomeUnknown,
     Overloaded,
     Put,
@@ -94,6 +97,7 @@ class Attempts:
 
     def begin(self, call: Call[Any], hedge_after_ms: int, now_ms: int) -> list[Effect]:
         """Send a call that flow control has admitted, as soon as a node is connected."""
+        call.policy = retry_policy(call.request, self._routes, call.value_bytes, is_bound=call.bound_to is not None)
         self._failover.begin(call, hedge_after_ms)
         self.calls[call.id] = call
         if len(self.calls) >= PIPELINING_CALLS_MIN:
@@ -147,12 +151,11 @@ class Attempts:
 
     def _on_success(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
         sent_at_ms, request_type = link.outstanding.get(call.id), type(call.request)
-        if sent_at_ms is not None and (request_type in DATA_REQUESTS or call.is_comparable):
-            self._health.on_success(link, request_type, now_ms - sent_at_ms, is_comparable=call.is_comparable)
+        if sent_at_ms is not None and (request_type in DATA_REQUESTS or call.policy.is_comparable):
+            self._health.on_success(link, request_type, now_ms - sent_at_ms, is_comparable=call.policy.is_comparable)
         if call.stalled_at:
             self._failover.on_overtaking(call, link, now_ms)
-        lacks_receipt = call.attempts_open > 1 and link is call.first_coordinator and type(answer) in (Done, Modified)
-        if lacks_receipt and self._routes.keeps_receipt(call.request):
+        if call.attempts_open > 1 and link is call.first_coordinator and call.policy.needs_confirmation:
             return self._confirm(call, link, now_ms)
         return self._finish(call, answer)
 
@@ -184,7 +187,7 @@ class Attempts:
     def update_policies(self) -> None:
         """Apply new information about the buckets or the feature level to the calls in flight."""
         for call in self.calls.values():
-            self._failover.classify(call)
+            call.policy = retry_policy(call.request, self._routes, call.value_bytes, is_bound=call.bound_to is not None)
 
     def advance_direct(
         self, call: Call[Any], read: DirectRead, result: ClientAnswer | Get | None, now_ms: int
@@ -227,7 +230,7 @@ class Attempts:
                 return self.advance_direct(call, call.direct, call.direct.decide(), now_ms)
             case "delayed":
                 is_missed = isinstance(call.last, QuorumNotMet | OutcomeUnknown) and call.tried
-                if is_missed and not self._routes.is_linearizable(call.request):
+                if is_missed and not call.policy.is_linearizable:
                     return self._retry_elsewhere(call, now_ms)
                 return self._route(call, now_ms)
 
@@ -251,7 +254,9 @@ class Attempts:
         if violation and self._limits.refuses(call.value_bytes):
             return self._finish(call, Refused(call.id, violation))
         call.detach()
-        link = None if violation else call.bound_to or self._routes.pick(call.request, call.tried, owners)
+        if violation:
+            return self._park(call, None, now_ms)
+        link = call.bound_to or self._routes.pick(call.request, call.policy.first_node, call.tried, owners)
         if link is None or not link.up:
             return self._park(call, link, now_ms)
         send = self._send(call, link, now_ms)
@@ -290,7 +295,7 @@ class Attempts:
         call.attempts_open += 1
         link.outstanding[call.id] = now_ms
         # Refused attempts count in a linearizable bucket. Otherwise a node before 0.5 forwards the retry back.
-        is_counted = call.attempts > 1 and self._routes.is_linearizable(call.request)
+        is_counted = call.attempts > 1 and call.policy.is_linearizable
         attempt = call.attempts if is_counted else call.attempts_open
         if attempt == 1:
             call.first_coordinator = link
@@ -321,6 +326,7 @@ class Attempts:
         return [self._attempt(call, decision, now_ms)]
 
     def _on_failure(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
+        """Record the failure of an attempt, and continue the call."""
         if type(answer) is WrongType or (type(answer) is ConditionFailed and version_in(answer.context) is not None):
             return self._finish(call, answer)  # The key has recorded this result for all attempts.
         if link is not call.link and call.id not in link.outstanding:
@@ -338,24 +344,24 @@ class Attempts:
         if isinstance(answer, QuorumNotMet | OutcomeUnknown):
             call.stall_at(link)
             self._health.request_view(link, now_ms)  # The node may be isolated.
-        if call.owners_only and _lacks_owners(call, answer) and not self._routes.is_linearizable(call.request):
+        return self._retry_or_finish(call, link, answer, now_ms)
+
+    def _retry_or_finish(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
+        """Decide whether, where and when a call is sent again after `link` has failed it."""
+        if call.owners_only and _lacks_owners(call, answer) and not call.policy.is_linearizable:
             call.miss_at(link, now_ms)
             return self._discovery.refresh_soon(now_ms) + self._ask_owners(call, now_ms)
         if call.link is not link or (type(answer) is Stale and call.await_other_attempt()):
             return []  # Another attempt decides the outcome. A write is reissued only if all of them are stale.
-        return self._retry_or_finish(call, link, answer, now_ms)
-
-    def _retry_or_finish(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
-        is_linearizable = self._routes.is_linearizable(call.request)
         match answer:
             case Refused(retry=True):
                 return self._discovery.on_refusal(answer, now_ms) + self._back_off(call, now_ms)
             case Overloaded(retry_after_ms=retry_after_ms):
                 effects = self._retry_later(call, max(BACKOFF_MS, retry_after_ms), now_ms)
-                if is_linearizable:  # Return to the same owner, because a second proposer would add to the load.
+                if call.policy.is_linearizable:  # Return to the same owner, because a second proposer would add load.
                     call.tried = [other for other in call.tried if other is not link]
                 return effects
-            case QuorumNotMet() | OutcomeUnknown() if is_linearizable:
+            case QuorumNotMet() | OutcomeUnknown() if call.policy.is_linearizable:
                 return self._discovery.refresh_soon(now_ms) + self._retry_promptly(call, now_ms)
             case QuorumNotMet() | OutcomeUnknown() if not call.bound_to:
                 call.detach()

@@ -15,21 +15,17 @@ from functools import lru_cache
 from itertools import takewhile
 from typing import Any
 
-from msgspec import DecodeError, Raw, msgpack
-
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
 from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, QUEUED_PER_MS, SILENCE_MS_MIN, HealthMonitor
-from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
+from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.hedging import Budget
-from zdynamo.protocol.client import Get, ListKeys, Modify, Put
+from zdynamo.protocol.client import Get
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
-from zdynamo.protocol.request_types import DATA_REQUESTS
 
 RETRY_SHARE = 0.1  # The retry budget, as a fraction of the calls.
 RETRY_BURST = 10
 RETRIES_PER_SECOND = 10  # Further retries, for a client that makes few calls.
 HEDGED_GETS_SHARE = 0.1  # Maximum fraction of gets that `hedge_after_ms` sends to a second node.
-HEDGED_NAMES_MAX = 8  # A set or map remembers each name of a retried update, so larger updates wait for the timeout.
 TIMEOUTS_PER_DEADLINE = 10
 SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
 BACKLOG_MS_MIN = 50  # A node has a backlog if its oldest call has waited this long, and half as long as the late one.
@@ -58,28 +54,15 @@ class Failover:
     def begin(self, call: Call[Any], hedge_after_ms: int) -> None:
         """Count a new call, and set its timeout and the delay of its hedge."""
         self.calls += 1
-        request = call.request
         call.timeout_ms = _timeout_ms(call.deadline_ms, self._health.silence_ms)
-        self.classify(call)
-        if hedge_after_ms and call.is_comparable and type(request) is Get and not self._routes.is_linearizable(request):
+        if hedge_after_ms and call.policy.may_hedge and type(call.request) is Get and not call.policy.is_linearizable:
             call.hedge_after_ms = hedge_after_ms
             self._hedgeable_gets += 1
-
-    def classify(self, call: Call[Any]) -> None:
-        """Decide whether a call can be late. Repeat this whenever the client learns about buckets.
-
-        A conditional put in an ordinary bucket cannot, because a second coordinator allows a second winner.
-        """
-        request = call.request
-        if type(request) in DATA_REQUESTS or (type(request) is ListKeys and request.with_values):
-            is_ordinary = self._routes.topology is not None and not self._routes.is_linearizable(request)
-            is_exclusive = type(request) is Put and request.condition and is_ordinary
-            call.is_comparable = not (is_exclusive or call.bound_to) and call.value_bytes <= SMALL_BYTES_MAX
 
     def first_check_at_ms(self, call: Call[Any], link: Link, now_ms: int) -> int:
         """Return the earliest time at which a call that is sent to `link` now may need a decision."""
         wait_ms = call.timeout_ms
-        if call.is_comparable and not call.is_hedged:
+        if call.policy.is_comparable and not call.is_hedged:
             request_type = type(call.request)
             fastest_ms = self._health.fastest_ms.get(request_type, link.presumed_ms)
             fastest_ms = min(fastest_ms, link.peaks_ms.get(request_type, fastest_ms))
@@ -96,13 +79,13 @@ class Failover:
         timeout_at_ms = link.outstanding[call.id] + call.timeout_ms
         if now_ms >= timeout_at_ms:
             return self._on_timeout(call, link, now_ms)
-        return self._on_late(call, link, now_ms) if call.is_comparable and not call.is_hedged else timeout_at_ms
+        return self._on_late(call, link, now_ms) if call.policy.is_comparable and not call.is_hedged else timeout_at_ms
 
     def _on_late(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Decide on the hedge of a call that `link` has not answered yet."""
         sent_at_ms = link.outstanding[call.id]
         waited_ms, timeout_at_ms = now_ms - sent_at_ms, sent_at_ms + call.timeout_ms
-        other = self._routes.pick(call.request, [*call.tried, link])
+        other = self._routes.pick(call.request, call.policy.first_node, [*call.tried, link])
         if other is None or other is link or other in call.tried or other.is_unresponsive:
             return timeout_at_ms
         if 0 < call.hedge_after_ms <= waited_ms:
@@ -115,7 +98,7 @@ class Failover:
             at_ms = timeout_at_ms
         elif not self._should_leave(link, other, waited_ms, late_ms, now_ms):
             at_ms = recheck_at_ms(waited_ms, now_ms)
-        elif self._is_safe_to_hedge(call):
+        elif call.policy.may_hedge:
             call.stall_at(link)
             return other
         else:
@@ -124,16 +107,6 @@ class Failover:
                 self._avoid([link], call, now_ms)
             at_ms = timeout_at_ms
         return min(at_ms, timeout_at_ms, sent_at_ms + (call.hedge_after_ms or call.timeout_ms))
-
-    def _is_safe_to_hedge(self, call: Call[Any]) -> bool:
-        """Return False if a second attempt could count twice, fill its key with receipts, or reach an older node.
-
-        Such a node may drop a receipt, and would compete with the first owner of a linearizable key.
-        """
-        request = call.request
-        if self._routes.topology is None or not self._routes.has_receipts:
-            return not (call.is_write or self._routes.is_linearizable(request))
-        return type(request) is not Modify or (request.is_repeatable and _has_few_names(request))
 
     def _should_leave(self, link: Link, other: Link, waited_ms: int, late_ms: int, now_ms: int) -> bool:
         if now_ms - other.received_at_ms > waited_ms // 2:
@@ -155,7 +128,7 @@ class Failover:
         if is_silent:
             self._health.on_silence(link, now_ms)
             self._health.expire_probes(call.timeout_ms, now_ms)
-        other = None if call.bound_to else self._routes.pick(call.request, [*call.tried, link])
+        other = None if call.bound_to else self._routes.pick(call.request, call.policy.first_node, [*call.tried, link])
         if call.can_resend and other and call.id not in other.outstanding:
             if call.value_bytes > DIRECT_BYTES_MAX:
                 should_move = now_ms - quiet_since_ms >= 2 * call.timeout_ms
@@ -175,7 +148,7 @@ class Failover:
         """
         if len(call.tried) >= MISSED_QUORUM_NODES_MAX:
             return None
-        other = self._routes.pick(call.request, call.tried)
+        other = self._routes.pick(call.request, call.policy.first_node, call.tried)
         if other is None or other in call.tried or not other.is_healthy:
             untried = [link for link in self._routes.candidates(call.request) if link not in call.tried]
             responsive = [link for link in untried if link.up and not link.is_unresponsive]
@@ -202,7 +175,7 @@ class Failover:
     def has_time(self, call: Call[Any], retry_at_ms: int) -> bool:
         """Return True if enough of the deadline remains for a retry at this time."""
         needed_ms = RETRY_MS_MIN
-        if not call.attempts_open and self._routes.is_linearizable(call.request):
+        if not call.attempts_open and call.policy.is_linearizable:
             needed_ms = max(needed_ms, min(REFUSED_RETRY_MS_MIN, call.deadline_ms // 10))
         return call.due_ms - retry_at_ms >= needed_ms
 
@@ -230,16 +203,6 @@ def _keeps_up(link: Link, waited_ms: int, now_ms: int) -> bool:
     """Return True if a node has no backlog, compared with a call that has waited this long elsewhere."""
     backlog_ms = now_ms - next(iter(link.outstanding.values()), now_ms)
     return backlog_ms <= max(BACKLOG_MS_MIN, waited_ms // 2)
-
-
-def _has_few_names(update: Modify) -> bool:
-    if update.kind == "counter":
-        return True
-    try:
-        written, removed = msgpack.decode(update.value, type=tuple[list[Raw] | dict[str, Raw], list[Raw]])
-    except DecodeError:  # The node will refuse it.
-        return False
-    return len(written) + len(removed) <= HEDGED_NAMES_MAX
 
 
 def _is_pending(link: Link, now_ms: int) -> bool:

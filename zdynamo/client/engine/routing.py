@@ -9,6 +9,7 @@ In a linearizable bucket, every request goes to the first healthy owner, because
 """
 
 from collections.abc import Collection, Iterable, Sequence
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -27,6 +28,14 @@ PIPELINING_CALLS_MIN = 64  # A client with this many calls in flight is pipelini
 PIPELINING_MS = 100  # It remains so for this long, because its calls complete in batches.
 SMALL_BYTES_MAX = 2**14  # The transfer time of a larger value makes its latency unpredictable.
 SUSPENDED_GETS = 128  # The number of ordinary gets after a direct read has proved too slow or impossible.
+
+# The healthy owner that a request prefers.
+FirstNode = Literal[
+    "first_owner",  # The first, however far, so that one node serializes the requests of all clients.
+    "first_near",
+    "first_near_unless_pipelining",
+    "any_near",  # The one with the longest run, or else the least busy.
+]
 
 
 class Link(NodeHealth, eq=False):
@@ -60,7 +69,7 @@ class Routes:
         self.topology: Topology | None = None
         self.newest_topology: Topology | None = None  # The topology with the highest layout number so far.
         self.linearizable: set[str] = set()  # The linearizable buckets of the newest layout and of later responses.
-        self._lww: set[str] = set()  # The last-write-wins buckets of the newest layout.
+        self.lww: set[str] = set()  # The last-write-wins buckets of the newest layout.
         self.grouped: frozenset[bytes] = frozenset()  # From the newest layout. If outdated, requests need another hop.
         self.has_zones = False  # The members are in several zones, which may be distant.
         self.has_receipts = True  # False if the feature level is too low for records to keep all receipts.
@@ -75,16 +84,6 @@ class Routes:
 
     def suspend_direct_reads(self) -> None:
         self.suspended_gets = SUSPENDED_GETS
-
-    def is_linearizable(self, request: ClientRequest) -> bool:
-        """Return True if the request is known to read or write a key of a linearizable bucket."""
-        if type(request) is ListKeys:
-            return request.with_values and request.bucket in self.linearizable
-        return type(request) is Mutate or (isinstance(request, DataRequest) and request.bucket in self.linearizable)
-
-    def keeps_receipt(self, request: ClientRequest) -> bool:
-        """Return True if a retry of a write stores a receipt that its first attempt does not."""
-        return type(request) is Modify or (self.has_receipts and not self.is_linearizable(request))
 
     def at(self, address: str) -> Link:
         """Return the connection state for an address, creating it if necessary."""
@@ -117,21 +116,20 @@ class Routes:
         """Return the bootstrap nodes and members that the client has yet to connect to, even those reported as down."""
         return [link for link in self.links.values() if not link.opened and (link.bootstrap or link.member)]
 
-    def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
+    def pick(
+        self, request: ClientRequest, first_node: FirstNode, tried: Collection[Link], owners: tuple[Link, ...] = ()
+    ) -> Link | None:
         """Return a healthy owner not yet tried, else the best other node, or None if none is connected.
 
-        Every client sends conditional puts to the first healthy owner, however far, so that one node serializes them.
-        `Modify` goes to the first near owner, to avoid merging large records. Increments without an ID have small
-        records and gain more from batching, so they are routed like puts. A caller that has looked up the `owners` can
-        pass them.
+        A caller that has looked up the `owners` can pass them.
         """
         owners = owners or self.owners(request)
-        if self._needs_first_owner(request):
+        if first_node == "first_owner":
             for link in owners:
                 if link.is_healthy and link not in tried:
                     return link
-            return self._pick_any(request, owners, list(tried))
-        if type(request) is Put and not (request.context or self.is_pipelining or request.bucket in self._lww):
+            return self._pick_any(owners, list(tried), is_ordered=True)
+        if first_node == "first_near" or (first_node == "first_near_unless_pipelining" and not self.is_pipelining):
             return self._pick_near(request, tried, owners, prefers_first=True)
         if (type(request) is Put or type(request) is Get) and not tried:
             # Shortcut: if the longest run is at a near, healthy owner, the other owners need not be compared.
@@ -139,7 +137,7 @@ class Routes:
             run = _longest_run(owners, size)
             if run and run.distance_ms <= NEAR_MS and not run.is_recovering and run.is_healthy:
                 return run.extend_run(size)
-        return self._pick_near(request, tried, owners, prefers_first=type(request) is Modify and request.is_repeatable)
+        return self._pick_near(request, tried, owners)
 
     def _pick_near(
         self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...], *, prefers_first: bool = False
@@ -151,7 +149,7 @@ class Routes:
                 healthy += (link,)
                 has_worse = has_worse or link.is_recovering or link.distance_ms > NEAR_MS
         if not healthy:
-            return self._pick_any(request, owners, list(tried))
+            return self._pick_any(owners, list(tried), is_ordered=False)
         near = recovered(nearest(healthy)) if has_worse else healthy
         if prefers_first:
             return near[0]
@@ -248,21 +246,13 @@ class Routes:
             self.linearizable = set()
         self.newest_topology = topology
         self.grouped = topology.layout.grouped
-        self._lww = {bucket.name for bucket in topology.buckets if bucket.conflict == "lww"}
+        self.lww = {bucket.name for bucket in topology.buckets if bucket.conflict == "lww"}
         for bucket in topology.layout.buckets:
             if bucket.consistency == "linearizable" and bucket.state == "active":
                 self.linearizable.add(bucket.settings.name)
 
-    def _needs_first_owner(self, request: ClientRequest) -> bool:
-        if type(request) is Get or (type(request) is ListKeys and request.with_values):
-            return request.bucket in self.linearizable
-        if type(request) is Put:
-            return request.condition != "" or request.bucket in self.linearizable
-        return type(request) is Mutate or (isinstance(request, DataRequest) and request.bucket in self.linearizable)
-
-    def _pick_any(self, request: ClientRequest, owners: Sequence[Link], tried: list[Link]) -> Link | None:
+    def _pick_any(self, owners: Sequence[Link], tried: list[Link], *, is_ordered: bool) -> Link | None:
         """Return the best node that is responsive, or else any, preferring the least recently tried."""
-        is_ordered = self._needs_first_owner(request)
 
         def preference(link: Link) -> tuple[bool, int, Rank, bool, int]:
             tried_at = tried.index(link) if link in tried else -1

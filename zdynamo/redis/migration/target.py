@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from zdynamo.client.api.buckets.settings import buckets_of
-from zdynamo.client.engine.limits import Limits
+from zdynamo.client.engine.flow.limits import Limits
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import Refused
 from zdynamo.keyspace import DEFAULT_BUCKET

@@ -1,0 +1,58 @@
+"""The retry policy of a request: its first node, and whether it may be hedged, resent or confirmed."""
+
+from msgspec import DecodeError, Raw, Struct, msgpack
+
+from zdynamo.client.engine.routing import SMALL_BYTES_MAX, FirstNode, Routes
+from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Modify, Mutate, Put
+from zdynamo.protocol.request_types import WRITE_REQUESTS
+
+HEDGED_NAMES_MAX = 8  # A set or map remembers each name of a retried update, so larger updates wait for the timeout.
+
+
+class RetryPolicy(Struct, frozen=True):
+    """What the client may do with a request. The defaults apply to listings and administrative requests."""
+
+    first_node: FirstNode = "any_near"
+    is_linearizable: bool = False  # Its request ID is applied at most once, so it is retried until its deadline.
+    is_comparable: bool = False  # Its latency depends on its node, not on a large value or on the key's first owner.
+    may_hedge: bool = False  # If it is late, it may also go to a second node.
+    may_resend: bool = True  # It may be sent again although an earlier attempt may have been applied.
+    needs_confirmation: bool = False  # A retry stores a receipt that the first attempt does not.
+
+
+def retry_policy(request: ClientRequest, routes: Routes, value_bytes: int, *, is_bound: bool) -> RetryPolicy:
+    """Return a request's policy, from what the client now knows. A request that `is_bound` has only one node."""
+    if not (isinstance(request, DataRequest) or (type(request) is ListKeys and request.with_values)):
+        return RetryPolicy()
+    is_write = type(request) in WRITE_REQUESTS
+    is_linearizable = type(request) is Mutate or request.bucket in routes.linearizable
+    first_node: FirstNode = "first_owner" if is_linearizable else "any_near"
+    is_comparable = value_bytes <= SMALL_BYTES_MAX and not is_bound
+    # An older node may drop a receipt, and would compete with the first owner of a linearizable key.
+    may_hedge = (routes.has_receipts and routes.topology is not None) or not (is_write or is_linearizable)
+    may_resend = True
+    needs_confirmation = is_write and routes.has_receipts and not is_linearizable
+    if type(request) is Put and not is_linearizable:
+        if request.condition:  # A second coordinator allows a second winner.
+            first_node = "first_owner"
+            is_comparable &= routes.topology is None  # The bucket may yet prove to be linearizable.
+        elif not (request.context or request.bucket in routes.lww):  # Two coordinators would create siblings.
+            first_node = "first_near_unless_pipelining"
+    elif type(request) is Modify:
+        may_resend = request.is_repeatable  # An increment without an ID would count twice.
+        may_hedge &= may_resend and is_comparable and _has_few_names(request)
+        needs_confirmation = True
+        if may_resend and not is_linearizable:  # Avoids merging large records. Increments gain more from batching.
+            first_node = "first_near"
+    may_hedge &= is_comparable
+    return RetryPolicy(first_node, is_linearizable, is_comparable, may_hedge, may_resend, needs_confirmation)
+
+
+def _has_few_names(update: Modify) -> bool:
+    if update.kind == "counter":
+        return True
+    try:
+        written, removed = msgpack.decode(update.value, type=tuple[list[Raw] | dict[str, Raw], list[Raw]])
+    except DecodeError:  # The node will refuse it.
+        return False
+    return len(written) + len(removed) <= HEDGED_NAMES_MAX
