@@ -56,6 +56,7 @@ from zdynamo.protocol.client import (
     Vote,
     WrongType,
 )
+from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.linearizable import FORMAT, version_in
 from zdynamo.protocol.request_types import DATA_REQUESTS, SUCCESS_RESPONSES, WRITE_REQUESTS
 
@@ -107,7 +108,7 @@ class Attempts:
         call.owners_only = self._owners_first.applies_to(call, owners, now_ms)
         if now_ms >= call.due_ms and not self._routes.unreached:
             return self._finish(call, DeadlinePassed(call.deadline_ms, attempts=0, last="", started_late=True))
-        if self._limits.known and self._limits.level_error(call.request):
+        if self._limits.level < NEWEST_LEVEL and self._limits.known and self._limits.level_error(call.request):
             self._limits.known = False  # The upgrade may have been finalized since the last topology.
             return self._discovery.refresh(now_ms) + self._route(call, now_ms)
         return self._route(call, now_ms, owners)
