@@ -4,14 +4,12 @@
 Run a benchmark. Use an otherwise idle machine.
 
   report        generate the benchmarks page of the documentation (make bench)
-  throughput    puts and gets compared with bare pyzmq
+  throughput    puts and gets compared with bare pyzmq (zdynamo bench --ceiling)
   ceiling       bare pyzmq alone
   batch         get_many and put_many compared with single-key calls
   http          HTTP throughput
   large-values  large values on real nodes
-  encryption    CPU overhead of encryption
   dashboard     throughput lost to an open dashboard
-  playground    time from an action in the playground to its effect on the page
   calls         function calls per request
   bookkeeping   CPU cost of versioning
   memory        memory and disk use per key
@@ -34,11 +32,9 @@ Run a benchmark. Use an otherwise idle machine.
   refill        effect of recovering a lost disk on clients
   drain         effect of hinted handoff on clients
   throttle      speed of a refill and an expiry wave under steady load, and the latency of the clients
-  backup        effect of a backup on clients
 
 The Redis gateway compared with Redis:
 
-  failover          lost writes and write gap when a server fails
   sentinel-clients  time until redis-py, ioredis and node-redis resume when their server fails
   redis-benchmark   GET and SET throughput
   idle-connections  memory use of idle connections
@@ -50,13 +46,12 @@ import sys
 from harness.runner import dispatch
 
 MODULES = [
-    "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "browser.playground",
-    "calls", "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.compaction",
-    "balance", "scale", "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
+    "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "calls", "bookkeeping", "memory",
+    "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.compaction", "balance", "scale",
+    "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
     "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow", "rebalance.refill",
-    "rebalance.drain", "rebalance.throttle", "rebalance.backup", "redis_gateway.failover",
-    "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark", "redis_gateway.idle_connections",
-    "redis_gateway.redis_import",
+    "rebalance.drain", "rebalance.throttle", "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark",
+    "redis_gateway.idle_connections", "redis_gateway.redis_import",
 ]  # fmt: skip
 
 if __name__ == "__main__":

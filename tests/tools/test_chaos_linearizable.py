@@ -114,3 +114,19 @@ def test_no_call_fails_during_a_kill_and_the_history_is_exported(tmp_path: Path)
         each["final"] == each["acknowledged"] for each in json.loads(done.stdout)["linearizable"]["counters"].values()
     )
     assert read_history(export) == [line.operation for line in read(history) if isinstance(line, LinearizableCall)]
+
+
+def test_redis_increments_stay_linearizable_while_an_owner_is_cut_off(tmp_path: Path) -> None:
+    plan = tmp_path / "plan.toml"
+    export = tmp_path / "export.jsonl"
+    plan.write_text(
+        "steps = 1\ncalm_s = [0.5, 0.5]\nfault_s = [2, 2]\ndetect_s = 0\nquiet_s = 0\nconverge_s = 0\n"
+        "[faults.isolate]\n[load]\nworkers = 1\nrate = 10\n[linearizable]\nredis_workers = 6\nredis_rate = 200\n"
+    )
+
+    command = [sys.executable, CHAOS, "--plan", plan, "--seed", "1", "--json", "--export", export]
+    verdict = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
+
+    increments = [each for each in read_history(export) if each.action == "increment" and each.key.startswith("redis:")]
+    assert (verdict["faults"], verdict["promises"]["linearizable"]) == ({"isolate": 1}, 0)
+    assert any(each.outcome == "ok" for each in increments)

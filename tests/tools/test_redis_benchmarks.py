@@ -2,56 +2,12 @@
 
 import pytest
 from benchmarks import page
-from benchmarks.redis_gateway import failover, idle_connections, redis_benchmark, sentinel_clients
-from benchmarks.redis_gateway.deployments import gateways
-from benchmarks.redis_gateway.failover import Figures
-from benchmarks.redis_gateway.increments import History, Increment, count_lost, find_violations
+from benchmarks.redis_gateway import idle_connections, redis_benchmark, sentinel_clients
 from benchmarks.redis_gateway.redis_benchmark import COMMANDS, GATEWAY, NATIVE, REDIS_SETTINGS, Sample
 from benchmarks.redis_gateway.writers import LIBRARIES
 from support.hosts import needs_hosts
 
 from zdynamo.console import WrongUsage
-
-
-@pytest.mark.parametrize(
-    ("replies", "unknown", "total", "lost", "violations"),
-    [
-        ([1, 2, 3], 0, 3, 0, []),
-        ([1, 3], 2, 4, 0, []),
-        ([1, 2, 2], 1, 3, 1, ["1 of 3 INCR replies repeat another reply"]),
-        ([1, 2, 3], 5, 1, 2, ["the counter is 1 after 3 acknowledged increments and 5 unknown outcomes"]),
-        ([1, 2], 1, 4, 0, ["the counter is 4 after 2 acknowledged increments and 1 unknown outcomes"]),
-        ([1, 3], 1, 2, 1, ["the counter is 2 after the reply 3"]),
-    ],
-)
-def test_replies_are_checked_against_the_final_value(replies, unknown, total, lost, violations) -> None:
-    assert count_lost(replies, total) == lost
-    assert list(find_violations(replies, unknown, total)) == violations
-
-
-def history(ends_by_value: dict[int, float], unknown: int = 0) -> History:
-    return History([Increment(value, ended, ended) for value, ended in ends_by_value.items()], unknown)
-
-
-def test_isolated_client_counts_toward_lost_writes_but_not_toward_gaps() -> None:
-    majority = [history({1: 9, 5: 11}), history({2: 9, 6: 12}, unknown=1), history({3: 9, 7: 13})]
-    isolated = history({4: 9, 5: 11, 6: 12, 7: 13, 8: 60})
-
-    figures, _ = failover.evaluate([*majority, isolated], total=7, failed_at=10)
-
-    assert figures == Figures(11, lost=4, lost_in_majority=0, unknown=1, gap_ms=3000, reconnect_gap_ms=4000)
-
-
-def failover_comparison() -> failover.Comparison:
-    rows = [
-        failover.Row("cut", "zdynamo", Figures(1500, 0, 0, 9, 400, 1200), []),
-        failover.Row("cut", "Redis", Figures(1000, 450, 0, 3, 6000, 6100), []),
-    ]
-    return failover.Comparison(rows, "7.0", 5000, 1000)
-
-
-def test_gap_ratio_compares_the_longer_gap_of_zdynamo_with_the_shorter_gap_of_redis() -> None:
-    assert failover_comparison().gap_ratios == {"cut": 0.2}
 
 
 def test_page_shows_the_median_of_the_throughput_ratios_within_each_round(tmp_path) -> None:
@@ -65,18 +21,10 @@ def test_page_shows_the_median_of_the_throughput_ratios_within_each_round(tmp_pa
     assert "5,000 idle connections add 12 MiB" in path.read_text()
 
 
-@pytest.mark.parametrize("tool", [failover, redis_benchmark, idle_connections])
+@pytest.mark.parametrize("tool", [redis_benchmark, idle_connections])
 def test_missing_redis_is_reported(tool) -> None:
     with pytest.raises(WrongUsage, match="/nowhere was not found: install Redis"):
         tool.run(tool.Options(redis="/nowhere"))
-
-
-@pytest.mark.slow
-def test_increments_through_gateways_stay_exact_while_the_first_owner_is_cut_off() -> None:
-    with gateways() as deployment:
-        figures, violations = failover.measure(deployment, "cut", failover.Options(seconds=0.1))
-
-    assert (violations, figures.lost) == ([], 0)
 
 
 def test_the_sentinel_section_shows_the_median_and_worst_gap_and_all_losses(tmp_path):

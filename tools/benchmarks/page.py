@@ -123,7 +123,7 @@ SENTINEL_METHOD = """Each of three servers has its own network namespace, and ru
 processes, and `freeze` SIGSTOP. `isolate` drops its packets to and from the other servers, and `unreachable` also those
 of the clients. A fault lasts until every client has written again after the failover. An isolated Redis primary keeps
 acknowledging writes, so its gaps are short and its losses grow with the fault. `min-replicas-to-write`, off by default,
-would limit them. `tools/bench.py failover` compares clients that choose another gateway without Sentinel."""
+would limit them."""
 REDIS = """`tools/bench.py redis-benchmark` uses {connections} connections to one gateway. The ratio divides its
 requests per second by those of `AsyncClient` on the same bucket, and is the median of the ratios of the rounds. Redis
 {version} is one server without replicas."""

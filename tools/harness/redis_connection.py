@@ -1,7 +1,9 @@
-"""A minimal RESP2 client, for programs that run in the environment of a release, which has no Redis library."""
+"""A minimal RESP2 client, for Redis, Sentinel and the gateway. The environment of a release has no Redis library."""
 
 import socket
 from typing import Any, Self
+
+Address = tuple[str, int]
 
 
 class RedisError(Exception):
@@ -9,10 +11,10 @@ class RedisError(Exception):
 
 
 class RedisConnection:
-    """A blocking connection to a gateway on loopback."""
+    """A blocking connection."""
 
-    def __init__(self, port: int, timeout_s: float = 60) -> None:
-        self._socket = socket.create_connection(("127.0.0.1", port), timeout_s)
+    def __init__(self, port: int, timeout_s: float = 60, *, host: str = "127.0.0.1") -> None:
+        self._socket = socket.create_connection((host, port), timeout_s)
         self._stream = self._socket.makefile("rb")
 
     def call(self, *words: object) -> Any:
@@ -21,9 +23,15 @@ class RedisConnection:
         Raises:
             RedisError: The reply is an error.
         """
+        self.send(*words)
+        return self.receive()
+
+    def send(self, *words: object) -> None:
         arguments = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         request = b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in arguments)
         self._socket.sendall(b"*%d\r\n%b" % (len(arguments), request))
+
+    def receive(self) -> Any:
         if isinstance(reply := self._read(), RedisError):
             raise reply
         return reply

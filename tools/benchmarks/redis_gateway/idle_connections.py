@@ -9,15 +9,15 @@ Exits with 1 if a connection fails, or if the gateway exceeds 100 MiB per 5,000 
     tools/bench.py report --only redis                   write the results to the benchmarks page
 """
 
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from typing import Annotated
 
 from harness.output import show_summary, track
+from harness.redis_connection import RedisConnection, RedisError
 from harness.resources import MIB
 from harness.runner import CheckedResult
 from msgspec import Struct
 
-from benchmarks.redis_gateway.connection import Connection, ErrorReply
 from benchmarks.redis_gateway.servers import (
     NO_PERSISTENCE,
     Endpoint,
@@ -69,12 +69,12 @@ def measure(endpoint: Endpoint, connections: int) -> float:
         for opened in track(range(0, connections, GROUP), "connecting"):
             try:
                 numbers = range(opened, min(opened + GROUP, connections))
-                group = [stack.enter_context(closing(Connection((HOST, endpoint.port)))) for _ in numbers]
+                group = [stack.enter_context(RedisConnection(endpoint.port, host=HOST)) for _ in numbers]
                 for number, connection in zip(numbers, group, strict=True):
-                    connection.send(f"GET key:{number}")
+                    connection.send("GET", f"key:{number}")
                 for connection in group:
                     connection.receive()
-            except (OSError, ErrorReply) as error:
+            except (OSError, RedisError) as error:
                 remedy = "lower --connections, or raise the limit on open files"
                 raise SystemFailed(f"a connection failed after the first {opened} ({error}): {remedy}") from None
         return round(float(endpoint.process.memory_info().rss - before) / MIB, 1)

@@ -18,7 +18,7 @@ import random
 import subprocess
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from functools import partial
 from itertools import cycle, product
 from pathlib import Path
@@ -29,11 +29,11 @@ from typing import Annotated
 import psutil
 from harness.measurement import Keys, Rounds, Seconds, alternate
 from harness.output import show_rows
+from harness.redis_connection import RedisConnection, RedisError
 from harness.resources import cpu_seconds
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from benchmarks.redis_gateway.connection import Connection
 from benchmarks.redis_gateway.servers import (
     BUCKET,
     FSYNC,
@@ -133,10 +133,13 @@ def find_benchmark(server: str) -> str:
 
 
 def fill(endpoint: Endpoint, keys: Sequence[str]) -> None:
-    """Write every key once, so that each GET returns a value. Raises: ErrorReply."""
-    with closing(Connection((HOST, endpoint.port))) as connection:
+    """Write every key once, so that each GET returns a value. Raises: SystemFailed."""
+    with RedisConnection(endpoint.port, host=HOST) as connection:
         for start in range(0, len(keys), FILL_KEYS):
-            connection.call("MSET " + " ".join(f"{key} {VALUE.decode()}" for key in keys[start : start + FILL_KEYS]))
+            try:
+                connection.call("MSET", *(word for key in keys[start : start + FILL_KEYS] for word in (key, VALUE)))
+            except RedisError as error:
+                raise SystemFailed(str(error)) from None
 
 
 def measure_endpoint(

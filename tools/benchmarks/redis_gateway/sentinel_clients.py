@@ -16,7 +16,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import pairwise, product
 from typing import Annotated, Literal, get_args
@@ -26,13 +26,12 @@ from harness.cluster import run_folder, wait_until
 from harness.hosts import Hosts, Link
 from harness.measurement import Rounds, alternate
 from harness.output import format_figure, show_rows
+from harness.redis_connection import Address, RedisConnection
 from harness.runner import CheckedResult
 from msgspec import Struct
 
 from benchmarks.failures.clusters import NAMES, zdynamo
-from benchmarks.redis_gateway.connection import Address, Connection, query
-from benchmarks.redis_gateway.deployments import FAILOVER_TIMEOUT_MS
-from benchmarks.redis_gateway.servers import FSYNC, RedisServer, find_program
+from benchmarks.redis_gateway.servers import FSYNC, RedisServer, find_program, query
 from benchmarks.redis_gateway.writers import LIBRARIES, example_of, library_version, writing
 from benchmarks.systems.system import running, version_of
 
@@ -40,6 +39,7 @@ Fault = Literal["kill", "freeze", "isolate", "unreachable"]
 System = Literal["zdynamo", "Redis"]
 
 VICTIM = NAMES[0]  # The first sentinel of every client, and the server that it names.
+FAILOVER_TIMEOUT_MS = 10_000  # After a split vote, the sentinels wait twice this long. The default is 180 s.
 REDIS_PORT, SENTINEL_PORT = 6379, 26379
 STEADY_WRITES = 20  # Each client makes this many writes before the fault, and after the failover.
 RECOVERY_SECONDS = 60.0  # The run fails if a client has not resumed after this long.
@@ -101,7 +101,7 @@ class Servers(Struct):
     def named_master(self, index: int) -> Address | None:
         """Return the address that one sentinel names, if any."""
         reply = query(self.sentinels[index], "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
-        return (reply[0], int(reply[1])) if reply else None
+        return (reply[0].decode(), int(reply[1])) if reply else None
 
 
 def run(options: Options) -> Comparison:
@@ -147,8 +147,9 @@ def measure(servers: Servers, hosts: Hosts, fault: Fault, seconds: float) -> Fig
         )
         writes = {library: writer.acknowledged() for library, writer in writers.items()}
     keys = [key for each in writes.values() for key in each]
-    with closing(Connection(servers.named_master(1) or victim)) as master:
-        lost = sum(not master.call(f"EXISTS {key}") for key in keys)
+    host, port = servers.named_master(1) or victim
+    with RedisConnection(port, host=host) as master:
+        lost = sum(not master.call("EXISTS", key) for key in keys)
     return Figures({library: _longest_gap_ms(each, failed_at_s) for library, each in writes.items()}, len(keys), lost)
 
 
@@ -194,7 +195,7 @@ def _sentinels(hosts: Hosts, program: str, down_after_ms: int) -> Iterator[Serve
         return [*hosts.command(name), program, *flags, *(["--replicaof", *primary] if name != VICTIM else [])]
 
     def is_replicating() -> bool:
-        return all("connected" in (query((hosts.ip(name), REDIS_PORT), "ROLE") or ()) for name in NAMES[1:])
+        return all(b"connected" in (query((hosts.ip(name), REDIS_PORT), "ROLE") or ()) for name in NAMES[1:])
 
     def has_discovered_all() -> bool:
         found = (query(each, f"SENTINEL {kind} mymaster") for each in addresses for kind in ("REPLICAS", "SENTINELS"))

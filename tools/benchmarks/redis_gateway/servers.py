@@ -4,14 +4,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from shutil import which
-from typing import Annotated
+from typing import Annotated, Any
 
 import psutil
 from harness.cluster import KillableCluster, run_folder, wait_until
+from harness.redis_connection import Address, RedisConnection, RedisError
 from msgspec import Struct
 
-from benchmarks.redis_gateway.connection import query
-from benchmarks.systems.system import running
+from benchmarks.systems.system import TIMEOUT_SECONDS, running
 from zdynamo.console import WrongUsage
 from zdynamo.devtools.local_cluster import HOST, free_ports
 
@@ -57,3 +57,13 @@ def running_redis(program: str, persistence: tuple[str, ...]) -> Iterator[Endpoi
     command = [program, "--bind", HOST, "--port", str(port), *persistence]
     with running([command], lambda: query((HOST, port), "PING") == "PONG") as (server,):
         yield Endpoint(port, psutil.Process(server.process.pid))
+
+
+def query(address: Address, command: str) -> Any:
+    """Send a command on a new connection. Return its reply, or None after any failure."""
+    host, port = address
+    try:
+        with RedisConnection(port, TIMEOUT_SECONDS, host=host) as connection:
+            return connection.call(*command.split())
+    except (OSError, RedisError):
+        return None

@@ -10,7 +10,8 @@ from contextlib import contextmanager
 from importlib.metadata import version
 from pathlib import Path
 
-from benchmarks.redis_gateway.connection import Address
+from harness.redis_connection import Address
+
 from benchmarks.systems.system import SystemFailed
 from zdynamo.console import WrongUsage
 
