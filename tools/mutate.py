@@ -112,7 +112,7 @@ def write_source(path: Path, text: str) -> None:
 def run_tests(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
     """Run the tests in `tree` until one fails. Return the outcome and the failing test or an explanation."""
     command = [sys.executable, "-m", "pytest", "-x", "-q", "--tb=no", "-p", "no:cacheprovider", f"--timeout={TEST_S}"]
-    command += ["-m", "not slow"]
+    command += ["-m", "not slow", "--timeout-method=thread"]  # An event loop can swallow the default exception.
     environment = {**os.environ, "PYTHONPATH": str(tree), "PYTHONDONTWRITEBYTECODE": "", "COLUMNS": "1000"}
     try:
         process = subprocess.run(
@@ -122,6 +122,8 @@ def run_tests(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
         return "could not be run", f"timed out after {RUN_S} s"
     if process.returncode == 0:
         return "SURVIVED", f"passed: {', '.join(tests)}"
+    if "+ Timeout +" in process.stdout:
+        return "caught", f"a test hung for {TEST_S} s"
     failed = FAILED.search(process.stdout)
     if process.returncode != 1 or failed is None or "::" not in failed[1]:
         output = (process.stdout + process.stderr).strip().splitlines() or [

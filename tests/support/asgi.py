@@ -13,6 +13,7 @@ from zdynamo.http.tracing import RequestSpans
 from zdynamo.testkit.cluster import InProcessCluster
 
 T = TypeVar("T")
+HUNG_S = 120  # Ends a hung test. The event loop could swallow the exception of pytest-timeout.
 SERVED_BY = "127.0.0.1:7400"
 VALUE_BYTES_MAX = 100_000  # The limit of the cluster that the tests share.
 
@@ -56,7 +57,7 @@ class Http:
         self.app = application(self.state)
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        return self._runner.run(work)
+        return self._runner.run(asyncio.wait_for(work, HUNG_S))
 
     def ask(
         self,

@@ -58,3 +58,12 @@ def test_uncaught_mutation_reports_the_reason(change: dict[str, object], outcome
 
     assert result.outcome == outcome
     assert by in result.by
+
+
+def test_a_hung_test_counts_as_a_catch_although_its_cleanup_hangs_too(tmp_path, monkeypatch) -> None:
+    source = "import signal\ndef test_it():\n    try:\n        signal.pause()\n    finally:\n        signal.pause()\n"
+    (tmp_path / "test_hang.py").write_text(source)
+    (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = --disable-plugin-autoload -p timeout\n")
+    monkeypatch.setattr(mutate, "TEST_S", 0.1)
+
+    assert mutate.run_tests(["test_hang.py"], tmp_path) == ("caught", "a test hung for 0.1 s")
