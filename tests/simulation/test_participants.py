@@ -2,6 +2,7 @@
 
 from random import Random
 
+import pytest
 from support.scenarios import BUCKET, DEADLINE_MS, cluster, get, owners, put, request_id
 
 from zdynamo.protocol.client import Put
@@ -71,3 +72,27 @@ def test_an_attempt_is_open_until_its_node_responds() -> None:
 
     assert participants.has_open_attempt(request, returned_ms)
     assert not participants.has_open_attempt(request, simulation.time_ms)
+
+
+@pytest.mark.parametrize(
+    ("has_fallback", "stored", "destroyed", "is_excused"),
+    [
+        pytest.param(True, "1f", "1f", True, id="all copies"),
+        pytest.param(False, "12", "12", False, id="no fallback"),
+        pytest.param(True, "1f", "12", False, id="fewer than W copies"),
+        pytest.param(True, "12f", "1f", False, id="an intact owner"),
+        pytest.param(True, "123f", "123f", False, id="delivered hints"),
+    ],
+)
+def test_only_the_loss_of_all_copies_of_a_hinted_write_is_excused(has_fallback, stored, destroyed, is_excused):
+    simulation = cluster(names=tuple("abcd"), partitions=4)
+    names = dict(zip("123", owners(simulation, b"key"), strict=True))
+    (names["f"],) = set("abcd").difference(names.values())
+    participants = Participants(FaultSchedule(simulation, Random(1), {}, losses=1))
+    for owner in "23" if has_fallback else "":
+        simulation.kill(names[owner])
+    put(simulation, names["1"], b"key", b"value")
+
+    copies = {"stored": {*map(names.get, stored)}, "destroyed": {*map(names.get, destroyed)}}
+
+    assert participants.may_have_lost_hints((BUCKET, b"key"), 0, simulation.time_ms, **copies) == is_excused

@@ -25,6 +25,7 @@ from zdynamo.protocol.peer import (
     StoreReplica,
     StoreReplicas,
 )
+from zdynamo.simulation.checks.cluster_invariants import owners_by_partition
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.faults.schedule import FaultSchedule
 
@@ -67,6 +68,20 @@ class Participants:
         if self._simulation.bootstrap_level.active >= RECEIPTS_LEVEL:  # No node or client has a reason to be legacy.
             roles.discard("legacy")
         return roles
+
+    def may_have_lost_hints(
+        self, place: Key, begin_ms: int, end_ms: int, *, stored: set[str], destroyed: set[str]
+    ) -> bool:
+        """Return True if a write that was not strict may be lost. [exemption: lost-hints]
+
+        `stored` names the nodes that ever stored it, and `destroyed` those whose disks have lost data since. A fallback
+        must have taken part, and W copies must be gone, including that of every owner that had one.
+        """
+        simulation = self._simulation
+        owners = set(owners_by_partition(simulation)[partition_of_storage_key(simulation.storage_key(*place))])
+        has_no_intact_copy = bool(owners - stored) and destroyed.issuperset(owners & stored)
+        has_fallback = "fallback" in self.roles(place, begin_ms, end_ms)
+        return has_fallback and has_no_intact_copy and len(stored & destroyed) >= simulation.limits.w
 
     def has_open_attempt(self, request: bytes, at_ms: int) -> bool:
         """Return True if a node was sent the request, by a client or a peer, and had not responded by that time."""

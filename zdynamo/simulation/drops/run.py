@@ -86,7 +86,7 @@ class DropRun(Run):
         self._ended_ms: dict[BucketDrop, int] = {}  # When a node first adopted a layout without each drop, or 0.
         self._stored_ms: dict[bytes, int] = {}  # By label, when a coordinator last executed the write.
         self._versions: set[tuple[bytes, object]] = set()  # Each label with each dot or version that it has had.
-        self._stores: defaultdict[Key, set[SimulatedStore]] = defaultdict(set)  # Those that have stored each key.
+        self._stores: defaultdict[Key, dict[SimulatedStore, str]] = defaultdict(dict)  # With their nodes' names.
         self._lines: list[tuple[Key | None, Line]] = []
         self._final_ms = 0  # When the final reads began.
 
@@ -227,10 +227,15 @@ class DropRun(Run):
                 yield Violation("no-lost-write", f"the write acknowledged at {write.end_ms} ms is lost", write.place)
 
     def _has_lost_all_copies(self, write: Access) -> bool:
-        """Return True if a fallback took part in a write, and W of its disks are gone. [exemption: lost-hints]"""
-        has_fallback = "fallback" in self._participants.roles(write.place, write.begin_ms, write.end_ms)
-        destroyed = self._stores[write.place] - {disk.store for disk in self.simulation.disks.values()}
-        return not self._is_strict(write) and has_fallback and len(destroyed) >= self.simulation.limits.w
+        stores = self._stores[write.place]
+        gone = stores.keys() - {disk.store for disk in self.simulation.disks.values()}
+        return not self._is_strict(write) and self._participants.may_have_lost_hints(
+            write.place,
+            write.begin_ms,
+            write.end_ms,
+            stored={*stores.values()},
+            destroyed={stores[each] for each in gone},
+        )
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         """Note the drops that have ended, and the writes that have been executed."""
@@ -248,7 +253,7 @@ class DropRun(Run):
                 self._stored_ms |= {each[0]: at_ms for each in versions if each not in self._versions}
                 self._versions.update(versions)
                 if node and versions:
-                    self._stores[place_of(key)].add(node.disk.store)
+                    self._stores[place_of(key)][node.disk.store] = name
                 labels = b" ".join(label for label, _ in versions).decode() or ("a tombstone" if stored else "nothing")
                 self._lines.append((place_of(key), (at_ms, f"  {name} stores {labels}")))
 

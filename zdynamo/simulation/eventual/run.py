@@ -200,12 +200,12 @@ class RandomRun(Run):
             if not write.is_write or write.outcome != "ok" or write.strict:
                 continue
             victims = {name for fault in self.faults.data_losses_since(write.begin_ms) for name in fault.claims}
-            if not victims or "fallback" not in self._participants.roles(write.place, write.begin_ms, write.end_ms):
+            if len(victims) < self.simulation.limits.w:
                 continue
             nodes = self._commits.nodes_that_stored(self.simulation.storage_key(*write.place), write.request)
-            owners = set(history.final[write.place])
-            has_no_intact_copy = bool(owners - nodes) and victims.issuperset(owners & nodes)
-            if has_no_intact_copy and len(nodes & victims) >= self.simulation.limits.w:  # [exemption: lost-hints]
+            if self._participants.may_have_lost_hints(
+                write.place, write.begin_ms, write.end_ms, stored=nodes, destroyed=victims
+            ):
                 write.outcome = "unknown"
                 self.coverage["sloppy writes lost with W disks"] += 1
 
