@@ -148,3 +148,20 @@ def test_a_leave_is_requested_again_if_its_member_was_taken_for_down():
 
     assert statuses == {"member"}
     assert {len(node.view.layout.members) for node in simulation.nodes.values()} == {5}
+
+
+@pytest.mark.slow
+def test_a_change_keeps_its_time_limit_if_the_slow_disk_is_gone_before_it_begins():
+    """This happens if the node with that disk has left the cluster, and exits."""
+    planned = RUNS["linearizable"](plan(1, "slow-sync"), None)
+
+    def end_slow_syncs(sender, messages):
+        for disk in planned.simulation.disks.values():
+            disk.sync_ms = 0
+        return 0
+
+    planned.simulation.frame_filters.append(end_slow_syncs)
+    result = planned.result()
+
+    assert result.violations == []
+    assert any(name.endswith("changes with slow syncs") for name in result.coverage)

@@ -60,3 +60,15 @@ def test_a_write_on_one_machine_is_a_violation_even_if_all_others_are_down():
     put(simulation, survivor, b"key", b"value")
 
     assert [each.promise for each in observer.violations] == ["two-machines"]
+
+
+def test_a_write_that_asks_for_one_copy_need_not_span_zones():
+    simulation = cluster(partitions=4)
+    simulation.zones = {"a": "x", "b": "y", "c": "z"}
+    simulation.network.round_trips_ms = {("x", "y"): 40, ("x", "z"): 40}
+    observer = ZoneObserver(FaultSchedule(simulation, Random(1), {}, losses=1), Counter())
+
+    put(simulation, "a", b"key", b"value", w=1)
+
+    assert [name for name, disk in simulation.disks.items() if disk.store.has_records()] == ["a"]
+    assert observer.violations == []
