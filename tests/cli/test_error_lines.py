@@ -32,3 +32,8 @@ def test_any_url_of_a_list_is_masked():
     line = without_secrets("cannot use redis://:hunter2@cache", inputs=["tcp://db:7400,redis://:hunter2@cache"])
 
     assert line == "cannot use redis://***"
+
+
+@pytest.mark.parametrize("name", ["password", "token"])
+def test_a_secret_parameter_is_masked(name):
+    assert without_secrets(f"redis://cache?{name}=hunter2", inputs=[]) == f"redis://cache?{name}=***"

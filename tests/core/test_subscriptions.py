@@ -269,3 +269,17 @@ def test_a_poll_for_another_bucket_cannot_fetch_the_keys_of_a_subscription(node)
 def test_an_invalid_poll_is_refused_and_creates_no_subscription(node, request_, reason):
     assert responses(node.submit(request_)) == [Refused(POLL, reason)]
     assert node.describe().counters["watch.subscriptions"] == 0
+
+
+@pytest.mark.parametrize(("limit", "value"), [("DIRTY_KEYS_MAX", 2), ("DIRTY_BYTES_MAX", 2_500)])
+def test_a_subscription_reports_keys_again_after_a_gap(node, limit, value, monkeypatch):
+    monkeypatch.setattr(f"zdynamo.core.subscriptions.{limit}", value)
+    subscribe(node, b"", is_prefix=True)
+    reported = []
+
+    for sequence, numbers in enumerate([range(3), range(3, 5)], start=2):
+        node.submit(*(put(number, b"%01000d" % number) for number in numbers))
+        reported += [(len(keys), gap) for keys, gap in notifications(node)]
+        node.submit(poll(b"", sequence, is_prefix=True))
+
+    assert reported == [(0, True), (2, False)]

@@ -10,9 +10,9 @@ from support.redis_peers import Peer, in_event_loop, unbound_server
 from support.secured import secured_node, token
 
 from zdynamo.redis.isolation import MISSED_CHECKS_MAX
-from zdynamo.redis.replies import NULL_ARRAY, Pushes, Status
+from zdynamo.redis.replies import NULL_ARRAY, Pushes, Refusal, Status
 from zdynamo.redis.sentinel.choice import PROBATION_INTERVALS, SILENT_INTERVALS_MAX, Choice
-from zdynamo.redis.sentinel.events import SUBSCRIPTIONS_MAX
+from zdynamo.redis.sentinel.events import SUBSCRIPTIONS_MAX, Subscriptions
 
 GATEWAYS = ["a:1", "[::1]:2", "c:3"]
 ASK = "SENTINEL get-master-addr-by-name mymaster"
@@ -305,3 +305,15 @@ def test_a_gateway_announces_that_the_preferred_one_has_closed_its_port(node, us
         first.end()
 
         assert client.read()[2] == b"mymaster 127.0.0.1 %d 127.0.0.1 %d" % tuple(ports)
+
+
+def test_subscriptions_beyond_the_limit_are_refused_until_one_ends():
+    subscriptions = Subscriptions()
+    subscriptions.add(b"psubscribe", [b"%d*" % number for number in range(SUBSCRIPTIONS_MAX)])
+
+    with pytest.raises(Refusal):
+        subscriptions.add(b"subscribe", [b"+switch-master"])
+    subscriptions.remove(b"punsubscribe", [b"0*"])
+    subscriptions.add(b"subscribe", [b"+switch-master"])
+
+    assert len(subscriptions) == SUBSCRIPTIONS_MAX

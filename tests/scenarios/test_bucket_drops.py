@@ -377,3 +377,21 @@ def test_waiting_for_an_interrupted_drop_lasts_until_it_is_complete():
     db._run(Drop("orders", 5_000, 30_000, db._now_ms).waiting_steps())
 
     assert any(not cluster.client(via=name).topology().layout.drops for name in cluster.names)
+
+
+def test_creations_and_drops_beyond_their_limits_are_refused_until_a_drop_ends(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.admin.bucket_changes.BUCKETS_MAX", 1)
+    monkeypatch.setattr("zdynamo.core.admin.bucket_drops.DROPS_MAX", 1)
+    sim, db = cluster()
+    db.create_bucket("shop")
+
+    with pytest.raises(Refused, match="or drop one"):
+        db.create_bucket("other")
+    stall_drop(sim)
+    with pytest.raises(Refused, match="already being dropped"):
+        db.drop_bucket("other", force=True)
+    sim.simulation.disks["c"].store.disk_space = "enough"
+    sim.run_until(lambda: not core(sim, "a").buckets.dropping)
+
+    db.drop_bucket("other")
+    assert db.create_bucket("other").created

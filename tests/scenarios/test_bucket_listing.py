@@ -3,6 +3,7 @@
 import pytest
 
 from zdynamo.errors import QuorumNotMet, Refused
+from zdynamo.testkit import simulate
 from zdynamo.testkit.shape import Shape
 from zdynamo.testkit.simulated import SimulatedCluster
 
@@ -65,3 +66,13 @@ def test_exist_ok_keeps_the_settings_of_a_bucket_of_the_same_type(cluster):
             client.create_bucket("sessions", exist_ok=True, **other_type)
     with pytest.raises(Refused, match="use one of counts, longest"):
         client.set_bucket("sessions", conflict="merge:zdynamo.merge:unoin")
+
+
+def test_too_many_buckets_are_refused_instead_of_listed_in_part(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.admin.bucket_usage.BUCKETS_FOUND_MAX", 1)
+    db = simulate(nodes=1, partitions=2).client()
+    for bucket in ("one", "two"):
+        db.put("key", 1, bucket=bucket)
+
+    with pytest.raises(Refused, match="too many to list"):
+        db.all_buckets()

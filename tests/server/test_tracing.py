@@ -273,3 +273,14 @@ def test_the_opentelemetry_environment_variable_disables_tracing(
     traced.tracer.on_requests(CLIENT, [request], 0)
 
     assert not traced.tracer.on_effects([Send("b", FETCH)])
+
+
+def test_requests_are_traced_again_once_open_spans_have_ended(traced: TracerHarness, monkeypatch) -> None:
+    monkeypatch.setattr("zdynamo.server.tracing.OPEN_MAX", 2)
+
+    for _ in range(2):
+        requests = [get(b"key", trace=context()) for _ in range(3)]
+        traced.tracer.on_requests(CLIENT, requests, 0)
+        traced.tracer.on_effects([Reply(CLIENT, Done(each.request, b"")) for each in requests])
+
+    assert traced.outcomes == [("zdynamo.get", "done")] * 4

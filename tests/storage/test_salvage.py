@@ -18,8 +18,6 @@ from zdynamo.errors import StoreDamaged
 from zdynamo.storage import open_store
 from zdynamo.storage.salvage import Salvage
 
-pytestmark = pytest.mark.slow
-
 NEWEST = {b"%04d" % number: Random(number).randbytes(200) if number % 3 else None for number in range(600)}
 LIVE = {key: value for key, value in NEWEST.items() if value}
 KILLED_SALVAGE = """
@@ -62,6 +60,7 @@ def files(folder):
     return {file.name: file.read_bytes() for file in folder.iterdir()}
 
 
+@pytest.mark.slow
 def test_one_block_is_lost_in_all_levels_wherever_a_salvage_is_killed(tmp_path):
     for step in itertools.count():
         folder = damaged(tmp_path / str(step))
@@ -149,3 +148,16 @@ def test_a_fourth_salvage_in_a_day_is_refused_and_unrecovered_stores_are_kept(tm
     moved = shutil.copytree(folder, tmp_path / "new disk" / "store")
     (moved / "SALVAGE_ANYWAY").touch()
     assert read(moved)[0]
+
+
+def test_a_second_salvage_keeps_reporting_exactly_the_lost_keys(tmp_path):
+    folder = damaged(tmp_path)
+    read(folder)
+    (folder / "CURRENT").unlink()
+    (folder / "DAMAGED").touch()
+
+    records, damage = read(folder)
+
+    ((start, end),) = damage.gaps
+    assert records == {key: value for key, value in LIVE.items() if not start <= key < end}
+    assert len(records) > len(LIVE) - 25

@@ -5,7 +5,7 @@ import shutil
 import pytest
 from support.old_data import files_in, open_store
 
-from zdynamo.errors import StoreDamaged
+from zdynamo.errors import CheckpointFailed, StoreDamaged
 from zdynamo.storage.verify import verify_checkpoint
 
 RECORDS = {b"key-%d" % number: b"value %d" % number for number in range(100)}
@@ -52,3 +52,11 @@ def test_a_damaged_checkpoint_is_rejected_unless_every_record_is_readable(checkp
             assert {key: store.get(key) for key in RECORDS} == RECORDS
 
     assert rejected
+
+
+def test_a_full_disk_refuses_a_checkpoint(tmp_path):
+    with open_store(tmp_path) as store:
+        store.disk_space = "none"
+
+        with pytest.raises(CheckpointFailed, match="too full"):
+            store.make_checkpoint()

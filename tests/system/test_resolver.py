@@ -225,3 +225,11 @@ def test_a_lookup_that_outlives_its_resolver_leaks_nothing() -> None:
         if thread.name == "look-up a.test:1":
             thread.join(WITHIN_S)
     assert resolver_of_the_thread() is None
+
+
+def test_a_finished_lookup_frees_its_thread(monkeypatch) -> None:
+    monkeypatch.setattr("zdynamo.system.resolver.LOOK_UPS_MAX", 1)
+
+    with resolver_with({"a.test": ["127.0.0.2"], "b.test": ["127.0.0.3"]}) as (_, resolver):
+        assert looked_up(resolver, "a.test:1")
+        assert looked_up(resolver, "b.test:1")

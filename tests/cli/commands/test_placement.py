@@ -8,8 +8,7 @@ from support.ipc_cluster import ipc_cluster
 
 from zdynamo.cli.commands.placement import show_placement
 from zdynamo.protocol.cluster import Layout
-
-pytestmark = pytest.mark.slow
+from zdynamo.testkit.disk import LastingStore
 
 KEYS = {f"key{number}": number for number in range(100)}
 
@@ -34,6 +33,7 @@ def test_a_conversion_does_not_look_complete_while_partitions_move(step, is_movi
     assert ("still rebalancing" in text) == json.loads(document)["rebalancing"] == is_moving
 
 
+@pytest.mark.slow
 def test_a_conversion_needs_consent_moves_what_the_plan_showed_and_keeps_all_keys():
     with ipc_cluster(1, n=3, partitions=32) as cluster:
         make_scattered(cluster)
@@ -56,3 +56,23 @@ def test_a_conversion_needs_consent_moves_what_the_plan_showed_and_keeps_all_key
         assert converted.stdout.endswith("neighbour placement: 6 owner sets on 6 nodes\n"), converted.stderr
         assert moved == plan["copies"]
         assert {key: db.get(key).value for key in KEYS} == KEYS
+
+
+class CrampedStore(LastingStore):
+    def sizes(self):
+        return 2**30, 2**10
+
+
+def test_consent_does_not_start_a_conversion_that_would_fill_a_disk():
+    with ipc_cluster(1, n=2, partitions=16) as cluster:
+        make_scattered(cluster)
+        for name in "bcd":
+            cluster.join(name)
+        cluster.wait_until_ready()
+        for disk in cluster._disks.values():
+            disk.store.__class__ = CrampedStore
+
+        refused = cluster.run("placement", "convert", "--yes")
+
+        assert refused.returncode and "nothing was changed: free disk space" in refused.stderr
+        assert cluster.client().topology().layout.placement == "scattered"

@@ -642,6 +642,9 @@ def test_calls_and_bytes_in_flight_are_bounded():
 
     assert too_large == [Complete(second, FULL)]
     assert too_many == [Complete(fourth, FULL)]
+    core.step(Tick(), 2_000)
+    for later in (call(replace(PUT, value=bytes(10)), 3_000), call(GET, 3_000)):
+        assert Complete(later, FULL) not in core.step(later, 2_000)
 
 
 def test_a_pinned_request_goes_only_to_its_node():

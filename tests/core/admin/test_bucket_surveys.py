@@ -94,3 +94,15 @@ def test_a_result_does_not_apply_to_the_next_layout():
     node.step(ViewChanged(view(layout=amended(node.view.layout, (), ()), number=2)))
 
     assert (ask(node, "locks", 2), scanned(node)) == ("unknown", ["some"])
+
+
+def test_a_bucket_beyond_the_limit_is_scanned_when_its_request_is_repeated(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.admin.bucket_surveys.BUCKETS_REQUESTED_MAX", 1)
+    node = LoneNode()
+    reports = []
+
+    for _ in range(3):
+        reports.append((ask(node, "one"), ask(node, "two")))
+        scanned(node)
+
+    assert reports == [("unknown", "unknown"), ("none", "unknown"), ("none", "none")]

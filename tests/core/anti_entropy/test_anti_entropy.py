@@ -1,6 +1,7 @@
 """The anti-entropy protocol, with scripted peers."""
 
 from array import array
+from itertools import combinations
 from random import Random
 
 import pytest
@@ -241,6 +242,7 @@ def test_concurrent_exchanges_are_bounded() -> None:
     effects = node.receive("b", message_to(other.receive("a", asked), "a")) + node.waits(100)
 
     assert len(sent(effects, CompareHashes)) == EXCHANGES_MAX < PARTITIONS
+    assert len(sent(node.waits(TIMEOUT_MS), CompareHashes)) >= EXCHANGES_MAX  # The next ones replace those that fail.
 
 
 def test_the_next_round_waits_for_all_pending_exchanges() -> None:
@@ -831,3 +833,17 @@ def test_a_repair_fails_if_a_replica_has_no_space_for_a_record():
     node.waits(0)
 
     assert progress_of(node, run).failed == ((RECORDS_REFUSED, 1),)
+
+
+@pytest.mark.parametrize("size", [1, 2])
+@pytest.mark.parametrize("limit", ["KEYS_MAX", "SCAN_RECORDS", "SWAP_KEYS"])
+def test_one_exchange_repairs_every_key_for_all_small_sizes(limit: str, size: int, monkeypatch) -> None:
+    monkeypatch.setattr(f"zdynamo.core.anti_entropy.record_exchange.{limit}", size)
+    keys = keys_in(3, 4)
+
+    for here in (chosen for count in range(len(keys) + 1) for chosen in combinations(keys, count)):
+        node = AntiEntropyNode(holds=dict.fromkeys(here, VALUE))
+        other = peer_of(node, {key: VALUE for key in keys if key not in here})
+        relay(node, other, run_to_key_comparison(node, other))
+
+        assert all(node.record(key) == other.record(key) == VALUE for key in keys)

@@ -361,3 +361,19 @@ def test_an_object_over_its_limits_can_still_be_repaired_and_healed() -> None:
     assert stored(repaired) == {"c": crowd}
     assert stored_record(reading.node) == encode_record(crowd)
     assert stored(healed) == {"b": crowd, "c": crowd}
+
+
+@pytest.mark.parametrize("limit", ["read_repair.REPAIR_BYTES_MAX", "read_repair.REPAIRS_MAX", "get.LINGERING_MAX"])
+def test_late_replicas_are_repaired_again_after_a_limit_was_reached(limit, monkeypatch) -> None:
+    monkeypatch.setattr(f"zdynamo.core.coordinator.{limit}", 1)
+    node = owner_with(NEW)
+
+    for _ in range(2):
+        reads = [ScriptedRead(node, number=number) for number in (1, 2)]
+        for read in reads:
+            read.receive("b", NEW)
+        repairs = [stored(read.receive("c", OLD)) for read in reads]
+        node.monotonic_ms += 10_000
+        node.step(Tick())
+
+        assert repairs == [{"c": NEW}, {}]

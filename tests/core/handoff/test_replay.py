@@ -405,3 +405,15 @@ def test_hints_of_an_earlier_batch_are_retargeted_when_the_new_owner_has_capacit
             node.receive(target, ReplicaStored(message.request))
 
     assert node.node.replica.hints.backlogs == {}
+
+
+@pytest.mark.parametrize("count", range(1, 6))
+@pytest.mark.parametrize(("limit", "size"), [("WINDOW", 1), ("WINDOW", 2), ("SCAN_MAX", 1), ("SCAN_MAX", 2)])
+def test_one_replay_delivers_every_hint_for_all_small_sizes(limit: str, size: int, count: int, monkeypatch) -> None:
+    monkeypatch.setattr(f"zdynamo.core.handoff.replay.{limit}", size)
+    node = fallback_with_hints(count)
+
+    for _ in range(count):
+        acknowledge(node, replayed_hints(node.advance(SCAN_PAUSE_MS)))
+
+    assert (node.hint_backlog, node.counter("hints.replayed")) == ({}, count)

@@ -248,3 +248,17 @@ def test_a_node_catches_up_on_values_that_are_larger_than_a_page():
 
     for key, value in values.items():
         assert owners.register("d", storage_key(BUCKET.encode(), key, 1, grouped=())).value == value
+
+
+@pytest.mark.parametrize("page_bytes", [1_500, 3_000])
+@pytest.mark.parametrize("count", range(1, 6))
+def test_catch_up_copies_every_register_for_all_small_sizes(count, page_bytes):
+    owners = Owners("abc", "abcd", page_bytes=page_bytes, range_records=2)
+    keys = [b"%d" % number for number in range(count)]
+    for number, key in enumerate(keys):
+        owners.run(owners.put("a", key, key), "ab" if number % 2 else "ac")
+    owners.decide("abc", "abd", step="taking")
+
+    owners.catch_up("d", "abc")
+
+    assert [owners.register("d", storage_key(BUCKET.encode(), key, 1, grouped=())).value for key in keys] == keys

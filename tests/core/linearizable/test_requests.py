@@ -6,6 +6,7 @@ from support.nodes import WALL_MS, delete, get, put, touch
 from support.owners import BUCKET, KEY, VOTING, Owners
 
 from zdynamo.core.events import FromClients, PeerUnreachable, ViewChanged
+from zdynamo.core.linearizable.requests import CONTENT_TYPE_MAX
 from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
 from zdynamo.core.records.register import Register, encode_register
 from zdynamo.protocol.client import Found, Mutate, Mutated, Refused
@@ -217,3 +218,10 @@ def test_a_replica_refuses_anything_but_valid_registers(message):
 
     assert [type(response) for _, _, response in owners.in_flight] == [ReplicaRefused]
     assert owners.nodes["a"].replica.fetch(KEY) == b""
+
+
+@pytest.mark.parametrize(("length", "outcome"), [(CONTENT_TYPE_MAX, Mutated), (CONTENT_TYPE_MAX + 1, Refused)])
+def test_a_content_type_may_reach_its_limit_but_not_exceed_it(length, outcome):
+    owners = Owners()
+
+    assert type(owners.run(owners.put("a", b"", content_type="t" * length), "abc")) is outcome

@@ -11,7 +11,7 @@ from support.records import record
 
 from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
-from zdynamo.core.listing.base import ALL_READS_MAX, LISTINGS_MAX, READS_MAX
+from zdynamo.core.listing.base import LISTINGS_MAX, READS_MAX
 from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, range_of, requested_range
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.settings import NodeLimits
@@ -199,16 +199,19 @@ def test_reads_of_differing_keys_do_not_count_toward_the_request_limit() -> None
     assert responses(node.submit(list_keys(2))) == []
 
 
-@pytest.mark.slow
-def test_the_reads_of_all_listings_are_bounded():
+def test_the_reads_of_all_listings_are_bounded_until_they_end(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.listing.base.ALL_READS_MAX", 2 * READS_MAX)
     node = LoneNode()
     entries = [(key, 1) for key in names(READS_MAX)]
-    begun = [node.submit(list_keys(number)) for number in range(ALL_READS_MAX // READS_MAX + 1)]
 
-    effects = node.receive("b", *[listed(number_of(each), *entries) for each in begun])
+    for _ in range(2):
+        begun = [node.submit(list_keys(number)) for number in range(3)]
+        effects = node.receive("b", *[listed(number_of(each), *entries) for each in begun])
+        node.monotonic_ms += 60_000
+        node.step(Tick())
 
-    assert [type(each) for each in responses(effects)] == [Overloaded]
-    assert len(fetches_of_b(effects)) == ALL_READS_MAX
+        assert [type(each) for each in responses(effects)] == [Overloaded]
+        assert len(fetches_of_b(effects)) == 2 * READS_MAX
 
 
 def test_a_key_that_the_coordinator_lacks_is_listed() -> None:

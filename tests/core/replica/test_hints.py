@@ -1,5 +1,6 @@
 """The hint index: accounting, limits and persistence (paper 4.6)."""
 
+import pytest
 from support.fallbacks import RECORD, NodeOfFive
 from support.nodes import sent
 from support.records import record
@@ -257,3 +258,15 @@ def test_backlog_age_is_measured_from_when_it_was_last_empty() -> None:
 
     held_ms = {held.target: held.held_ms for held in node.describe().hints}
     assert held_ms == {"b": 5_000, "c": 0}
+
+
+@pytest.mark.parametrize("limit", [{"count_max": 2}, {"bytes_max": 200}])
+def test_a_delivered_hint_makes_room_for_another(limit: dict[str, int]) -> None:
+    hints = index(**limit)
+    for number in range(2):
+        hints.add("b", key(number), 100)
+    before = hints.has_capacity("b", key(2))
+
+    hints.remove("b", key(0))
+
+    assert (before, hints.has_capacity("b", key(2))) == (False, True)

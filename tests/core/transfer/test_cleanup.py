@@ -232,3 +232,21 @@ def test_a_comparison_outlasts_a_view_but_counts_only_under_one_layout(own: int,
         node.advance(1)
 
     assert node.record(node.left) == left
+
+
+@pytest.mark.parametrize("page_records", [1, 2, 3])
+@pytest.mark.parametrize("count", range(5))
+def test_each_record_is_compared_once_for_all_small_sizes(count: int, page_records: int, monkeypatch) -> None:
+    monkeypatch.setattr("zdynamo.core.transfer.cleanup.PAGE_RECORDS", page_records)
+    node = FormerOwner()
+    keys = [node.left + bytes(length) for length in range(count + 1)]  # Each key directly follows the previous one.
+    for key in keys:
+        node.store.put(key, node.store.get(node.left))
+    compared = []
+
+    for _ in range(len(keys) + 1):
+        for owner, message in sent(node.advance(SCAN_PAUSE_MS), CompareRecords):
+            compared += [key for key, _ in message.items if owner == "d"]
+            node.receive(owner, RecordsCompared(message.request, 4, ()))
+
+    assert (compared, node.partitions_left) == (keys, 0)

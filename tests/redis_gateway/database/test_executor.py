@@ -324,3 +324,13 @@ async def test_each_request_carries_the_token_of_its_own_caller(tmp_path: Path) 
                 with pytest.raises(CommandError, match="NOPERM"):
                     await caller.keyspace(command, token=token)
             assert await caller.call("GET k", token=writer) == b"13"
+
+
+@in_event_loop
+async def test_a_queue_that_was_full_accepts_commands_again(relay: Relay, monkeypatch) -> None:
+    monkeypatch.setattr("zdynamo.redis.database.executor.QUEUED_MAX", 2)
+
+    async with caller_of(relay) as caller:
+        replies = [await caller.pipeline(*["INCR k"] * 4) for _ in range(2)]
+
+    assert replies == [[1, 2, 3, "TRYAGAIN"], [4, 5, 6, "TRYAGAIN"]]

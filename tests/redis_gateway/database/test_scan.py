@@ -16,6 +16,7 @@ from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.redis.database import keyspace
 from zdynamo.redis.database import scan as scans
 from zdynamo.redis.database.keyspace import PAGE_KEYS
+from zdynamo.redis.replies import Refusal
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import PARTITIONS
 
@@ -156,3 +157,34 @@ async def test_cursors_are_partitions_while_older_gateways_may_run(relay: Relay,
     relay.script = lower_level
     async with caller_of(relay) as caller:
         assert await scan(caller, b"0", "MATCH crowd:*", 0) == (b"1", crowded)
+
+
+@pytest.mark.parametrize("command", ["KEYS *", "SCAN 0 COUNT 100"])
+@in_event_loop
+async def test_a_reply_with_too_many_keys_is_refused(cluster, crowded, command, monkeypatch) -> None:
+    monkeypatch.setattr(keyspace, "REPLY_KEYS_MAX", 2)
+
+    async with caller_of(cluster) as caller:
+        with pytest.raises(Refusal, match="more than 2 keys"):
+            await caller.keyspace(command)
+
+
+@pytest.mark.parametrize("page_keys", [1, 2, 3])
+@in_event_loop
+async def test_a_scan_returns_each_key_once_for_all_small_sizes(cluster, native, page_keys, monkeypatch) -> None:
+    monkeypatch.setattr(keyspace, "PAGE_KEYS", page_keys)
+    monkeypatch.setattr(scans, "PAGE_KEYS", page_keys)
+    candidates = (b"small%d:%d" % (page_keys, number) for number in count())
+    keys = list(islice((key for key in candidates if partition_of(b"redis2", key, PARTITIONS) == 0), 4))
+
+    async with caller_of(cluster) as caller:
+        for size, key in enumerate(keys, start=1):
+            native.put(key, b"v", bucket="redis2")
+            for wanted in range(1, size + 1):
+                cursor, pages = b"0", []
+                while cursor != b"0" or not pages:
+                    cursor, page = await scan(caller, cursor, f"MATCH small{page_keys}:* COUNT {wanted}", 2)
+                    pages.append(page)
+
+                assert sorted(chain(*pages)) == sorted(keys[:size])
+    native.delete_many(keys, bucket="redis2")

@@ -153,3 +153,13 @@ def test_the_process_exits_when_its_parent_is_killed():
             parent.kill()
 
     eventually(lambda: has_exited(child))
+
+
+@in_uvloop
+async def test_requests_beyond_the_limit_run_when_earlier_ones_finish(monkeypatch):
+    monkeypatch.setattr("zdynamo.redis.scripting.process.REQUESTS_MAX", 1)
+
+    async with lua_process() as process:
+        results = await asyncio.gather(*(process.run(None, [INCREMENT], 0) for _ in range(3)))
+
+    assert results == [(Entry(1), [1])] * 3

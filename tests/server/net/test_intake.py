@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+import pytest
 import zmq
 from msgspec.structs import replace
 from support.clusters import leak_checked_context
@@ -93,3 +94,33 @@ def test_a_queued_message_keeps_the_address_of_its_sender():
         intake.drain(arrived_at_ms=0)
 
     assert [intake.address for _ in intake.take(1, arrived_at_ms=0)] == ["127.0.0.1"]
+
+
+@pytest.mark.parametrize("is_total", [False, True])
+def test_a_full_intake_has_its_capacity_again_once_it_is_read(is_total, monkeypatch):
+    limit = 3 * MESSAGE_BYTES
+    monkeypatch.setattr("zdynamo.server.net.intake.TOTAL_BYTES_MAX", limit if is_total else 100 * limit)
+    with leak_checked_context() as context, context.socket(zmq.PULL) as source, context.socket(zmq.PUSH) as sink:
+        source.bind("inproc://intake")
+        sink.connect("inproc://intake")
+        intake = Intake(source, connection_bytes_max=100 * limit if is_total else limit)
+
+        for _ in range(2):
+            for _ in range(5):
+                sink.send_multipart([b"busy", b"request"])
+            assert source.poll(10_000)
+
+            assert intake.drain(arrived_at_ms=0) == 2
+            assert len([*intake.take(10, arrived_at_ms=0)]) == 3
+
+
+def test_completed_and_dropped_uploads_free_their_memory():
+    first, last = split(bytes(200), 100)
+    with leak_checked_context() as context, external_socket(context, zmq.ROUTER) as socket:
+        links = ClientLinks(socket, LoneNode().node, incomplete_bytes_max=250)
+
+        for clients in ([b"a", b"b", b"c"], [b"d", b"e", b"f"]):
+            for client in clients:
+                links.receive(client, first, 0)
+
+            assert [links.receive(client, last, 0)[0] for client in clients] == [None, bytes(200), bytes(200)]

@@ -50,6 +50,8 @@ def test_relayed_pings_are_bounded() -> None:
     taken = [relay.begin("a", IndirectPing(number, "x", 300), 5, 1_000) for number in range(RELAYED_MAX + 10)]
 
     assert sum(taken) == RELAYED_MAX - 1
+    relay.expire(2_000, stalled=False)
+    assert all(relay.begin("a", IndirectPing(number, "x", 300), 6, 2_000) for number in range(RELAYED_MAX))
 
 
 def test_the_requested_timeout_is_clamped() -> None:

@@ -1,0 +1,55 @@
+"""Each bounded resource of a node refuses work while it is full, and has its whole capacity again afterwards."""
+
+from itertools import count
+
+import pytest
+from support.nodes import LoneNode, request_id, responses
+
+from zdynamo.core.admin.bucket_changes import CHANGES_MAX
+from zdynamo.core.admin.bucket_drops import REQUESTS_MAX
+from zdynamo.core.admin.traffic import SAMPLES_MAX
+from zdynamo.core.anti_entropy.repair_sessions import SESSIONS_MAX
+from zdynamo.core.events import Tick
+from zdynamo.core.listing.base import LISTINGS_MAX
+from zdynamo.core.listing.survey import SURVEYS_MAX
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.client import (
+    ChangeBucket,
+    DropBucket,
+    Get,
+    KeysSurveyed,
+    ListKeys,
+    Overloaded,
+    Put,
+    Refused,
+    Repair,
+    SampleTraffic,
+    SurveyKeys,
+)
+
+LIMITS = NodeLimits(requests_max=300)
+REQUESTS = {  # The capacity, a request that waits for the silent peers, and the response beyond the capacity.
+    "gets": (LIMITS.requests_max, lambda id, n: Get(id, "", 1_000, "default", b"%d" % n), Overloaded),
+    "puts": (LIMITS.requests_max, lambda id, n: Put(id, "", 1_000, "default", b"%d" % n, b"", ""), Overloaded),
+    "listings": (LISTINGS_MAX, lambda id, n: ListKeys(id, "", 1_000, "default", 0), Overloaded),
+    "surveys": (SURVEYS_MAX, lambda id, n: SurveyKeys(id, "", 1_000, "default", 0), KeysSurveyed),
+    "bucket changes": (CHANGES_MAX, lambda id, n: ChangeBucket(id, "", 1_000, f"b{n}", "create"), Overloaded),
+    "bucket drops": (REQUESTS_MAX, lambda id, n: DropBucket(id, "", 1_000, f"b{n}"), Overloaded),
+    "traffic samples": (SAMPLES_MAX, lambda id, n: SampleTraffic(id, "", 1_000), Refused),
+    "repairs": (SESSIONS_MAX, lambda id, n: Repair(id, "", partition=n), Overloaded),
+}
+
+
+@pytest.mark.parametrize(("capacity", "make_request", "refusal"), REQUESTS.values(), ids=REQUESTS)
+def test_requests_that_time_out_free_their_capacity(capacity, make_request, refusal):
+    node = LoneNode(limits=LIMITS)
+    ids = map(request_id, count(1))
+
+    for first in (0, capacity + 1):
+        replies = [responses(node.submit(make_request(next(ids), first + n))) for n in range(capacity + 1)]
+        for _ in range(20):
+            node.monotonic_ms += 1_000
+            node.step(Tick())
+
+        assert [refusal in map(type, each) for each in replies] == [False] * capacity + [True]
+        assert node.busy == {}
