@@ -5,11 +5,11 @@ from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, get, put, reque
 from support.records import record_of, sibling
 from support.tombstones import KEY, PARTITION, TOMBSTONE, VALUE, digest
 
+from zdynamo.core.background.timing import RETRY_MS
 from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
 from zdynamo.core.coordinator.selection.writes import FULL
 from zdynamo.core.events import Reply, Send, Tick
 from zdynamo.core.store import DiskSpace
-from zdynamo.core.transfer.fetch import RETRY_MS
 from zdynamo.protocol.background import (
     BeginRound,
     CompareKeys,

@@ -4,7 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.nodes import LoneNode, request_id, sent, view
 
-from zdynamo.core.admin.bucket_surveys import PAUSE_MS, RESULT_MS, SEEKS_MAX, BucketScan
+from zdynamo.core.admin.bucket_surveys import RESULT_MS, SEEKS_MAX, BucketScan
+from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.ring.layout import amended
 from zdynamo.keyspace import storage_key

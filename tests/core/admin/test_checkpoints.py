@@ -13,9 +13,9 @@ from support.tombstones import node_with as holding_dead
 
 from zdynamo.config.options import StorageSettings
 from zdynamo.core.admin.checkpoints import BUSY_MS, HOLD_TIMEOUT_MS, IDLE_TIMEOUT_MS
+from zdynamo.core.background.timing import RETRY_MS
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX
 from zdynamo.core.events import Reply, Send, Tick
-from zdynamo.core.handoff.replay import RETRY_MS
 from zdynamo.core.tombstone_gc.participant import BACKED_UP
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, RoundBegun
 from zdynamo.protocol.client import (

@@ -4,8 +4,8 @@ import pytest
 from support.nodes import PARTITIONS, LoneNode, get, put, request_id, responses, sent, view
 from support.tombstones import RECREATED, VALUE, digest, node_round
 
+from zdynamo.core.background.timing import RETRY_MS, TIMEOUT_MS
 from zdynamo.core.events import Effect, Send, Tick
-from zdynamo.core.handoff.replay import RETRY_MS, TIMEOUT_MS
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits

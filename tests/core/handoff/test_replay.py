@@ -5,8 +5,9 @@ from support.fallbacks import RECORD, NodeOfFive, replayed_hints, request_number
 from support.nodes import LoneNode, layout_owned_by, put, sent, view
 from support.records import record
 
+from zdynamo.core.background.timing import RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.core.events import Effect, LogEvent, PeerUnreachable, Tick, ViewChanged
-from zdynamo.core.handoff.replay import RETRY_MS, SCAN_MAX, SCAN_PAUSE_MS, TIMEOUT_MS, WINDOW, WINDOW_BYTES
+from zdynamo.core.handoff.replay import SCAN_MAX, WINDOW, WINDOW_BYTES
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits

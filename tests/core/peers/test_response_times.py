@@ -1,7 +1,7 @@
 """Late responses lengthen the timeouts of background requests, and lost messages do not."""
 
 from zdynamo.core.peers.response_times import REQUESTS_MAX, TIMEOUT_MAX_MS, ResponseTimes
-from zdynamo.protocol.background import Hashes, RecordsSwapped
+from zdynamo.protocol.background import CompareHashes, Hashes, RecordsSwapped
 
 MIN_MS = 3_000
 
@@ -9,7 +9,7 @@ MIN_MS = 3_000
 def measured(*latencies_ms):
     times = ResponseTimes()
     for request, latency_ms in enumerate(latencies_ms):
-        times.on_request(["b"], Hashes, request, 0)
+        times.send(["b"], CompareHashes(request, 1, 0, 0), Hashes, now_ms=0)
         times.on_response("b", Hashes, request, latency_ms)
     return times
 
@@ -30,7 +30,7 @@ def test_the_timeout_is_capped_and_falls_gradually():
 def test_requests_without_a_response_are_forgotten_and_change_no_timeout():
     times = ResponseTimes()
     for request in range(REQUESTS_MAX + 1):
-        times.on_request(["b"], Hashes, request, 0)
+        times.send(["b"], CompareHashes(request, 1, 0, 0), Hashes, now_ms=0)
 
     times.on_response("b", Hashes, 0, 60_000)
 

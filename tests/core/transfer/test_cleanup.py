@@ -5,9 +5,10 @@ from msgspec.structs import replace
 from support.nodes import PARTITIONS, LoneNode, layout_changing, sent, view
 from support.records import record
 
+from zdynamo.core.background.timing import RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.core.events import Effect, PeerUnreachable, Send, Tick, ViewChanged
 from zdynamo.core.ring.layout import at_rest, with_reads_moved
-from zdynamo.core.transfer.cleanup import PAGE_RECORDS, RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
+from zdynamo.core.transfer.cleanup import PAGE_RECORDS
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
 from zdynamo.protocol.background import CompareRecords, RecordsCompared
 from zdynamo.protocol.client import Checkpoint

@@ -20,6 +20,7 @@ from support.records import record
 
 from zdynamo.core.background.slices import SLICE_RECORDS
 from zdynamo.core.background.throttle import RECORD_BYTES
+from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS, TIMEOUT_MS
 from zdynamo.core.events import Effect, FromPeer, LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import NOTHING_SEEN, decode_record
@@ -27,7 +28,7 @@ from zdynamo.core.replica.partitions import Transfer
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.ring.layout import build_layout
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, LAYOUT_RETRY_MS, RETRY_MS, TIMEOUT_MS
+from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS
 from zdynamo.core.transfer.progress import STALL_MS
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk

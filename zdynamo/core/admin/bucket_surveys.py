@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
+from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
@@ -20,7 +21,6 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
 
 SEEKS_MAX = 64  # Per slice of a scan.
-PAUSE_MS = 2  # The interval between slices.
 RESULT_MS = 1_000  # How long a result is reused. A later request may follow a deletion of the records.
 BUCKETS_REQUESTED_MAX = 1_024  # Buckets that wait for a scan. Further ones are admitted when their request is repeated.
 

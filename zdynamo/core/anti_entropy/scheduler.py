@@ -204,9 +204,9 @@ class AntiEntropy(Service):
             elif self._owned > self._trees.waiting:
                 pair.request, pair.sent_at_ms = next(self._numbers), now.monotonic_ms
                 pair.timeout_ms = self._response_times.timeout_ms([peer], Hashes, TIMEOUT_MS)
-                self._response_times.on_request([peer], Hashes, pair.request, now.monotonic_ms)
                 digest = xxh3_64_intdigest(roots_of(self._partitions, pair.shared))
-                effects.append(Send(peer, CompareHashes(pair.request, placement.layout, ALL, digest)))
+                request = CompareHashes(pair.request, placement.layout, ALL, digest)
+                effects += self._response_times.send([peer], request, Hashes, now.monotonic_ms)
         return effects
 
     def _fail_roots(self, peer: NodeId, pair: Pair, reason: str, placement: Placement) -> None:

@@ -9,13 +9,14 @@ Retrying rejected hints is not an alternative, because they cannot be distinguis
 
 from collections.abc import Iterator
 
+from zdynamo.core.background.timing import RETRY_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, RETRY_MS, ROUND_MAX
+from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, ROUND_MAX
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.cluster import NodeId
 

@@ -11,8 +11,9 @@ from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
 from zdynamo.core.background.throttle import RECORD_BYTES
+from zdynamo.core.background.timing import RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, LogEvent, Now, Send
+from zdynamo.core.events import Effect, LogEvent, Now
 from zdynamo.core.pending import Operation
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER, Timer
@@ -22,10 +23,7 @@ from zdynamo.protocol.statistics import HintsHeld
 
 WINDOW = 64  # Records in flight per target. `RoundTrips.window` multiplies this for a distant target.
 WINDOW_BYTES = 2**20  # Bytes in flight per target. The last record may exceed it.
-TIMEOUT_MS = 5_000  # Minimum timeout of each record.
 SCAN_MAX = 400  # Hints examined per step, including those with nothing to send.
-SCAN_PAUSE_MS = 10  # Pause after reaching `SCAN_MAX`.
-RETRY_MS = 1_000  # Retry delay after a refusal, a timeout or an incomplete replay.
 
 
 class Replay(Struct):
@@ -190,7 +188,7 @@ class Handoff(Service):
                 continue
             record = self._replica.fetch(key)
             if record:
-                effects.append(self._send(target, key, record, replay, now))
+                effects += self._send(target, key, record, replay, now)
             elif self._partitions.of(key).is_settled:  # Otherwise the record may return from quarantine.
                 self._hints.remove(target, key)
         if not replay.in_flight:
@@ -198,18 +196,17 @@ class Handoff(Service):
             replay.paused_until_ms = now.monotonic_ms + RETRY_MS
         return effects
 
-    def _send(self, target: NodeId, key: bytes, record: bytes, replay: Replay, now: Now) -> Effect:
+    def _send(self, target: NodeId, key: bytes, record: bytes, replay: Replay, now: Now) -> list[Effect]:
         timeout_ms = self._response_times.timeout_ms([target], ReplicaStored, TIMEOUT_MS)
         due_ms = now.monotonic_ms + timeout_ms
         operation = ReplayedHint(target, key, xxh3_64_intdigest(record), len(record), due_ms, replay)
         self._pending.add(operation, self)
-        self._response_times.on_request([target], ReplicaStored, operation.number, now.monotonic_ms)
         self._pending.mark_answered(operation)  # no client waits for it
         self._throttle.spend(RECORD_BYTES + len(record))
         replay.in_flight += 1
         replay.bytes_in_flight += operation.size
-        round = self._partitions.of(key).round
-        return Send(target, ReplayHint(operation.number, timeout_ms, round, key, record))
+        request = ReplayHint(operation.number, timeout_ms, self._partitions.of(key).round, key, record)
+        return self._response_times.send([target], request, ReplicaStored, now.monotonic_ms)
 
     def _finish(self, operation: ReplayedHint) -> None:
         self._pending.drop(operation)

@@ -5,15 +5,16 @@ never complete on a link or disk that is slower than that. A late response there
 message does not, so work resumes promptly after an outage.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import Protocol, cast
 
 from zdynamo.core.component import Component
-from zdynamo.core.events import Now
+from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol import background
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import RegisterPage
-from zdynamo.protocol.peer import ReplicaStored
+from zdynamo.protocol.peer import PeerMessage, ReplicaStored
 
 TIMED_RESPONSES = frozenset((
     background.PartitionPage, background.RecordsCompared, background.Hashes, background.LeafKeys,
@@ -23,6 +24,13 @@ TIMED_RESPONSES = frozenset((
 TIMEOUT_MAX_MS = 120_000  # Work does not complete if its responses take longer than this.
 PEAK_KEPT = 0.75  # The share of a peak that remains after a faster response.
 REQUESTS_MAX = 4_096  # Requests without a response. The oldest is forgotten, and its response is not measured.
+
+
+class Numbered(Protocol):
+    """A request to a peer, or the response that repeats its number."""
+
+    @property
+    def request(self) -> int: ...
 
 
 class ResponseTimes(Component):
@@ -41,12 +49,13 @@ class ResponseTimes(Component):
         peak_ms = max((self._peak_ms.get((peer, response), 0) for peer in peers), default=0)
         return max(min_ms, 2 * peak_ms)
 
-    def on_request(self, peers: Iterable[NodeId], response: type, request: int, now_ms: int) -> None:
-        """Start to measure the time until each peer's response to the request number `request`."""
+    def send(self, peers: Sequence[NodeId], request: Numbered, response: type, now_ms: int) -> list[Effect]:
+        """Send a background request, and start to measure the time until each peer's response of this type."""
         for peer in peers:
-            self._sent_at_ms[peer, response, request] = now_ms
+            self._sent_at_ms[peer, response, request.request] = now_ms
         while len(self._sent_at_ms) > REQUESTS_MAX:
             del self._sent_at_ms[next(iter(self._sent_at_ms))]
+        return [Send(peer, cast("PeerMessage", request)) for peer in peers]
 
     def on_response(self, peer: NodeId, response: type, request: int, now_ms: int) -> None:
         """Measure a response, even if its request has timed out."""

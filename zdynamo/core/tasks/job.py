@@ -7,13 +7,13 @@ from msgspec.structs import replace
 
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now
+from zdynamo.core.peers.response_times import Numbered
 from zdynamo.core.pending import Operation
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tasks.task import NoResponse, Numbered, Response, Task, WakeUp
+from zdynamo.core.tasks.task import NoResponse, Response, Task, WakeUp
 from zdynamo.core.timers import NEVER
 from zdynamo.protocol.cluster import NodeId
 
-PAUSE_MS = 2  # The minimum interval between the slices of a scan.
 UNNUMBERED = 0  # The number of a request until `Job.send` assigns one.
 
 

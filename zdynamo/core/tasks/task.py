@@ -10,23 +10,16 @@ of the store open across an `await`. A task ends with its process, so progress t
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from types import coroutine
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar
 
 from zdynamo.core.background.throttle import Throttle
-from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.peers.response_times import ResponseTimes
+from zdynamo.core.background.timing import TIMEOUT_MS
+from zdynamo.core.events import Effect, Now
+from zdynamo.core.peers.response_times import Numbered, ResponseTimes
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import PeerMessage
 
 NO_RESPONSE = "did not respond"
-
-
-class Numbered(Protocol):
-    """A request to a peer, or the response that repeats its number."""
-
-    @property
-    def request(self) -> int: ...
 
 
 class NoResponse(NamedTuple):
@@ -46,7 +39,7 @@ class TaskFailed(Exception):
 class Task(ABC):
     """One run of a protocol. Its scheduler calls `resume` to start it, with each response, and at `due_ms`."""
 
-    timeout_ms_min: int  # The minimum timeout of a request. A subclass that sends requests defines it.
+    timeout_ms_min = TIMEOUT_MS
     placement: Placement  # These three belong to the step that is running the task.
     now: Now
     effects: list[Effect]
@@ -138,9 +131,8 @@ class Task(ABC):
     def send(self, peers: Sequence[NodeId], request: Numbered, expected: type[Response]) -> dict[NodeId, Response]:
         """Send a request to the peers. Return the dictionary that `wait_for_responses` fills with their responses."""
         now_ms = self.now.monotonic_ms
-        self.effects += [Send(peer, cast("PeerMessage", request)) for peer in peers]
+        self.effects += self._response_times.send(peers, request, expected, now_ms)
         self.request_number = request.request
-        self._response_times.on_request(sorted(peers), expected, request.request, now_ms)
         self.due_ms = now_ms + self._response_times.timeout_ms(peers, expected, self.timeout_ms_min)
         self._extended_ms = 0
         responses: dict[NodeId, Response] = {}

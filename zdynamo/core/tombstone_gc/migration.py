@@ -6,11 +6,12 @@ state: after a crash, or the restore of an older backup, it continues with the e
 
 from zdynamo.core.background.slices import Slice
 from zdynamo.core.background.throttle import RECORD_BYTES
+from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Now
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tasks.job import PAUSE_MS, Job
+from zdynamo.core.tasks.job import Job
 from zdynamo.protocol.levels import TIME_INDEX_LEVEL
 
 FULL_DISK_MS = 1_000  # The interval between checks while the disk has no room for the new entries.

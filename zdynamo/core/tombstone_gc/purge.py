@@ -17,6 +17,7 @@ from msgspec import Struct, msgpack
 
 from zdynamo.core.background.slices import SLICE_RECORDS, Slice
 from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
+from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.batch import Batch
 from zdynamo.core.events import Now
@@ -24,7 +25,7 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.core.tasks.job import PAUSE_MS, Job
+from zdynamo.core.tasks.job import Job
 from zdynamo.keyspace import bucket_range, partition_of_storage_key, split_storage_key
 from zdynamo.protocol.cluster import BucketDrop
 from zdynamo.protocol.levels import DROP_LEVEL

@@ -34,15 +34,12 @@ Heal = Callable[[bytes, int, Placement, Now], list[Effect]]  # Synchronizes all 
 Items = tuple[Item, ...]
 PassResponse = ReapHeld | RoundBegun | Reaped
 
-TIMEOUT_MS = 5_000  # Minimum timeout of each request.
 POLL_MS = 5  # Interval between checks for the end of rewrites.
 RESPONSES = (ReapHeld, RoundBegun, Reaped)
 
 
 class ReapingPass(Task):
     """One attempt, led by this node, to purge a batch of a partition's deleted or expired records."""
-
-    timeout_ms_min = TIMEOUT_MS
 
     def __init__(
         self,

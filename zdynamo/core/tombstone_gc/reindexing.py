@@ -5,12 +5,13 @@ The scan is not persisted. If a restart interrupts it, the Merkle trees are rebu
 
 from zdynamo.core.background.slices import Slice
 from zdynamo.core.background.throttle import RECORD_BYTES
+from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Now
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tasks.job import PAUSE_MS, Job
+from zdynamo.core.tasks.job import Job
 from zdynamo.keyspace import bucket_range
 
 

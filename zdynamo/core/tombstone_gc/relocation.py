@@ -17,11 +17,12 @@ from msgspec import Struct, msgpack
 
 from zdynamo.core.background.slices import SLICE_RECORDS, Slice
 from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
+from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Now
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.core.tasks.job import PAUSE_MS, Job
+from zdynamo.core.tasks.job import Job
 from zdynamo.core.tombstone_gc.purge import SEEK_RECORDS, Purge
 from zdynamo.keyspace import bucket_range, split_storage_key, storage_key
 

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
+from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Effect, Now, Send
@@ -29,16 +30,10 @@ from zdynamo.protocol.peer import ReplayHint, ReplicaStored
 
 PAGE_RECORDS = 256
 PAGE_BYTES = 2**20  # Record bytes per page. The last record may exceed it.
-TIMEOUT_MS = 5_000  # Minimum time for the owners to compare a page, and then to store the missing records.
-SCAN_PAUSE_MS = 10  # Pause after a step that has read a page, or as many partitions, with nothing to hand off.
-LAYOUT_RETRY_MS = 50  # Retry delay if an owner has a different layout.
-RETRY_MS = 1_000  # Retry delay if too few owners confirmed a page.
 
 
 class PartitionCleanup(Job):
     """Hands off the records of partitions that this node no longer owns, one page at a time."""
-
-    timeout_ms_min = TIMEOUT_MS
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)

@@ -22,6 +22,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from zdynamo.core.background.throttle import PAUSE_MS_MAX, RECORD_BYTES
+from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS, TIMEOUT_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send
@@ -36,10 +37,7 @@ from zdynamo.keyspace import partition_range
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 
-TIMEOUT_MS = 5_000  # Minimum timeout of a page request.
 HANDSHAKE_POLL_MS = 100  # Polling interval while a peer's handshake is incomplete.
-LAYOUT_RETRY_MS = 50  # Retry delay if a peer has a different layout.
-RETRY_MS = 1_000  # Retry delay after a failed request.
 ROUND_MAX = 2**53  # Higher reaping rounds cannot occur in practice and are ignored.
 STALE_PARTITION = "a stale replica was restored"
 
@@ -235,7 +233,7 @@ class PartitionTransfers(Service):
             elif proven is not None:
                 effects += self._settle(partition, placement)
             elif peer := self._choose_source(partition, placement, now):
-                effects.append(self._request_page(peer, partition, now))
+                effects += self._request_page(peer, partition, now)
             else:
                 self._requeue(partition)
         if len(self._queue) > len(self._in_flight):  # The others wait for disk space, or for peers.
@@ -274,19 +272,17 @@ class PartitionTransfers(Service):
             ranks[peer] = (is_local, transfer.sure and peer == before, bool(transfer.after), transfer.sure)
         return max(ranks, key=ranks.__getitem__, default=None)
 
-    def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> Effect:
+    def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> list[Effect]:
         self._requests += 1
         number, after = partition.number, partition.transfer_from(peer).after
         page_bytes = self._throttle.transfers.page_bytes(self._limits.page_bytes, now.monotonic_ms)
         stored = self._store.scan(*partition_range(number, after))
         ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle.transfers)
         timeout_ms = self._response_times.timeout_ms([peer], PartitionPage, TIMEOUT_MS)
-        self._response_times.on_request([peer], PartitionPage, self._requests, now.monotonic_ms)
         self._in_flight[number] = Request(self._requests, peer, now.monotonic_ms + timeout_ms)
         self._timer.by(now.monotonic_ms + timeout_ms)
-        return Send(
-            peer, FetchPartition(self._requests, number, after, page_bytes, partition.round, self._layout, ranges)
-        )
+        request = FetchPartition(self._requests, number, after, page_bytes, partition.round, self._layout, ranges)
+        return self._response_times.send([peer], request, PartitionPage, now.monotonic_ms)
 
     def _proven(self, partition: Partition, placement: Placement) -> bool | None:
         """Return True if the completed transfers include every bucket's acknowledged writes.
