@@ -3,13 +3,13 @@
 from itertools import count
 
 import pytest
-from support.nodes import LoneNode, request_id, responses
+from support.nodes import LoneNode, request_id, responses, view
 
 from zdynamo.core.admin.bucket_changes import CHANGES_MAX
 from zdynamo.core.admin.bucket_drops import REQUESTS_MAX
 from zdynamo.core.admin.traffic import SAMPLES_MAX
 from zdynamo.core.anti_entropy.repair_sessions import SESSIONS_MAX
-from zdynamo.core.events import Tick
+from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.listing.base import LISTINGS_MAX
 from zdynamo.core.listing.survey import SURVEYS_MAX
 from zdynamo.core.settings import NodeLimits
@@ -53,3 +53,15 @@ def test_requests_that_time_out_free_their_capacity(capacity, make_request, refu
 
         assert [refusal in map(type, each) for each in replies] == [False] * capacity + [True]
         assert node.busy == {}
+
+
+def test_greetings_of_non_members_fill_the_table_of_handshakes_only_until_the_next_view(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.peers.handshake.HANDSHAKES_MAX", 3)
+    node = LoneNode()
+
+    for number, names in enumerate(["xy", "yx"], start=2):
+        for name in names:
+            node.receive(name, node.hello(name))
+
+        assert node.node._handshakes._by_peer.keys() == {"b", "c", names[0]}
+        node.step(ViewChanged(view(number=number)))

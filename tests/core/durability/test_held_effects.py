@@ -64,11 +64,20 @@ def test_a_peer_that_has_restarted_or_left_receives_no_held_message():
 
 
 @pytest.mark.parametrize("durability", ["always", "interval", "never"])
-def test_effects_beyond_the_memory_limit_are_dropped(durability):
+def test_effects_beyond_the_memory_limit_are_dropped_until_the_others_are_released(durability):
     syncs = behind(durability, write_register)
     held = HeldEffects(syncs, Counter(), {"b": 1}.get)
     large = Send("b", RegisterVote(1, "granted", 1, record=bytes(HELD_BYTES_MAX // 32)))
 
+    assert held.hold([large] * 40) == []
+    catch_up(syncs)
+
+    assert len(held.release()) == 32
+
+    syncs.on_started()
+    write_register(syncs)
+    syncs.now_ms += SLOW_MS
+    syncs.update()
     assert held.hold([large] * 40) == []
     catch_up(syncs)
 

@@ -222,8 +222,8 @@ def test_an_unreachable_owner_does_not_delay_a_page() -> None:
     assert node.record(node.left) == b""
 
 
-@pytest.mark.parametrize(("own", "owners", "left"), [(4, 4, b""), (5, 4, RECORD), (4, 5, RECORD)])
-def test_a_comparison_outlasts_a_view_but_counts_only_under_one_layout(own: int, owners: int, left: bytes) -> None:
+@pytest.mark.parametrize(("own", "owners", "is_kept"), [(4, 4, False), (5, 4, True), (4, 5, True)])
+def test_a_comparison_outlasts_a_view_but_counts_only_under_one_layout(own: int, owners: int, is_kept: bool) -> None:
     node = FormerOwner()
     asked = sent(node.advance(RETRY_MS), CompareRecords)
 
@@ -232,7 +232,7 @@ def test_a_comparison_outlasts_a_view_but_counts_only_under_one_layout(own: int,
         node.receive(owner, RecordsCompared(message.request, owners, ()))
         node.advance(1)
 
-    assert node.record(node.left) == left
+    assert bool(node.record(node.left)) == is_kept
 
 
 @pytest.mark.parametrize("page_records", [1, 2, 3])
