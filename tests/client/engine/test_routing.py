@@ -54,7 +54,8 @@ def test_the_shortcut_to_the_longest_run_chooses_like_the_comparison_of_all_owne
         request = random.choice([GET, PUT, ListKeys(bytes(16), "", 0, "default", 0)])
         tried = random.choice([0, 0, 1])
         twins = tuple(map(copy, owners))
-        chosen = routes.pick(request, "any_near", owners[:tried], owners)
+        policy = retry_policy(request, routes, value_bytes=0, is_bound=False)
+        chosen = routes.pick(request, policy.first_node, owners[:tried], owners)
         expected = routes._pick_near(request, twins[:tried], twins)
 
         assert (chosen and astuple(chosen)) == (expected and astuple(expected))
