@@ -203,7 +203,7 @@ def run(options: Options) -> Comparison:
     plain = [Workload(op, level) for op, level in product(("put", "get"), options.in_flight)]
     workloads = list(dict.fromkeys(options.rows or plain or map(parse_row, ROWS)))
     systems = dict(present(options))
-    versions = {title: system.version for title, system in systems.items()} | {"Python": _python_version()}
+    versions = {title: system.version for title, system in systems.items()} | {"Python": python_version()}
     rows = measure(systems, workloads, options.seconds)
     return Comparison(rows, versions, options.rounds, options.seconds, options.peer_rounds)
 
@@ -278,9 +278,11 @@ def _alternate(
     return samples
 
 
-def _python_version() -> str:
+def python_version() -> str:
     is_optimized = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
-    return platform.python_version() + (" (--enable-optimizations)" if is_optimized else "")
+    return platform.python_version() + (
+        " (--enable-optimizations)" if is_optimized else " (without --enable-optimizations)"
+    )
 
 
 def summarize(workload: Workload, title: str, samples: list[Sample], others: dict[str, list[Sample]]) -> Row:

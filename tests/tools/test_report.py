@@ -6,7 +6,7 @@ import msgspec
 import peers
 import pytest
 from benchmarks import report
-from benchmarks.tables import TABLES, throughput
+from benchmarks.tables import TABLES, everyday, throughput
 from harness.output import format_figure
 
 from zdynamo import __version__
@@ -101,3 +101,13 @@ def test_increments_are_compared_with_puts_on_many_keys_and_on_one(tmp_path):
 
     assert list(figures) == ["put", "increment", "increment / put"]
     assert "| Keys | 50 | 1 |" in page.read_text()
+
+
+@pytest.mark.skipif(not (shutil.which("etcd") and shutil.which("cc")), reason="needs etcd and a C compiler")
+def test_an_emulated_fsync_limits_the_rate_of_sequential_puts_on_both_systems(monkeypatch):
+    monkeypatch.setattr(everyday, "FSYNCS_MS", (50,))
+
+    (rate,), (ratio,) = everyday.beside_etcd(rounds=1, seconds=0.1, rows=["put:1"])["put:1"].values()
+
+    assert 0 < rate <= 20
+    assert rate / ratio <= 20

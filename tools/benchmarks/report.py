@@ -14,7 +14,7 @@ runs of the same version, machine and month, and the page reports all of them.
 
 import os
 import platform
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -38,7 +38,9 @@ from benchmarks.redis_gateway import (
     sentinel_clients,
     writers,
 )
-from benchmarks.tables import TABLES, throughput
+from benchmarks.systems import fsync_delay
+from benchmarks.tables import TABLES, everyday, throughput
+from benchmarks.tables.table import Figures
 from benchmarks.volume import volume
 from benchmarks.watches import watch
 from benchmarks.wide_area import sites
@@ -50,10 +52,12 @@ T = TypeVar("T")
 ROUNDS = 3
 RENAMED = {"failover": "sentinel"}  # Names that earlier releases accepted.
 CUMULATIVE = ("availability", "throttle")  # The sections in which a run is one round.
+WITH_ETCD: dict[str, Callable[..., Figures]] = {"ranges": throughput.range_reads, "everyday": everyday.beside_etcd}
 REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.
     ("availability", "etcd", "etcd"),
     ("sites", "etcd", "etcd"),
     ("linearizable", "etcd", "etcd"),
+    ("everyday", "etcd", "etcd"),
     ("ranges", "etcd", "etcd"),
     ("watch", "etcd", "etcd"),
     ("volume", "etcd", "etcd"),
@@ -65,6 +69,7 @@ REQUIREMENTS = [  # The section, and a function that returns the reason why it c
     ("availability", why_unavailable),
     ("linearizable-faults", why_unavailable),
     ("large-values", why_unavailable),
+    ("everyday", fsync_delay.why_unavailable),
     ("sites", why_unavailable),
     ("sentinel", why_unavailable),
     ("sentinel", writers.why_missing),
@@ -142,12 +147,12 @@ def _read_json(path: Path, kind: type[T]) -> T:
 
 def measure_section(name: str, options: Options) -> Section:
     cores = len(os.sched_getaffinity(0))
-    machine = f"{cores} {'core' if cores == 1 else 'cores'} ({platform.machine()}), Python {platform.python_version()}"
+    machine = f"{cores} {'core' if cores == 1 else 'cores'} ({platform.machine()}), Python {peers.python_version()}"
     environment = f"zdynamo {__version__}, {machine}, {datetime.now(UTC):%B %Y}"
     if table := TABLES.get(name):
         rounds = (options.rounds or table.rounds) if table.rounds else 1
         seconds = (options.seconds or table.seconds) if table.seconds else 0.0
-        measure = partial(throughput.range_reads, etcd=_etcd(options)) if name == "ranges" else table.measure
+        measure = partial(WITH_ETCD[name], etcd=_etcd(options)) if name in WITH_ETCD else table.measure
         return Section(environment, rounds, seconds, measure(rounds, seconds))
     options = replace(options, rounds=options.rounds or ROUNDS, seconds=options.seconds or peers.SECONDS)
     return _measure_comparison(name, options, environment)

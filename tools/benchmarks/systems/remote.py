@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from collections.abc import Sequence
 from multiprocessing import Pipe
 from pathlib import Path
 from typing import Any
@@ -19,12 +20,12 @@ TOOLS = Path(__file__).resolve().parents[2]
 class RemoteSystem:
     """A system that runs until `close` is called or this process exits."""
 
-    def __init__(self, python: str, start: Start) -> None:
-        """Begin to start the system in a new process of the interpreter `python`."""
+    def __init__(self, python: str, start: Start, wrapper: Sequence[str] = ()) -> None:
+        """Begin to start the system in a new process of the interpreter `python`, run by the command `wrapper`."""
         self._pipe, theirs = Pipe()
         with theirs:
             self._worker = subprocess.Popen(
-                [python, "-P", "-m", "benchmarks.systems.worker", str(theirs.fileno())],
+                [*wrapper, python, "-P", "-m", "benchmarks.systems.worker", str(theirs.fileno())],
                 env=os.environ | {"PYTHONPATH": str(TOOLS)},
                 pass_fds=[theirs.fileno()],
                 process_group=0,  # Only the parent receives Ctrl-C.
