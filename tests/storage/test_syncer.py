@@ -28,6 +28,7 @@ def started(watermark, flush, writes):
     schedule.on_written("interval")
     schedule.now_ms = schedule.due_ms
     syncer.advance()
+    syncer.dispatch()
     return syncer, schedule
 
 
@@ -72,6 +73,7 @@ def test_a_commit_does_not_wait_for_its_fsync_whose_end_wakes_the_driver(tmp_pat
 
         store.put(b"key", b"value")
         store.commit()
+        store.dispatch_sync()
         assert store.syncs.unsynced == {b"key": 1}
         assert woken.wait(THREAD_S)
         store.commit()
@@ -92,6 +94,7 @@ def test_a_store_keeps_committing_while_its_fsync_hangs(tmp_path):
         store.syncs.now_ms = now_ms
         store.put(b"key", b"value")
         store.commit()
+        store.dispatch_sync()
         states.append((store.syncs.is_behind, store.is_saturated))
     disk.set()
     store.close()

@@ -62,6 +62,8 @@ class Store(Protocol):
     disk_free_min: int  # The fewest free bytes that count as "enough".
     is_saturated: bool  # The disk is so far behind that records must be refused, or commits would soon block.
     syncs: SyncSchedule
+    # Wakes the thread that runs a commit's fsync. Call it after each turn's output, or the two compete for the GIL.
+    dispatch_sync: Callable[[], None]
     on_synced: Callable[[], None]  # Another thread calls this when an fsync has ended, for a commit to collect it.
     commits: int  # Number of commits so far.
     # Obsolete bytes by two-byte key prefix. Code that replaces or deletes a record adds the size of the old value,
@@ -87,7 +89,7 @@ class Store(Protocol):
     def delete(self, key: bytes) -> None: ...
 
     def commit(self) -> None:
-        """Write the staged changes, collect a finished fsync, and start one that is due.
+        """Write the staged changes, collect a finished fsync, and number one that is due for `dispatch_sync`.
 
         Raises: StoreFailed, after which the node must stop.
         """

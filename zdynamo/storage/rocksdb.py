@@ -100,6 +100,7 @@ class RocksStore(StagingStore):
             sequence=self._database.latest_sequence_number,
             wake=lambda: self.on_synced(),  # noqa: PLW0108 (the driver sets it later)
         )
+        self.dispatch_sync = self._syncer.dispatch
         self._clock = clock
         self._compactor = Compactor(self, self._database, self._checkpoint)
         if has_lost_writes:

@@ -25,6 +25,7 @@ class StagingStore(ABC):
         self.disk_free_min = 0
         self.is_saturated = False
         self.syncs = SyncSchedule()
+        self.dispatch_sync: Callable[[], None] = lambda: None
         self.on_synced: Callable[[], None] = lambda: None
         self.commits = 0
         self.garbage = defaultdict[bytes, int](int)

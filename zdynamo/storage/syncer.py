@@ -33,6 +33,7 @@ class Syncer:
         self._watermark = watermark
         self._sequence = sequence
         self._covered_sequence = 0  # The last write before the latest fsync began.
+        self._is_pending = False  # The worker has yet to receive that fsync.
         self._starts = SimpleQueue[bool]()  # False stops the worker.
         self.results = SimpleQueue[int | Exception]()  # An fsync's duration in microseconds, or its error.
         # A hung disk must not prevent the exit.
@@ -40,19 +41,26 @@ class Syncer:
         self._worker.start()
 
     def advance(self) -> None:
-        """Collect a finished fsync and start one that is due."""
+        """Collect a finished fsync and number one that is due."""
         if not self.results.empty():
             self._collect()
         if self._schedule.should_start:
             self._schedule.on_started()
             self._covered_sequence = self._sequence()
-            self._starts.put(True)
+            self._is_pending = True
         self._schedule.update()
+
+    def dispatch(self) -> None:
+        """Pass a numbered fsync to the worker."""
+        if self._is_pending:
+            self._is_pending = False
+            self._starts.put(True)
 
     def wait(self) -> None:
         """Block until no fsync is running or due."""
         self.advance()
         while self._schedule.is_running:
+            self.dispatch()
             self._collect()
             self.advance()
 

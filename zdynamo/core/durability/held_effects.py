@@ -79,10 +79,9 @@ class HeldEffects:
         if (type(effect) is Send or type(effect) is Reply) and effect.after is not None:
             return effect.after
         message = _message_of(effect)
-        syncs = self._syncs
         if type(effect) is Send:
-            if type(message) is peer.Pong and syncs.pong_delay_ms:
-                return syncs.requested  # It is as late as a vote, which shows peers a slow or hung disk.
+            if type(message) is peer.Pong and self._syncs.pong_delay_ms:
+                return self._syncs.requested  # It is as late as a vote, which shows peers a slow or hung disk.
             if type(message) is peer.ReplicasAgreed and message.apart:
                 split_batches.add(effect.to)
             if type(message) is peer.ReplicaRefused and effect.to in split_batches:

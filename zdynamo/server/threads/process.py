@@ -172,6 +172,7 @@ class Processor:
         if woken_ms >= self._flush_due_ms:
             self._flush(woken_ms)
         self._node.turns.add(time.monotonic_ns() // 1_000 - self._woken_us)
+        self._node.store.dispatch_sync()
 
     def _read_view(self, incoming: Incoming) -> None:
         for parts in self._readiness.take(self._views, 1):
