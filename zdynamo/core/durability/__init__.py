@@ -1,1 +1,1 @@
-"""When the store fsyncs, and what the node does while a slow disk is behind."""
+"""When the store fsyncs, and which effects wait for it."""
