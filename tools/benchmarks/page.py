@@ -85,7 +85,7 @@ THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recover
 expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
 removed. On two cores, the client and the nodes use nearly all CPU time even when undisturbed. The worst
 latencies follow RocksDB compactions, which take CPU time from the client. Its calls then queue, and its garbage
-collector [prolongs the backlog](../guide/python.md#asyncio)."""
+collector [prolongs the backlog](../operations/troubleshooting.md#an-asyncio-client-keeps-a-backlog)."""
 THROTTLE_ROWS = {
     "ops_s": "Requests per second",
     "idle_s": "Seconds when idle",
@@ -113,7 +113,7 @@ flight. A put completes after fsync on two nodes, and only etcd's reads are line
 cache. etcd's gets are omitted, because they are several times slower than in the other sections, for an unknown
 reason. Only zdynamo
 restarts with an empty page cache. The restarted etcd member is a follower. Rows other than gets and puts are measured
-once. See [Data size](../operations/data-size.md) for larger stores."""
+once. See [Sizing](../operations/sizing.md#size-a-node) for larger stores."""
 SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
 [Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
 server that it uses fails. Cells show the longest interval between acknowledged writes in seconds.

@@ -72,7 +72,7 @@ TABLES = {
     "key-memory": Table(
         title="Memory per key",
         description="""`tools/bench.py memory` fills one node with 16-byte keys and 100-byte values. For RocksDB, see
-        [Size a node](../operations/data-size.md#size-a-node).""",
+        [Size a node](../operations/sizing.md#size-a-node).""",
         corner="Storage engine",
         measure=memory_per_key,
         rounds=1,
