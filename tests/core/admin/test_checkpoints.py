@@ -201,3 +201,16 @@ def test_a_command_of_0_3_may_back_up_only_the_layouts_that_it_can_store(fields,
 
     assert refusal in old.reason if refusal else isinstance(old, CheckpointStepped)
     assert isinstance(current, CheckpointStepped)
+
+
+@pytest.mark.parametrize(
+    ("level", "has_later_stage", "expected"),
+    [(4, False, CheckpointStepped), (4, True, Refused), (5, True, CheckpointStepped)],
+)
+def test_only_a_command_of_0_6_may_back_up_a_layout_with_deferred_moves(level, has_later_stage, expected) -> None:
+    layout = view().layout
+    node = LoneNode(view(layout=replace(layout, deferred=layout.places if has_later_stage else ())))
+
+    [response] = responses(node.submit(Checkpoint(request_id(1), "", "first", "hold", level=level)))
+
+    assert isinstance(response, expected)

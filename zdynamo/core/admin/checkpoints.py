@@ -36,7 +36,7 @@ from zdynamo.protocol.client import (
     Refused,
 )
 from zdynamo.protocol.cluster import Layout
-from zdynamo.protocol.levels import DROP_LEVEL, GROUPS_LEVEL, PRIORITY_LEVEL, RELEASES
+from zdynamo.protocol.levels import DROP_LEVEL, GROUPS_LEVEL, PRIORITY_LEVEL, RELEASES, STAGES_LEVEL
 
 HOLD_TIMEOUT_MS = 60_000  # Maximum time between the "hold" and "make" steps.
 BUSY_MS = 30_000  # Idle time after which another backup may replace the current one.
@@ -139,6 +139,8 @@ class Checkpoints(Service):
 
 def _too_old(level: int, layout: Layout) -> str:
     """Return a refusal if a client of this level would omit part of the layout, so that no restore could use it."""
+    if level < STAGES_LEVEL and layout.deferred:
+        return f"a rebalance is incomplete: repeat the backup later, or use zdynamo {RELEASES[STAGES_LEVEL]} or later"
     if level < GROUPS_LEVEL and any(bucket.grouped for bucket in layout.buckets):
         return f"this backup command cannot store grouped buckets: use zdynamo {RELEASES[GROUPS_LEVEL]} or later"
     if level < PRIORITY_LEVEL and any(member.priority for member in layout.members):
