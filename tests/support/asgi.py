@@ -57,7 +57,11 @@ class Http:
         self.app = application(self.state)
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        return self._runner.run(asyncio.wait_for(work, HUNG_S))
+        async def run_in_time() -> T:
+            async with asyncio.timeout(HUNG_S):  # `wait_for` would add a task, and some tests count tasks.
+                return await work
+
+        return self._runner.run(run_in_time())
 
     def ask(
         self,
