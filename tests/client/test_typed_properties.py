@@ -10,6 +10,7 @@ from random import Random
 from typing import Any, NamedTuple, TypedDict
 from uuid import UUID
 
+import attrs
 import msgspec
 import pydantic
 import pytest
@@ -51,6 +52,10 @@ def struct(name, annotation, hook):
     return msgspec.defstruct(name, [("part", annotation)], namespace={"__post_init__": hook})
 
 
+def attrs_class(name, annotation, hook):
+    return attrs.define(type(name, (), {"__annotations__": {"part": annotation}, "__attrs_post_init__": hook}))
+
+
 def pydantic_dataclass(name, annotation, hook):
     kind = type(name, (), {"__annotations__": {"part": annotation}, "__post_init__": hook})
     return pydantic.dataclasses.dataclass(kind)
@@ -62,7 +67,7 @@ def model(name, annotation, hook):
 
 
 PYDANTIC_KINDS = [dataclass, pydantic_dataclass, model]  # pydantic can contain only these.
-KINDS = [*PYDANTIC_KINDS, derived_dataclass, struct]
+KINDS = [*PYDANTIC_KINDS, derived_dataclass, struct, attrs_class]
 
 
 def instance(kind, part):
