@@ -194,6 +194,10 @@ def test_a_default_secret_an_extra_field_or_a_serializer_must_not_lose_informati
         (Annotated[list[str], BeforeValidator(str.split)], "a b", ["a", "b"]),
         (pydantic.Json[list[int]], "[1]", [1]),
         (pydantic.Base64Bytes, b"YWI=", b"ab"),
+        (Annotated[str, Field(max_length=2), AfterValidator("hash of {}".format)] | None, "pw", "hash of pw"),
+        (Annotated[str, BeforeValidator(lambda text: bytes.fromhex(text).decode())], "7a", "z"),
+        (Annotated[int, BeforeValidator(lambda word: {"one": 1}[word])], "one", 1),
+        (Annotated[str, pydantic.StringConstraints(pattern="[A-Z]", to_lower=True)], "A", "a"),
     ],
 )
 def test_a_pydantic_dataclass_does_not_convert_a_stored_field_again(db, annotation, given, stored):
@@ -205,6 +209,40 @@ def test_a_pydantic_dataclass_does_not_convert_a_stored_field_again(db, annotati
     db.put("k", {"part": stored})
 
     assert db.bucket("default", type=Converted).get("k").value == Converted(given)
+
+
+def test_a_nested_pydantic_dataclass_accepts_its_own_output_and_keeps_its_other_constraints(db):
+    @pydantic.dataclasses.dataclass
+    class Member:
+        cents: int
+        password: str = Field(max_length=2)
+        nickname: str = Field("", min_length=2)
+        roles: list[str] = Field(default_factory=list, min_length=1)
+
+        @pydantic.field_validator("password")
+        @classmethod
+        def hash_password(cls, password):
+            return f"hash of {password}"
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def convert_in_place(cls, data):
+            data["cents"] *= 100
+            return data
+
+    @pydantic.dataclasses.dataclass
+    class Team:
+        members: list[Member]
+
+    teams = db.bucket("default", type=Team)
+    team = Team([{"cents": 1, "password": "pw"}])
+
+    teams.put("k", team)
+
+    assert teams.get("k").value == team
+    team.members[0].nickname = "x"
+    with pytest.raises(TypeError, match="nickname`: String should have at least 2"):
+        teams.put("k", team)
 
 
 def test_a_field_that_a_read_would_reset_is_refused(db):

@@ -1,21 +1,23 @@
 """Applies the defaults and constraints of pydantic dataclasses, which msgspec reads like ordinary dataclasses.
 
-A validator can reject a stored field, but its result does not replace the field. Stored values have already passed
-through the validator, and a second pass could change them.
+A validator neither replaces nor rejects a stored field. The field is the validator's output, which need not be valid
+input: a password's hash, for example, can exceed the password's length limit.
 """
 
 from collections.abc import Iterable
 from itertools import repeat
-from typing import Any
+from typing import Any, get_args
 
 from msgspec import inspect
 from msgspec.structs import astuple
 
-from zdynamo.client.typed.models import describe_violation, to_plain
+from zdynamo.client.typed.models import UNFIT, describe_violation, is_model, to_plain
 from zdynamo.client.values import NESTING
 
 # Suffixes of pydantic's errors about the form of an input. A stored field can have another form, which msgspec checks.
 FORM_ERRORS = ("_type", "_parsing", "_decode", "is_instance_of")
+# An annotation that has one of these attributes can convert its input.
+CONVERSIONS = ("__get_pydantic_core_schema__", "to_lower", "to_upper")
 
 
 def has_pydantic_dataclass(described: Any, seen: set[int]) -> bool:
@@ -28,36 +30,75 @@ def has_pydantic_dataclass(described: Any, seen: set[int]) -> bool:
     return _pydantic_class(described) is not None or has_pydantic_dataclass(astuple(described), seen)
 
 
-def validate_dataclasses(described: Any, data: Any) -> None:
-    """Validate the pydantic dataclasses in plain data, and add their missing fields in place. Raises: ValueError."""
+def validate_dataclasses(described: Any, data: Any, *, is_valid: bool = False) -> None:
+    """Validate the pydantic dataclasses in plain data, and add their missing fields in place. Raises: ValueError.
+
+    If `is_valid`, pydantic has accepted the data as part of an enclosing class.
+    """
+    if isinstance(data, dict) and (kind := _pydantic_class(described)):
+        if not is_valid or not data.keys() >= kind.__pydantic_fields__.keys():
+            instance = _construct(described, data)
+            is_valid = instance is not None
+            for field in described.fields:
+                name = field.name
+                if name not in data and (default := _default_of(kind, name, instance, data)) is not field.default:
+                    data[name] = to_plain(default)
+        if NESTING.isdisjoint(map(type, data.values())):
+            return
     for part_type, part in _typed_parts(described, data):
         if type(part) in NESTING:
-            validate_dataclasses(part_type, part)
-    if isinstance(data, dict) and (kind := _pydantic_class(described)):
-        instance = _construct(kind, data)
-        for field in described.fields:
-            if field.name not in data and (default := _default_of(kind, field.name, instance)) is not field.default:
-                data[field.name] = to_plain(default)
+            validate_dataclasses(part_type, part, is_valid=is_valid)
 
 
-def _construct(kind: Any, data: dict[str, Any]) -> Any:
+def _construct(described: Any, data: dict[str, Any]) -> Any:
     """Return an instance, or None if the class does not accept its stored form as input. Raises: ValueError."""
+    validator = _pydantic_class(described).__pydantic_validator__
     try:
-        return kind.__pydantic_validator__.validate_python(dict(data), strict=False, by_name=True)
-    except (TypeError, AttributeError):  # A validator expects text, for example, and has stored a list.
-        return None
+        copied = to_plain(data)  # A validator may change its input in place, at any depth.
+        return validator.validate_python(copied, strict=False, by_name=True)
     except ValueError as error:
         for violation in error.errors():  # type: ignore[attr-defined]  # pydantic wraps every ValueError.
-            code = violation["type"]
-            is_derived = code == "unexpected_keyword_argument" and violation["loc"][0] in kind.__dataclass_fields__
-            if not is_derived and not code.endswith(FORM_ERRORS):
+            if _rejects_stored(violation, described, data):
                 raise ValueError(describe_violation(violation)) from error
+        return None
+    except UNFIT:  # A validator expects text, for example, and has stored a list.
         return None
 
 
-def _default_of(kind: Any, name: str, instance: Any) -> Any:
+def _rejects_stored(violation: dict[str, Any], described: Any, data: dict[str, Any]) -> bool:
+    """Return True unless the class itself could have produced the data that violates its rules for input."""
+    if not violation["loc"] or violation["type"].endswith(FORM_ERRORS):
+        return False
+    name, *inner_path = violation["loc"]
+    declared = next((each for each in described.fields if each.name == name), None)
+    if declared is None or name not in data:  # The field is forbidden or missing.
+        return True
+    if inner_path and has_pydantic_dataclass(declared, seen=set()):  # The inner class is judged separately.
+        return False
+    kind = _pydantic_class(described)
+    if violation["type"] == "unexpected_keyword_argument" or _has_validator(kind, name):  # The class sets the field.
+        return False
+    if kind.__pydantic_fields__[name].is_required():
+        return True
+    default = _default_of(kind, name, instance=None, data=data)
+    return bool(data[name] != to_plain(default))  # pydantic does not validate defaults.
+
+
+def _has_validator(kind: Any, name: str) -> bool:
+    decorators = kind.__pydantic_decorators__
+    validators = (decorators.field_validators | decorators.validators).values()
+    is_decorated = any(field in (name, "*") for each in validators for field in each.info.fields)
+    return is_decorated or _may_convert(kind.__pydantic_fields__[name].rebuild_annotation())
+
+
+def _may_convert(annotation: Any) -> bool:
+    has_conversion = not is_model(annotation) and any(getattr(annotation, name, None) for name in CONVERSIONS)
+    return has_conversion or any(map(_may_convert, get_args(annotation)))
+
+
+def _default_of(kind: Any, name: str, instance: Any, data: dict[str, Any]) -> Any:
     if instance is None:
-        return kind.__pydantic_fields__[name].get_default(call_default_factory=True)
+        return kind.__pydantic_fields__[name].get_default(call_default_factory=True, validated_data=data)
     return getattr(instance, name)
 
 
