@@ -3,6 +3,7 @@
 import threading
 import time
 from collections import Counter
+from contextlib import closing
 from random import Random
 
 import pytest
@@ -24,6 +25,7 @@ from zdynamo.server.threads import router
 from zdynamo.server.threads.channels import CAPACITY, Channels, offer
 from zdynamo.server.threads.process import END, REQUESTS_MAX, STOP, Processor
 from zdynamo.storage.memory import MemoryStore
+from zdynamo.storage.rocksdb import RocksStore
 
 ANSWERS = [
     lambda size: Found(bytes(16), b"", (SiblingValue("", bytes(size), 0), SiblingValue("", b"", 0))),
@@ -176,3 +178,25 @@ def test_a_pause_while_the_sockets_are_read_counts_as_waiting_time(monkeypatch):
         channels.close()
 
     assert node.waited_ms >= 60_000
+
+
+def test_a_turn_starts_its_fsync_whose_end_wakes_the_next_turn(tmp_path):
+    """Without the wake-up, every durable write would still succeed, but only after the poll's timeout."""
+    store = RocksStore(tmp_path / "store", durability="always", disk_free_min=0)
+    with closing(store), leak_checked_context() as context:
+        node = Node(store=store, limits=NodeLimits(), random=Random(1), now=now())
+        channels, clients = Channels(context, "a"), external_socket(context, zmq.ROUTER)
+        sources = [channels.source(name) for name in ("drained", "outbox", "news")]
+        store.commit()
+        process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=Log("a"))
+        store.put(b"key", b"value")
+
+        process._run_turn()
+        woken_by = process._readiness.wait(int(WITHIN_S * 1000))
+        offer(channels.sink("commands"), [END])
+        process.run()
+        for socket in sources:
+            socket.close(0)
+        channels.close()
+
+    assert woken_by == {process._synced.fd}
