@@ -69,7 +69,7 @@ def test_measuring_one_table_keeps_the_release_of_the_others_and_ignores_their_e
 
     result = report.run(report.Options(only=["large-counters"], rounds=2, seconds=9, folder=tmp_path))
 
-    _, old, new = (tmp_path / "benchmarks.md").read_text().split("\n### ")
+    _, old, new = (tmp_path / "benchmarks.md").read_text().replace("\n", " ").split(" ### ")
     assert "Measured with zdynamo 0.3.0: one run." in old and "--only reclaim" in old
     assert f"Measured with zdynamo {__version__}," in new and "medians of 2 rounds." in new
     assert result.holds
