@@ -129,6 +129,24 @@ def test_reaping_waits_for_a_slow_disk_without_delaying_reads():
     assert counters["tombstones.reaped"] == 1
 
 
+def test_a_put_does_not_wait_for_the_reaping_round_of_its_coordinator():
+    simulation = small_cluster(reap_interval_ms=500)
+    simulation.disks["a"].sync_ms = 80
+    syncs = simulation.disks["a"].store.syncs
+    put(simulation, "a", b"k", b"v", w=3)
+    simulation.run(600)
+    delete(simulation, "a", b"k", w=3)
+    while syncs.required <= syncs.finished:
+        simulation.run(1)
+    responses = []
+
+    simulation.request("a", new_put(b"new"), responses.append)
+    simulation.run(30)
+
+    assert syncs.required > syncs.finished
+    assert [type(response) for response in responses] == [Done]
+
+
 def test_status_names_a_slow_disk_until_it_recovers():
     simulation = small_cluster("a")
     notices = []

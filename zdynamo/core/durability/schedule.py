@@ -21,7 +21,7 @@ SAMPLES = 5
 SLOW_SAMPLES = 3  # A disk is slow if this many of the last `SAMPLES` fsyncs took longer than `SLOW_MS`.
 SLOW_MS = 100  # A running fsync is also checked at this interval.
 SAMPLE_AGE_MS_MAX = 60_000  # An idle node takes no samples, and must not report a slow disk indefinitely.
-PROMPT_MS = 20  # Longer fsyncs delay pongs, so that an owner with a faster disk takes over as the proposer.
+PROMPT_MS = 20  # With longer fsyncs, another owner proposes, and also coordinates writes while one is awaited.
 LAGGING_MS = 300  # One fsync of this length is an early warning: write buffers can fill before three have finished.
 STALLED_MS = 1_000  # A single fsync that has run for this long also makes the disk slow.
 HUNG_MS = 5_000  # Once an fsync has run for this long, writes are refused, because waiting is unlikely to help.
@@ -121,7 +121,9 @@ class SyncSchedule:
             self.unsynced.clear()
         running_ms = self.running_ms
         self.slow_ms = self._measure_slowness()
-        self.is_behind = needed > self.finished and (running_ms >= SLOW_MS or self.slow_ms > 0)
+        is_slow = running_ms >= SLOW_MS or self.slow_ms > 0
+        delays_all_writes = self.awaited > self.finished and self._latest_ms() > PROMPT_MS
+        self.is_behind = delays_all_writes or (needed > self.finished and is_slow)
         self.is_hung = running_ms >= HUNG_MS
         self.is_lagging = self.slow_ms > 0 or self._latest_ms() >= LAGGING_MS
         self.due_ms = self.now_ms + SLOW_MS - running_ms % SLOW_MS if self.is_running else self._start_at_ms()
