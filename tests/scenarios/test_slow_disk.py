@@ -5,7 +5,17 @@ from support.scenarios import BUCKET, cluster, delete, get, put, request_id, sen
 
 from zdynamo.core.durability.schedule import HUNG_MS
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import DescribeNode, Done, Found, Get, OutcomeUnknown, Overloaded, Put, QuorumNotMet
+from zdynamo.protocol.client import (
+    DescribeNode,
+    Done,
+    Found,
+    Get,
+    NodeDescription,
+    OutcomeUnknown,
+    Overloaded,
+    Put,
+    QuorumNotMet,
+)
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.simulator import Simulation
@@ -261,3 +271,19 @@ def test_a_sole_owner_with_a_hung_disk_proposes_nothing():
     simulation.run(HUNG_MS + 100)
 
     assert type(send_request(simulation, "a", exact_put(simulation))) is QuorumNotMet
+
+
+def test_a_node_whose_write_waits_for_a_hung_disk_ignores_health_checks_until_it_recovers():
+    simulation, _ = linearizable_cluster("a")
+    simulation.disks["a"].sync_ms = FOREVER_MS
+    simulation.request("a", exact_put(simulation), lambda _: None)
+    simulation.run(HUNG_MS + 100)
+    responses = []
+
+    simulation.request("a", DescribeNode(request_id(), ""), responses.append)
+    simulation.run(1_000)
+    assert responses == []
+    simulation.disks["a"].sync_ms = 0
+    simulation.run(200)
+
+    assert list(map(type, responses)) == [NodeDescription]

@@ -30,8 +30,9 @@ NEVER_HELD = frozenset((
     internal.PathLost, internal.LayoutOutdated, *get_args(layouts.PaxosMessage),
     peer.FetchReplica, peer.FetchReplicas, peer.ListReplica, peer.Forward, peer.Inspect, peer.ReplicaRefused,
     client.Refused, client.Overloaded, client.QuorumNotMet, client.OutcomeUnknown,
-    client.Topology, client.NodeDescription,
 ))  # fmt: skip
+# These show clients and `/healthz` that the node works, so they wait only for a hung disk.
+PROBE_RESPONSES = frozenset((client.Topology, client.NodeDescription))
 STORES = frozenset((peer.StoreReplica, peer.StoreReplicas, peer.StoreHint, peer.StoreHints))
 ACKNOWLEDGEMENTS = frozenset((peer.ReplicaStored, peer.ReplicasAgreed, client.Done, client.Modified))
 # These may reveal any key, but acknowledge no ordinary write.
@@ -90,7 +91,7 @@ class HeldEffects:
 
     def _fsync_for_type(self, kind: type) -> int:
         syncs = self._syncs
-        if kind in NEVER_HELD:
+        if kind in NEVER_HELD or (kind in PROBE_RESPONSES and not syncs.is_hung):
             return 0
         if kind in STORES:
             return syncs.awaited
