@@ -2,7 +2,7 @@
 
 import pytest
 
-from zdynamo.core.durability.schedule import SyncSchedule
+from zdynamo.core.durability.schedule import SAMPLE_AGE_MS_MAX, SyncSchedule
 from zdynamo.core.timers import NEVER
 
 
@@ -63,3 +63,14 @@ def test_an_idle_disk_stops_counting_as_slow():
     syncs.update()
 
     assert (syncs.now_ms, syncs.slow_ms, syncs.due_ms) == (60_000, 0, NEVER)
+
+
+def test_an_old_slow_fsync_no_longer_excuses_late_pongs():
+    syncs = SyncSchedule()
+    syncs.on_started()
+    syncs.on_finished(duration_us=3_000_000)
+    assert syncs.pong_delay_ms == 6_000
+
+    syncs.now_ms += SAMPLE_AGE_MS_MAX
+
+    assert syncs.pong_delay_ms == 0

@@ -136,7 +136,8 @@ class SyncSchedule:
         return (f"slow disk: fsync takes {self.slow_ms} ms",) if self.slow_ms else ()
 
     def _latest_ms(self) -> int:
-        return max(self.running_ms, self._samples[-1].duration_ms if self._samples else 0)
+        is_recent = self._samples and self._samples[-1].at_ms > self.now_ms - SAMPLE_AGE_MS_MAX
+        return max(self.running_ms, self._samples[-1].duration_ms if is_recent else 0)
 
     def _start_at_ms(self) -> int:
         if self.requested > self.started or self.required > self.started:
