@@ -1,6 +1,7 @@
-"""Rules that clients and nodes share: which nodes are equally near, and how many extra requests are allowed."""
+"""Rules for extra requests: which nodes are equally near, when a spare is asked, and how many are allowed."""
 
 NEAR_MS = 10  # Shorter round trips count as zero, so that a LAN is treated uniformly.
+HEDGE_MS = 20  # How long a coordinator waits beyond the round trip before it also asks its spare owners.
 
 
 def near_limit_ms(round_trip_ms: int) -> int:

@@ -6,9 +6,10 @@ from support.fallbacks import NodeOfFive
 from support.nodes import LoneNode, get, responses, sent
 from support.records import record
 
-from zdynamo.core.coordinator.selection.reads import HEDGE_MS, RECOVERING_MS
+from zdynamo.core.coordinator.selection.reads import RECOVERING_MS
 from zdynamo.core.events import Effect, PeerUnreachable, Send, Tick
 from zdynamo.core.settings import NodeLimits
+from zdynamo.hedging import HEDGE_MS
 from zdynamo.protocol.client import Absent, Found
 from zdynamo.protocol.peer import FetchReplica, FetchReplicas, ReplicaFetched, ReplicasAgreed, StoreReplica
 

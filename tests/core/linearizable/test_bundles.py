@@ -8,8 +8,8 @@ from support.nodes import CLUSTER
 from support.owners import BUCKET, Owners
 
 from zdynamo.core.events import FromClients, PeerUnreachable
-from zdynamo.core.linearizable.bundles import HEDGE_MS
 from zdynamo.core.turn import Incoming, Turn
+from zdynamo.hedging import HEDGE_MS
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import Found, Get, Mutated, OutcomeUnknown, Stale

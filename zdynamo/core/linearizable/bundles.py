@@ -16,6 +16,7 @@ from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.linearizable.proposals import Bundle, Proposal, VoterSet
 from zdynamo.core.pending import Handler
 from zdynamo.core.ring.placement import Placement
+from zdynamo.hedging import HEDGE_MS
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.levels import PREPARED_TERMS_LEVEL
 from zdynamo.protocol.linearizable import (
@@ -29,7 +30,6 @@ from zdynamo.protocol.linearizable import (
 
 STORED_BYTES_PER_MS = 8 * 2**10  # Assumed speed at which a busy voter merges and fsyncs a large value.
 FASTEST_KEPT_MS = 100  # After this time, a bundle asks all voters to find the fastest again.
-HEDGE_MS = 20  # The spares are asked after this time plus the round trip.
 ASK_ALL_MS = 1_000  # After the spares were needed, bundles have none for this long.
 
 

@@ -14,11 +14,11 @@ from zdynamo.core.coordinator.quorum import Nodes, ReadQuorum
 from zdynamo.core.coordinator.selection.preference_list import PreferenceList
 from zdynamo.core.coordinator.state import NO_LOCAL_COPY, Read, ReadEntry
 from zdynamo.core.ring.placement import Placement
+from zdynamo.hedging import HEDGE_MS
 from zdynamo.protocol.client import QuorumNotMet
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaFetched
 
-HEDGE_MS = 20  # How long a read waits beyond the round trip before it queries its spare owners.
 HEDGED_DEADLINE_MS_MIN = 5 * HEDGE_MS  # With less time remaining, a read queries all owners immediately.
 RECOVERING_MS = 1_000  # How long an owner stays a spare after a response has shown that it is recovering.
 
