@@ -49,3 +49,37 @@ def test_an_empty_fallback_counts_only_with_a_value_and_without_a_pending_owner(
 
     assert (found.votes({"b"}), found.votes(set()), absent.votes(set())) == (1, 2, 1)
     assert (absent.is_reachable({"b"}), absent.is_reachable(set())) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("state", "waiting", "verdict"),
+    [
+        pytest.param({"agreed": ("a", "b")}, "c", "respond", id="R owners agree"),
+        pytest.param({"agreed": ("a",)}, "b", "wait", id="an owner may still respond"),
+        pytest.param({"agreed": ("a",)}, "", "fail", id="no replica is left"),
+        pytest.param({"agreed": ("a",), "has_last_fallback": True}, "", "ask", id="the coordinator is left"),
+        pytest.param({"agreed": ("a",), "needed_min": 1}, "", "respond", id="a write accepts fewer responses"),
+        pytest.param({"agreed": ("a",), "vacancies": ("b",)}, "c", "ask", id="an owner is unavailable"),
+        pytest.param({"agreed": ("a",), "vacancies": ("b",), "is_strict": True}, "c", "wait", id="PR"),
+        pytest.param({"agreed": ("a",), "has_expired": True}, "b", "fail", id="the deadline has passed"),
+        pytest.param({"responses": {"a": SETTLED, "d": EMPTY_FALLBACK}}, "", "fail", id="a fallback proves no absence"),
+    ],
+)
+def test_the_verdict_of_a_read(state, waiting, verdict):
+    assert ReadQuorum(needed=2, owners=OWNERS, **state).verdict(set(waiting)) == verdict
+
+
+@pytest.mark.parametrize(
+    ("state", "waiting", "verdict"),
+    [
+        pytest.param({}, "", "respond", id="no owner is left"),
+        pytest.param({}, "b", "wait", id="an owner is within its timeout"),
+        pytest.param({"has_timed_out": True}, "b", "respond", id="the owner is late"),
+        pytest.param({"owners_only": True}, "", "fail", id="the client may reach more owners"),
+    ],
+)
+def test_the_verdict_of_a_read_with_a_value_and_an_empty_fallback(state, waiting, verdict):
+    responses = {"a": SETTLED, "d": EMPTY_FALLBACK}
+    quorum = ReadQuorum(needed=2, owners=OWNERS, fallbacks=("d",), responses=responses, has_value=True, **state)
+
+    assert quorum.verdict(set(waiting)) == verdict

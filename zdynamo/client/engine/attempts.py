@@ -1,13 +1,19 @@
 """The attempts of a started call, from its first request to its outcome.
 
-The call's `RetryPolicy` states what is allowed. `_retry_or_finish` decides what follows a failure, `on_timer` what
-follows silence, and `_route` sends the next attempt.
+Until its deadline, a call is sent again in these cases:
 
-`Overloaded` and retryable `Refused` responses are retried on another node after a delay, until the deadline. `Failover`
-decides what follows a late response, `QuorumNotMet` or `OutcomeUnknown`, except that `OwnersFirst` continues a call
-that has missed a quorum of owners. `ConditionFailed` is not retried. A write with an unanswered earlier attempt is
-never reported as a definite failure. An increment without an ID is sent again only if every earlier attempt is known to
-have stored nothing.
+    Event                             Next attempt                               Decided in
+    The response is late              Also on a second node, if `may_hedge`      `_on_unanswered` (`failover.py`)
+    The node stays silent             On another node                            `_on_unanswered` (`failover.py`)
+    The connection is lost            On another node                            `on_disconnected`
+    `Overloaded`, retryable `Refused` On another node, after a delay             `_retry_or_finish`
+    Too few owners responded          On another owner, and then with fallbacks  `_retry_or_finish` (`owners_first.py`)
+    `QuorumNotMet`, `OutcomeUnknown`  On a node that has not had the call        `_retry_or_finish` (`failover.py`)
+    `Stale`                           As a new write, with a corrected time      `_retry_or_finish`
+
+Any other failure, such as `ConditionFailed`, ends the call. Unless its `RetryPolicy` has `may_resend`, a call is sent
+again only if every earlier attempt is known to have stored nothing (`Call.can_resend`). A write with an unanswered
+earlier attempt is never reported as a definite failure.
 
 A write that was sent twice succeeds only through a retry, whose receipt makes the other attempts harmless. If the first
 attempt succeeds instead, the client *confirms* it with another retry (`core/records/receipts.py`).

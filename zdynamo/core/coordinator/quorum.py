@@ -89,10 +89,12 @@ class Response(Protocol):
     """A replica's response to a read or a listing."""
 
     @property
-    def settled(self) -> bool: ...
+    def settled(self) -> bool:
+        """True for an owner that is not recovering."""
 
     @property
-    def comparing(self) -> bool: ...
+    def comparing(self) -> bool:
+        """True for a recovering owner that has no quarantined records."""
 
 
 def owner_votes(responses: Mapping[NodeId, Response], owners: Nodes, assuming: Collection[NodeId] = ()) -> int:
@@ -119,7 +121,7 @@ class ReadQuorum(Struct):
     is_strict: bool = False  # Only `owner_votes` count (PR > 0).
     fallbacks: Nodes = ()  # The nodes queried in place of unavailable owners.
     owners_only: bool = False  # As in `Quorum`.
-    needed_min: int = 0  # If not 0, the result need not prove absence, and this many responses are the minimum.
+    needed_min: int = 0  # Set by a write's own read, which need not prove absence: the fewest responses that suffice.
     has_last_fallback: bool = False  # The coordinator has no copy, and has not yet been considered as a fallback.
     vacancies: Nodes = ()  # Replicas that are unavailable or late, and for which no fallback has been sought.
     agreed: Nodes = ()  # The settled owners that have the coordinator's record.
@@ -129,7 +131,10 @@ class ReadQuorum(Struct):
     has_expired: bool = False  # The request's deadline has passed.
 
     def verdict(self, waiting: set[NodeId]) -> Verdict:
-        """Return the read's next step while the replicas in `waiting` have not responded."""
+        """Return the read's next step while the replicas in `waiting` have not responded.
+
+        If the quorum has become unreachable, this lowers it as far as `needed_min` allows.
+        """
         if self.votes(waiting) >= self.needed:
             if not (self.owners_only and self.responses and self.lacks_owners()):
                 return "respond"
