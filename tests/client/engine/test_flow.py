@@ -159,6 +159,25 @@ def test_a_range_weighs_as_much_as_the_recent_pages_of_similar_ranges(group, lim
     assert cluster.cores[0].in_flight in in_flight
 
 
+def test_the_first_burst_of_small_ranges_takes_only_one_more_round_trip():
+    cluster = Cluster(200_000, distance_ms=80)
+    cluster.group = group_of(10)
+
+    ranges = [cluster.range(limit=1_000) for _ in range(100)]
+
+    assert max(map(cluster.latency_ms, ranges)) <= 2.1 * 80
+
+
+def test_one_small_page_does_not_admit_a_whole_burst_of_ranges():
+    cluster = Cluster(20_000)
+    cluster.outcomes([cluster.range(limit=500)])
+
+    for _ in range(200):
+        cluster.range(limit=500)
+
+    assert cluster.cores[0].in_flight <= 20
+
+
 def test_pages_that_are_smaller_than_expected_do_not_enlarge_the_window():
     cluster = Cluster(20_000)
     cluster.outcomes([cluster.range(limit=1_000)])
