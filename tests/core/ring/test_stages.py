@@ -29,7 +29,15 @@ def next_stage(members, layout, *, away=(), level=5):
 
 
 def completed(stage):
-    return at_rest(with_reads_moved(stage))
+    return stage if stage.step == "rest" else at_rest(with_reads_moved(stage))
+
+
+def stages_from(layout, members, **options):
+    """Return the stages until the change is complete, or waits for a member."""
+    stages = [next_stage(members, layout, **options)]
+    while stages[-1].placement == "pending" and stages[-1].step != "rest" and len(stages) < 10:
+        stages.append(next_stage(members, completed(stages[-1]), **options))
+    return stages
 
 
 def copies(stage):
@@ -56,9 +64,7 @@ def test_a_join_makes_the_planned_copies_without_filling_old_owners(zones, weigh
     before = replace(first_layout(members[:-1], CONSTANTS, placement=placement), placement="pending")
     direct = change_to(members, before, CONSTANTS)
 
-    stages = [next_stage(members, before)]
-    while stages[-1].placement == "pending" and len(stages) < 10:
-        stages.append(next_stage(members, completed(stages[-1])))
+    stages = stages_from(before, members)
 
     needed = partitions_owned(before.owners) | partitions_owned(completed(direct).owners)
     for stage in stages:
@@ -87,7 +93,18 @@ def test_another_change_does_not_wait_for_deferred_moves(members) -> None:
 def test_an_unavailable_member_receives_no_deferred_partition() -> None:
     stage = next_stage(NINE, completed(FIRST_STAGE), away=set("abcdefgh"))
 
-    assert {node for _, node in copies(stage)} == {"i"}
+    assert {node for _, node in copies(stage)} <= {"i"}
+
+
+@pytest.mark.parametrize("away", "abcdefghi")
+def test_an_unavailable_member_only_delays_the_deferred_moves(away) -> None:
+    during = stages_from(completed(FIRST_STAGE), NINE, away=away)
+    after = stages_from(completed(during[-1]), NINE) if during[-1].deferred else []
+
+    made = [copy for stage in (FIRST_STAGE, *during, *after) for copy in copies(stage)]
+    assert sorted(made) == sorted(copies(change_to(NINE, EIGHT_OWNERS, CONSTANTS)))
+    assert away not in {node for stage in during for _, node in copies(stage)}
+    assert max(max(partitions_owned(ring_of(stage).writers).values()) for stage in during) <= 24  # As before the join.
 
 
 def test_deferred_moves_survive_an_amendment_but_not_a_rollback() -> None:

@@ -126,8 +126,8 @@ def plan_change(
     whereas all nodes can share the lost replicas.
     """
     desired = with_effective_zones(desired, layout)
-    if _can_resume(layout, desired, away):
-        return _next_stage(layout, layout.deferred, layout.number + 1)
+    if _can_resume(layout, desired):
+        return _next_stage(layout, layout.deferred, layout.number + 1, away)
     direct = change_to(desired, layout, constants, away, level=level)
     if direct.placement != "neighbours" or direct.step == "rest":
         return direct
@@ -140,34 +140,39 @@ def plan_change(
     return replace(shared, placement="pending") if is_faster else direct
 
 
-def _can_resume(layout: Layout, desired: tuple[LayoutMember, ...], away: Collection[NodeId]) -> bool:
-    """Return True if moves are deferred, and the members that they were planned for are unchanged and available."""
+def _can_resume(layout: Layout, desired: tuple[LayoutMember, ...]) -> bool:
+    """Return True if moves are deferred, and the members that they were planned for are unchanged."""
     involved = {layout.members[index] for places in (*layout.places, *layout.deferred) for index in places}
-    are_unchanged = involved <= set(desired) <= set(layout.members)
-    return any(layout.deferred) and are_unchanged and all(member.id not in away for member in desired)
+    return any(layout.deferred) and involved <= set(desired) <= set(layout.members)
 
 
-def _next_stage(layout: Layout, moves: Table, number: int) -> Layout:
-    """Return the layout that starts the moves whose receivers have room, and defers the others."""
-    starting = _moves_with_room(layout.places, moves)
+def _next_stage(layout: Layout, moves: Table, number: int, away: Collection[NodeId] = ()) -> Layout:
+    """Return the layout that starts the moves whose receivers are available and have room, and defers the others."""
+    unavailable = {index for index, member in enumerate(layout.members) if member.id in away}
+    starting = _moves_with_room(layout.places, moves, unavailable)
+    if not starting:
+        return at_rest(layout)
     others = tuple(new if partition in starting else () for partition, new in enumerate(moves))
     deferred = tuple(() if partition in starting else new for partition, new in enumerate(moves))
     layout = replace(layout, placement="pending" if any(deferred) else "neighbours")
     return _successor(layout, "taking", layout.members, layout.places, others, number=number, deferred=deferred)
 
 
-def _moves_with_room(places: Table, moves: Table) -> set[int]:
-    """Return the partitions that can move together without overfilling a member, or a single one if none can."""
+def _moves_with_room(places: Table, moves: Table, unavailable: set[int]) -> set[int]:
+    """Return the partitions that can move together without overfilling a member, or needing an `unavailable` one.
+
+    If none can, return a single partition, unless an unavailable member may make room when it returns.
+    """
     stored = Counter(member for old in places for member in old)
     final = Counter(member for old, new in zip(places, moves, strict=True) for member in new or old)
     room = Counter({member: share + max(1, int(share * OVERFILL_MAX)) for member, share in final.items()}) - stored
     receivers = {partition: set(new).difference(places[partition]) for partition, new in enumerate(moves) if new}
     starting = set()
     for partition, members in receivers.items():
-        if all(room[member] for member in members):
+        if unavailable.isdisjoint(members) and all(room[member] for member in members):
             room.subtract(members)
             starting.add(partition)
-    return starting or {min(receivers)}
+    return starting if starting or unavailable else {min(receivers)}
 
 
 def _received_max(plan: Layout) -> int:
