@@ -105,6 +105,17 @@ def test_a_record_confirmed_by_too_few_owners_is_kept_and_retried() -> None:
     assert sent(node.advance(RETRY_MS), CompareRecords)
 
 
+@pytest.mark.parametrize(("number", "is_early"), [(4, False), (5, True)], ids=["same layout", "new layout"])
+def test_only_a_new_layout_ends_the_retry_delay(number: int, is_early: bool) -> None:
+    node = FormerOwner()
+    node.compared("b")
+    node.advance(TIMEOUT_MS)
+
+    node.step(ViewChanged(view(others="bcd", layout=replace(REST, number=number), number=9)))
+
+    assert bool(sent(node.advance(1), CompareRecords)) == is_early
+
+
 def test_a_record_changed_during_the_comparison_is_kept() -> None:
     """The record is now a hint, which handoff will deliver."""
     node = FormerOwner()

@@ -46,12 +46,12 @@ class PartitionCleanup(Job):
         return {CompareRecords: self.on_compare, RecordsCompared: self._pending.on_response}
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
-        """Discard all progress if the layout has changed, and schedule any pending handoff."""
+        """Discard all progress if the layout has changed, and start any pending handoff unless it is running."""
         if before is None or before.layout != placement.layout:
             self.cancel("the layout changed")
             self._after.clear()
             self._handed_off.clear()
-        if self._update_remaining(placement, now):
+        if self._update_remaining(placement, now) and self.has_ended:
             self.wake(now)
 
     def leftovers(self) -> list[int]:
