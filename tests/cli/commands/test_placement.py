@@ -33,6 +33,16 @@ def test_a_conversion_does_not_look_complete_while_partitions_move(step, is_movi
     assert ("still rebalancing" in text) == json.loads(document)["rebalancing"] == is_moving
 
 
+@pytest.mark.parametrize("step", ["taking", "rest"])
+def test_a_change_with_later_stages_is_shown_as_a_rebalance(step, capsys):
+    layout = Layout(number=2, digest=0, step=step, members=(), places=(), placement="pending", deferred=((0,),))
+
+    show_placement(layout, as_json=False)
+
+    expected = "neighbour placement: 0 owner sets on 0 nodes (still rebalancing: see zdynamo status)\n"
+    assert capsys.readouterr().out == expected
+
+
 @pytest.mark.slow
 def test_a_conversion_needs_consent_moves_what_the_plan_showed_and_keeps_all_keys():
     with ipc_cluster(1, n=3, partitions=32) as cluster:

@@ -70,14 +70,15 @@ def placement(
 def show_placement(layout: Layout, *, as_json: bool) -> None:
     """Print the placement. A layout names its new placement before the partitions have moved."""
     owner_sets = len(set(map(frozenset, layout.owners)))
-    is_rebalancing = layout.step != "rest"
+    is_rebalancing = layout.step != "rest" or any(layout.deferred)
     if as_json:
         counts = {"owners": len(layout.voters), "owner_sets": owner_sets}
         show_json({"placement": layout.placement, **counts, "rebalancing": is_rebalancing})
     else:
         extent = f"{counted(owner_sets, 'owner set')} on {counted(len(layout.voters), 'node')}"
         note = " (still rebalancing: see zdynamo status)" if is_rebalancing else ""
-        show_line(f"{DESCRIPTIONS[layout.placement]}: {extent}{note}")
+        description = DESCRIPTIONS["neighbours" if layout.deferred else layout.placement]
+        show_line(f"{description}: {extent}{note}")
 
 
 def _confirm(client: "Client", timeout_ms: int, *, yes: bool, as_json: bool) -> None:
