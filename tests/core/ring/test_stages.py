@@ -1,5 +1,7 @@
 """A change in which all owners stay runs in stages, so that members hand off partitions before they receive others."""
 
+from statistics import median
+
 import pytest
 from msgspec.structs import replace
 
@@ -24,8 +26,8 @@ NINE = [LayoutMember(name, "", 1) for name in "abcdefghi"]
 EIGHT_OWNERS = first_layout(NINE[:-1], CONSTANTS)
 
 
-def next_stage(members, layout, *, away=(), level=5):
-    return plan_change(members, layout, CONSTANTS, away, removed=(), level=level)
+def next_stage(members, layout, *, away=(), level=5, constants=CONSTANTS):
+    return plan_change(members, layout, constants, away, removed=(), level=level)
 
 
 def completed(stage):
@@ -73,6 +75,25 @@ def test_a_join_makes_the_planned_copies_without_filling_old_owners(zones, weigh
         assert is_valid_layout(stage, CONSTANTS)
     assert sorted(copy for stage in stages for copy in copies(stage)) == sorted(copies(direct))
     assert (completed(stages[-1]).owners, stages[-1].deferred) == (completed(direct).owners, ())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("zones", ["x", "xyz"])
+def test_joins_up_to_24_members_hardly_fill_the_old_owners(zones) -> None:
+    constants = replace(CONSTANTS, partitions=256)
+    members = [LayoutMember(f"{number:02}", zones[number % len(zones)], 1) for number in range(24)]
+    layout = first_layout(members[:3], constants)
+
+    peaks = []
+    for count in range(4, 25):
+        before = partitions_owned(layout.owners)
+        stages = stages_from(layout, members[:count], constants=constants)
+        stored = [partitions_owned(ring_of(stage).writers) for stage in stages]
+        peaks.append(max(each[node] / before[node] for each in stored for node in before))
+        layout = completed(stages[-1])
+
+    assert median(peaks) <= 1.02 and max(peaks) <= 1.15
+    assert layout.placement == "neighbours"
 
 
 def test_a_join_below_feature_level_5_has_one_stage() -> None:
