@@ -344,8 +344,8 @@ def shorten_contexts(simulation: Simulation, plan: RunPlan, coverage: Counter[st
         coverage["runs with short contexts"] += 1
 
 
-def time_fsyncs(simulation: Simulation, plan: RunPlan, coverage: Counter[str]) -> float:
-    """Give each fsync a random duration, and return the longest one in milliseconds, which the seed chooses.
+def time_fsyncs(simulation: Simulation, plan: RunPlan, coverage: Counter[str]) -> None:
+    """Give each fsync a random duration, up to a limit that the seed chooses.
 
     Call this before any node starts. Durations are rounded at random to whole milliseconds, which preserves their mean.
     """
@@ -353,7 +353,6 @@ def time_fsyncs(simulation: Simulation, plan: RunPlan, coverage: Counter[str]) -
     slowest_ms = random.choice(SLOWEST_SYNCS_MS)
     simulation.draw_sync_ms = lambda: int(random.uniform(SYNC_MS_MIN, slowest_ms) + random.random())
     coverage[f"runs with fsyncs of up to {slowest_ms} ms"] += 1
-    return slowest_ms
 
 
 def enough_partitions(wanted: int, nodes: int, n: int = 3) -> int:

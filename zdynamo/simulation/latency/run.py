@@ -25,7 +25,6 @@ from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 HEDGED_MS_MAX = 150
-TAKEOVER_SYNCS_MAX = 12  # A linearizable call may take as long as this many fsyncs instead, if that is longer.
 CONDITIONAL_MS_MAX = 1_500  # The client's timeout, and then the next owner's wait for the first.
 PACE = 0.2  # The fault lasts this share of the time of an eventually consistent run.
 NODES = (3, 3, 5)
@@ -49,7 +48,7 @@ class LatencyRun:
         self.simulation.network.delay_ms = MESSAGE_DELAY_MS
         self.simulation.order_connections()
         self._result = RunResult(plan=plan, violations=[], operations=Counter(), faults=[], virtual_ms=0)
-        self._sync_ms = time_fsyncs(self.simulation, plan, self._result.coverage)
+        time_fsyncs(self.simulation, plan, self._result.coverage)
         self._traced_key = versions_of
         self._lines: list[tuple[int, str]] = []
 
@@ -120,12 +119,10 @@ class LatencyRun:
         what = f"a {kind.name} by {host} at {began_ms} ms"
         if not has_succeeded:
             result.violations.append(Violation("availability", f"{what} failed: {outcome}", key))
-        elif took_ms > (ms_max := self._bound_ms(kind, bucket=key[0])):
+        elif took_ms > (ms_max := self._bound_ms(kind)):
             result.violations.append(Violation("latency", f"{what} took {took_ms} ms, above {ms_max} ms", key))
 
-    def _bound_ms(self, kind: CallKind, bucket: str) -> float:
-        if kind.is_hedged and bucket == "linearizable":
-            return max(HEDGED_MS_MAX, TAKEOVER_SYNCS_MAX * self._sync_ms)
+    def _bound_ms(self, kind: CallKind) -> float:
         if kind.is_hedged:
             return HEDGED_MS_MAX
         return DEADLINE_MS if self.simulation.network.slow else CONDITIONAL_MS_MAX  # [exemption: first-owner]
