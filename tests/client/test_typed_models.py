@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from types import SimpleNamespace
 from typing import Annotated
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import pydantic
 import pytest
@@ -262,6 +262,17 @@ def test_a_field_that_would_change_on_every_read_is_refused(db):
 
     with pytest.raises(TypeError, match=r"would change the field .* `\$.cents`"):
         db.bucket("refused", type=Price).put("k", Price(cents=1))
+
+
+@pytest.mark.parametrize(("kind", "default"), [(UUID | None, None), (list[UUID], [])])
+def test_a_default_that_every_read_would_replace_with_a_new_id_is_refused(db, kind, default):
+    def fill(part):
+        return part or (uuid4() if part is None else [uuid4()])
+
+    ticket = create_model("Ticket", part=(Annotated[kind, AfterValidator(fill)], default))
+
+    with pytest.raises(TypeError, match=r"would change the field .* `\$.part"):
+        db.bucket("refused", type=ticket).put("k", ticket())
 
 
 def test_a_validator_that_fails_on_one_stored_value_spares_the_other_keys(db):

@@ -83,11 +83,13 @@ class ValueType(Struct, frozen=True, dict=True):
         if Stored.NORMALIZED in forms:
             return self._encode_normalized(value)
         if Stored.AS_GIVEN in forms:
-            self._round_trip_exactly(_normalize(value, fallback=read))
+            # Validators run on both separately, so a part that they generate, such as an ID, differs.
+            self._round_trip_exactly(read, expected=_normalize(value, fallback=read))
         return encoded, differences
 
     def _encode_normalized(self, value: object) -> tuple[Encoded, list[Difference]]:
-        encoded, read = self._round_trip_exactly(_normalize(value, fallback=value))
+        normalized = _normalize(value, fallback=value)
+        encoded, read = self._round_trip_exactly(normalized, expected=normalized)
         return encoded, list(find_differences(value, read, Stored.AS_GIVEN))
 
     def _round_trip(self, value: object) -> tuple[Encoded, Any]:
@@ -96,10 +98,10 @@ class ValueType(Struct, frozen=True, dict=True):
         encoded = _apply(encode_value, plain)
         return encoded, self._from_plain(decode_value(*encoded))
 
-    def _round_trip_exactly(self, value: object) -> tuple[Encoded, Any]:
-        """Return the same as `_round_trip`. Raises: TypeError if a stored part is read back changed."""
+    def _round_trip_exactly(self, value: object, *, expected: object) -> tuple[Encoded, Any]:
+        """Return the same as `_round_trip`. Raises: TypeError if a stored part is not read back as expected."""
         encoded, read = self._round_trip(value)
-        for difference in find_differences(value, read):
+        for difference in find_differences(expected, read):
             if difference.stored is not Stored.NEVER:
                 raise TypeError(locate(difference.reason, ROOT + difference.path))
         return encoded, read
