@@ -4,6 +4,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from threading import Lock
 from types import SimpleNamespace
 from typing import Annotated
 from uuid import UUID, uuid4
@@ -18,6 +19,7 @@ from pydantic import (
     Field,
     HttpUrl,
     PlainSerializer,
+    PrivateAttr,
     RootModel,
     SecretStr,
     computed_field,
@@ -273,6 +275,24 @@ def test_a_default_that_every_read_would_replace_with_a_new_id_is_refused(db, ki
 
     with pytest.raises(TypeError, match=r"would change the field .* `\$.part"):
         db.bucket("refused", type=ticket).put("k", ticket())
+
+
+def test_a_model_that_cannot_be_copied_may_normalize_but_not_lose_a_time_zone(db):
+    class Booking(BaseModel):
+        at: Annotated[datetime, PlainSerializer(lambda at: f"{at:%Y-%m-%d %H:%M}")]
+        seats: Annotated[list[int], AfterValidator(lambda seats: sorted(set(seats)))]
+        _lock = PrivateAttr(default_factory=Lock)
+
+    bookings = db.bucket("default", type=list[Booking])
+    booking = Booking(at=datetime(2026, 1, 2), seats=[1])
+    booking.seats.append(1)
+
+    with pytest.warns(FieldChangedWarning, match=r"^Booking\.seats "):
+        bookings.put("k", [booking])
+    with pytest.raises(TypeError, match=r"`\$\[0\].at`"):
+        bookings.put("k", [Booking(at=datetime(2026, 1, 2, tzinfo=UTC), seats=[])])
+
+    assert (bookings.get("k").value[0].seats, booking.seats) == ([1], [1, 1])
 
 
 def test_a_validator_that_fails_on_one_stored_value_spares_the_other_keys(db):

@@ -3,6 +3,8 @@
 import dataclasses
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from contextlib import suppress
+from copy import deepcopy
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum, IntEnum, auto
@@ -58,6 +60,18 @@ def find_differences(given: Any, read: Any, stored: Stored = Stored.NORMALIZED) 
             yield Difference(MASKED, stored)
         else:
             yield Difference(CHANGED, stored if type(given) in SCALARS else max(stored, Stored.AS_GIVEN))
+
+
+def copy_value(value: Any) -> Any:
+    """Return a deep copy. An object that cannot be copied, as with a lock, shares its unstored attributes instead."""
+    with suppress(TypeError, RuntimeError):
+        return deepcopy(value)
+    attributes = getattr(value, "__dict__", {}) | (getattr(value, "__pydantic_private__", None) or {})
+    copies = {id(each): each for each in attributes.values() if each is not value}
+    for _, part, _, stored in _pair_parts(value, value):
+        if part is not value:
+            copies[id(part)] = part if stored is Stored.NEVER else copy_value(part)
+    return deepcopy(value, copies)
 
 
 def run_validators(value: Any) -> None:

@@ -2,7 +2,7 @@
 
 import warnings
 from collections.abc import Callable
-from copy import deepcopy
+from contextlib import suppress
 from functools import cached_property, lru_cache
 from typing import Any
 
@@ -16,6 +16,7 @@ from zdynamo.client.typed.fields import (
     ROOT,
     Difference,
     Stored,
+    copy_value,
     find_differences,
     find_failing_path,
     locate,
@@ -84,11 +85,11 @@ class ValueType(Struct, frozen=True, dict=True):
             return self._encode_normalized(value)
         if Stored.AS_GIVEN in forms:
             # Validators run on both separately, so a part that they generate, such as an ID, differs.
-            self._round_trip_exactly(read, expected=_normalize(value, fallback=read))
+            self._round_trip_exactly(read, expected=_normalize(value))
         return encoded, differences
 
     def _encode_normalized(self, value: object) -> tuple[Encoded, list[Difference]]:
-        normalized = _normalize(value, fallback=value)
+        normalized = _normalize(value)
         encoded, read = self._round_trip_exactly(normalized, expected=normalized)
         return encoded, list(find_differences(value, read, Stored.AS_GIVEN))
 
@@ -140,14 +141,12 @@ def _inspect_type(annotation: Any) -> msgspec.inspect.Type | None:
     return described if has_pydantic_dataclass(described, seen=set()) else None
 
 
-def _normalize(value: object, *, fallback: object) -> object:
-    """Return a copy on which the validators have run, or `fallback` if they fail or the value cannot be copied."""
-    try:
-        normalized = deepcopy(value)
-        run_validators(normalized)
-    except UNFIT:
-        return fallback
-    return normalized
+def _normalize(value: object) -> object:
+    """Return a copy on which the validators have run. If that fails, the rest is judged as it was given."""
+    with suppress(*UNFIT):
+        value = copy_value(value)
+        run_validators(value)
+    return value
 
 
 def _apply(convert: Callable[[Any], T], value: Any) -> T:
