@@ -295,6 +295,19 @@ def test_a_model_that_cannot_be_copied_may_normalize_but_not_lose_a_time_zone(db
     assert (bookings.get("k").value[0].seats, booking.seats) == ([1], [1, 1])
 
 
+@pytest.mark.parametrize("is_field_frozen", [False, True])
+def test_a_frozen_model_or_field_may_normalize(db, is_field_frozen):
+    class Post(BaseModel, frozen=not is_field_frozen):
+        tags: Annotated[list[str], AfterValidator(lambda tags: sorted(set(tags))), Field(frozen=is_field_frozen)]
+
+    posts = db.bucket("default", type=Post)
+
+    with pytest.warns(FieldChangedWarning, match=r"^Post\.tags "):
+        posts.put("k", Post.model_construct(tags=["a", "a"]))
+
+    assert posts.get("k").value == Post(tags=["a"])
+
+
 def test_a_validator_that_fails_on_one_stored_value_spares_the_other_keys(db):
     db.put_many({"good": {"stockCode": "a1"}, "bad": {"stockCode": 1}})
 

@@ -91,8 +91,11 @@ def revalidate_model(model: Any) -> None:
     """Validate the fields of a pydantic model in place, as its setting `validate_assignment` would."""
     for name, field in type(model).model_fields.items():
         strict = False if getattr(model, name) is field.default else None  # A default need not have the exact type.
-        with suppress(*UNFIT):  # A frozen or invalid field stays unchanged, and is judged by reading it back.
-            model.__pydantic_validator__.validate_assignment(model, name, getattr(model, name), strict=strict)
+        with suppress(*UNFIT):  # An invalid field stays unchanged, and is judged by reading it back.
+            if field.frozen:  # Unlike the field of a frozen model, it refuses `validate_assignment`.
+                vars(model)[name] = getattr(model.model_validate(dict(model), strict=strict, by_name=True), name)
+            else:
+                model.__pydantic_validator__.validate_assignment(model, name, getattr(model, name), strict=strict)
     model.model_post_init(None)
 
 
