@@ -247,6 +247,44 @@ def test_a_nested_pydantic_dataclass_accepts_its_own_output_and_keeps_its_other_
         teams.put("k", team)
 
 
+def pad(item):
+    item.code = item.code.zfill(8)
+    return item
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        {"__post_init__": pad},
+        {"__post_init__": lambda self: pad(self) and None},
+        {"__post_init__": lambda self: self.finish(), "finish": pad},
+        {"finish": pydantic.model_validator(mode="after")(pad)},
+        {"finish": pydantic.model_validator(mode="wrap")(classmethod(lambda _, data, build: pad(build(data))))},
+    ],
+)
+def test_a_pydantic_dataclass_reads_a_field_that_its_hook_took_beyond_a_constraint(db, members):
+    namespace = {"__annotations__": {"code": Annotated[str, Field(max_length=4)]}, **members}
+    item = pydantic.dataclasses.dataclass(type("Item", (), namespace))
+    items = db.bucket("default", type=item)
+
+    items.put("k", item("17"))
+
+    assert items.get("k").value.code == "00000017"
+
+
+def test_any_exception_of_a_validator_leaves_a_stored_pydantic_dataclass_readable(db):
+    def refuse(name):
+        raise PermissionError(name)
+
+    @pydantic.dataclasses.dataclass
+    class User:
+        name: Annotated[str, AfterValidator(refuse)]
+
+    db.put("k", {"name": "ann"})
+
+    assert db.bucket("default", type=User).get("k").value.name == "ann"
+
+
 def test_a_field_that_a_read_would_reset_is_refused(db):
     class Stock(BaseModel):
         on_hand: int = Field(0, alias="onHand")

@@ -11,7 +11,7 @@ from typing import Any, get_args
 from msgspec import inspect
 from msgspec.structs import astuple
 
-from zdynamo.client.typed.models import UNFIT, describe_violation, is_model, to_plain
+from zdynamo.client.typed.models import describe_violation, is_model, to_plain
 from zdynamo.client.values import NESTING
 
 # Suffixes of pydantic's errors about the form of an input. A stored field can have another form, which msgspec checks.
@@ -61,7 +61,7 @@ def _construct(described: Any, data: dict[str, Any]) -> Any:
             if _rejects_stored(violation, described, data):
                 raise ValueError(describe_violation(violation)) from error
         return None
-    except UNFIT:  # A validator expects text, for example, and has stored a list.
+    except Exception:  # A validator can raise anything for its own output, such as an error for a duplicate name.
         return None
 
 
@@ -88,7 +88,16 @@ def _has_validator(kind: Any, name: str) -> bool:
     decorators = kind.__pydantic_decorators__
     validators = (decorators.field_validators | decorators.validators).values()
     is_decorated = any(field in (name, "*") for each in validators for field in each.info.fields)
-    return is_decorated or _may_convert(kind.__pydantic_fields__[name].rebuild_annotation())
+    hooks = [each.func for each in decorators.model_validators.values() if each.info.mode != "before"]
+    is_assigned = any(_may_assign(hook, kind, name) for hook in [*hooks, getattr(kind, "__post_init__", None)] if hook)
+    return is_decorated or is_assigned or _may_convert(kind.__pydantic_fields__[name].rebuild_annotation())
+
+
+def _may_assign(hook: Any, kind: Any, name: str) -> bool:
+    """Return True if the code of a hook names the field, or refers to other code that could."""
+    code = hook.__code__
+    other_code = {*hook.__globals__, *dir(kind), "setattr", "vars"} - kind.__pydantic_fields__.keys()
+    return bool(code.co_freevars or code.co_cellvars or {name, *other_code}.intersection(code.co_names))
 
 
 def _may_convert(annotation: Any) -> bool:
