@@ -229,6 +229,21 @@ def test_consecutive_versions_of_a_class_read_each_other_while_a_field_is_rename
         read(renamed("Ada"), original)
 
 
+def test_a_field_that_is_being_removed_needs_a_default_of_its_old_type(db):
+    original = make_dataclass("User", [("fax", str)])
+    optional = make_dataclass("User", [("fax", str, "")])
+    nullable = make_dataclass("User", [("fax", str | None, None)])
+    removed = make_dataclass("User", [("name", str, "")])
+
+    for key, kind in {"optional": optional, "nullable": nullable, "removed": removed}.items():
+        db.bucket("faxes", type=kind).put(key, kind())
+
+    assert db.bucket("faxes", type=original).get("optional").value == original("")
+    assert db.bucket("faxes", type=optional).get("removed").value == optional()
+    with pytest.raises(Malformed, match="got `null`"):
+        db.bucket("faxes", type=original).get("nullable")
+
+
 def test_an_instance_of_a_redefined_class_is_refused_with_a_remedy(db):
     notes = db.bucket("notes", type=make_dataclass("Note", [("text", str)]))
 
