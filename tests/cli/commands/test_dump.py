@@ -4,6 +4,7 @@ import asyncio
 import json
 import time
 from collections.abc import Iterator
+from io import BytesIO
 
 import pytest
 from hypothesis import given
@@ -183,8 +184,8 @@ def test_a_dump_with_a_read_quorum_of_one_needs_only_one_owner(capfdbinary: pyte
 
 
 def marks_of(dump: bytes) -> MarkReader:
-    marks = MarkReader()
-    list(marks.observe(enumerate(dump.splitlines())))
+    marks = MarkReader(BytesIO(dump))
+    list(marks.lines(len(dump)))
     return marks
 
 
