@@ -5,6 +5,7 @@ input: a password's hash, for example, can exceed the password's length limit.
 """
 
 from collections.abc import Iterable
+from functools import lru_cache
 from itertools import repeat
 from typing import Any, get_args
 
@@ -43,11 +44,16 @@ def validate_dataclasses(described: Any, data: Any, *, is_valid: bool = False) -
                 name = field.name
                 if name not in data and (default := _default_of(kind, name, instance, data)) is not field.default:
                     data[name] = to_plain(default)
-        if NESTING.isdisjoint(map(type, data.values())):
+        if not _nests_pydantic_dataclass(described.cls):
             return
     for part_type, part in _typed_parts(described, data):
         if type(part) in NESTING:
             validate_dataclasses(part_type, part, is_valid=is_valid)
+
+
+@lru_cache
+def _nests_pydantic_dataclass(kind: Any) -> bool:
+    return has_pydantic_dataclass(astuple(inspect.type_info(kind)), seen=set())
 
 
 def _construct(described: Any, data: dict[str, Any]) -> Any:
