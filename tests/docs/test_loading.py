@@ -174,6 +174,19 @@ def test_the_command_for_each_shape_of_json_writes_the_line_format(shape, text):
     assert subprocess.check_output(["sh", "-c", command], input=text, text=True) == '{"key":"0","value":{"id":0}}\n'
 
 
+@pytest.mark.parametrize(
+    ("shape", "text"), [("An array", "[1, 2]"), ("An array", '[["a"], ["b"]]'), ("JSON Lines", '["a"]\n["b"]')]
+)
+def test_arrays_without_records_load_by_following_the_linked_section(shape, text, address, tmp_path):
+    command = re.search(rf"^# {shape} without a unique field.*\n(.*)", PAGE, re.MULTILINE)[1]
+    (tmp_path / "input").write_text(text)
+
+    refused = zdynamo("load", stdin=text.encode(), ZDYNAMO_NODES=address)
+
+    assert b"loading.md#json" in refused.stderr and not advised_filters(refused)
+    assert shell(f"{command} input | zdynamo load --bucket arrays", tmp_path, address) == "2 keys written\n"
+
+
 def test_rows_without_a_key_are_numbered():
     converted = convert("from_csv.py /dev/stdin", b"a;b\n1;2\n\n1;2\n")
 

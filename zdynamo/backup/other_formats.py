@@ -15,6 +15,7 @@ FORMATS = {  # The first match applies.
     rb'\s*\{\s*"header"\s*:': f"the input looks like an etcd export: {CONVERT}#etcd",
     rb'\s*\{(\s*"Items?"|.*"PutRequest")\s*:': f"the input looks like a DynamoDB export: {CONVERT}#dynamodb",
     rb"\s*\[\s*(\{|$)": f"the input is a JSON array: pass it through jq -c '.[] | {RECORD_FILTER}', {JQ_REMARKS}",
+    rb"\s*\[": f"the input looks like a JSON array without records: {CONVERT}#json",
     rb"\s*\{\s*$": f"the input has an object that spans several lines: {CONVERT}#json",
     rb"[^{\[\x00]*[,;\t|][^{\x00]*$": f"the input looks like CSV: {CONVERT}#csv",
 }
