@@ -4,7 +4,6 @@ import asyncio
 import json
 import time
 from collections.abc import Iterator
-from io import BytesIO
 
 import pytest
 from hypothesis import given
@@ -184,8 +183,8 @@ def test_a_dump_with_a_read_quorum_of_one_needs_only_one_owner(capfdbinary: pyte
 
 
 def marks_of(dump: bytes) -> MarkReader:
-    marks = MarkReader(BytesIO(dump))
-    list(marks.lines(len(dump)))
+    marks = MarkReader()
+    list(marks.observe(enumerate(dump.splitlines())))
     return marks
 
 

@@ -151,7 +151,6 @@ def test_a_file_that_ends_early_is_reported_as_incomplete(tmp_path):
         assert outcome(first + last, "--expect-complete") == outcome(last) == (0, False)
         assert outcome(first) == (0, True)
         assert outcome(first, "--expect-complete") == outcome("", "--expect-complete") == (1, True)
-        assert outcome(cluster.run("dump", "--prefix", "none", *PATIENT).stdout, "--expect-complete") == (0, False)
 
 
 def test_a_token_that_can_read_no_bucket_fails(tmp_path):

@@ -65,7 +65,9 @@ def dump(
             if dumps_all:
                 await write_buckets(client, os.fsencode(prefix), throttle=not full_speed, r=r)
                 return
-            await write_keys(client, bucket, os.fsencode(prefix), after, throttle=not full_speed, r=r)
+            written = await write_keys(client, bucket, os.fsencode(prefix), after, throttle=not full_speed, r=r)
+            advice = "" if written or after else await _advice_if_unknown(client, bucket, r)
+            note(f"{counted(written, 'key')} dumped from bucket {bucket}{advice}")
             await _note_settings(client, bucket)
 
     run_on_selector_loop(write())
@@ -117,21 +119,18 @@ async def _write_all_keys(
 
 async def write_keys(
     client: "LoopClient", bucket: str, prefix: bytes, after: str, *, throttle: bool, r: int = 0
-) -> None:
-    """Print the dump of one bucket and report its key count. On RequestError, print a resume cursor and re-raise."""
+) -> int:
+    """Print the dump of one bucket and return its key count. On RequestError, print a resume cursor and re-raise."""
     from zdynamo.backup.dumper import BucketDump
 
     source = BucketDump(client, bucket, prefix, after, r, lists_expiries=False)
     try:
         with _marked_output(resumes=bool(after)) as marks:
-            written = await _print_keys(source, marks, throttle=throttle)
-            advice = "" if written or after else await _advice_if_unknown(client, bucket, r)
-            marks.may_be_empty = not advice  # The dump of a misspelt bucket must not pass as complete.
+            return await _print_keys(source, marks, throttle=throttle)
     except RequestError:
         if source.count:
             note(f"{counted(source.count, 'key')} so far; resume with --after {source.cursor}")
         raise
-    note(f"{counted(written, 'key')} dumped from bucket {bucket}{advice}")
 
 
 @contextmanager

@@ -28,6 +28,7 @@ from zdynamo.cli.options import (
     standard_input,
 )
 from zdynamo.console import FAILED, counted, note, progress_bar, show_json
+from zdynamo.parsing.text import read_lines
 from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:
@@ -87,6 +88,7 @@ def load(
     from zdynamo.client.io.loop import LoopClient
 
     outcomes: Counter[str] = Counter()
+    marks = MarkReader()
 
     def report(line: "Line") -> None:
         outcomes[_outcome(line)] += 1
@@ -107,11 +109,11 @@ def load(
 
     async def run() -> None:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            await load_lines(client, marks.lines(line_bytes_max), bucket, report, throttle=not full_speed)
+            lines = marks.observe(read_lines(stream, line_bytes_max))
+            await load_lines(client, lines, bucket, report, throttle=not full_speed)
 
     source = file.open("rb") if file and str(file) != "-" else nullcontext(standard_input("FILE"))
     with source as stream, _progress(stream, as_json=as_json) as advance:
-        marks = MarkReader(stream)
         run_on_selector_loop(run())
     if not as_json:
         others = [f"{outcomes[name]} {name}" for name in ("expired", "failed") if outcomes[name]]
