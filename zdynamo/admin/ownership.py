@@ -2,6 +2,8 @@
 
 from collections import Counter
 
+from msgspec.structs import replace
+
 from zdynamo.core.ring.layout import needs_spreading, owners_min, with_effective_zones
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
@@ -12,6 +14,13 @@ def owners_before_and_after(layout: Layout) -> tuple[Owners, Owners]:
     readers = layout.owners
     others = tuple(other or owners for other, owners in zip(layout.other_owners or readers, readers, strict=True))
     return (others, readers) if layout.step == "leaving" else (readers, others)
+
+
+def final_owners(layout: Layout) -> Owners:
+    """Return each partition's owners after the current stage of a rebalance and all later ones."""
+    _, after = owners_before_and_after(layout)
+    later = replace(layout, others=layout.deferred).other_owners or after
+    return tuple(deferred or owners for deferred, owners in zip(later, after, strict=True))
 
 
 def partitions_owned(table: Owners) -> Counter[NodeId]:

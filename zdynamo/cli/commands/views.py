@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from zdynamo.admin.documents import member_document
-from zdynamo.admin.ownership import owners_before_and_after, partitions_owned
+from zdynamo.admin.ownership import final_owners, partitions_owned
 from zdynamo.admin.snapshot import by_name
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
 from zdynamo.console import counted, show_json, show_table
@@ -66,8 +66,7 @@ def ring(
     partitions, n = topology.constants.partitions, topology.constants.n
     owned = partitions_owned(topology.owners)
     first = Counter(owners[0] for owners in topology.owners if owners)
-    _, after = owners_before_and_after(topology.layout)
-    will_own = partitions_owned(after)
+    will_own = partitions_owned(final_owners(topology.layout))
     shares = [
         {
             **member_document(each),
@@ -87,7 +86,7 @@ def ring(
         return
     copies = max((len(owners) for owners in topology.owners), default=0)
     print(f"layout {layout}: {counted(partitions, 'partition')}, {copies} of {n} replicas each")
-    changing = ("will_own",) if topology.layout.step != "rest" else ()
+    changing = ("will_own",) if topology.layout.step != "rest" or any(topology.layout.deferred) else ()
     priority = ("priority",) if any(each["priority"] for each in shares) else ()
     columns = ("name", "address", "zone", "weight", *priority, "owns", *changing, "first_of", "share")
     rows = [{**each, "zone": each["zone"] or "-", "share": f"{each['share']:.1%}"} for each in shares]
