@@ -8,9 +8,11 @@ from pathlib import Path
 from typing import Any, get_args
 
 import pytest
+import typer
 from support.cli import ENVIRONMENT, as_text, zdynamo
 
 from zdynamo.cli.commands import start
+from zdynamo.cli.main import app
 from zdynamo.config.options import kinds
 
 COMMANDS = (
@@ -170,6 +172,36 @@ def test_explain_explains_its_columns(column: str) -> None:
 )
 def test_a_usage_error_is_one_line_with_exit_code_2(arguments: list[str]) -> None:
     assert_one_line(run(*arguments), 2)
+
+
+@pytest.mark.parametrize(
+    ("command", "least", "most"),
+    [
+        ("local --nodes", 1, 26),
+        ("local --zones", 1, 26),
+        ("local --port", 1, 65_000),
+        ("local --redis-port", 0, 65_535),
+        ("gateway --seed=a:1 --workers", 1, 256),
+        ("gateway --seed=a:1 --port", 1, 65_535),
+        ("playground --port", 0, 65_535),
+        ("put k v --if-version", 0, 2**63 - 1),
+        ("increment k --by", -(2**63), 2**63 - 1),
+        ("get k --pr", 0, None),
+        ("get k --timeout-ms", 1, None),
+        ("keys --limit", 1, None),
+        ("range k/ --limit", 1, None),
+        ("watch k --count", 1, None),
+        ("backup backups --keep", 1, None),
+    ],
+)
+def test_a_numeric_option_accepts_exactly_its_range(command: str, least: int, most: int | None) -> None:
+    name, *arguments, option = command.split()
+    parse = typer.main.get_command(app).get_command(None, name).make_context  # This does not run the command.
+
+    for bound, beyond in [(least, least - 1), *([(most, most + 1)] if most else [])]:
+        assert bound in parse(name, [*arguments, f"{option}={bound}"]).params.values()
+        with pytest.raises(typer.BadParameter):
+            parse(name, [*arguments, f"{option}={beyond}"])
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,8 @@ from zdynamo.devtools.local_cluster import free_ports
     ("arguments", "problem"),
     [
         ("local --memory --redis-port 65534", "each of the 3 nodes needs a port: use at most 65533"),
+        ("local --memory --nodes 2 --zones 2 --redis-port 65535", "each of the 2 nodes needs a port"),
+        ("local --memory --zones 4 --redis-port 65535", "each of the 4 nodes needs a port"),
         ("local --memory --redis-port 7408", "the nodes also use port 7410: choose another range"),
         ("start --memory --redis-port 7401", "--redis-port is 7401, the same as "),
         ("gateway --seed 127.0.0.1:9 --redis-port 7480", "7480 is also the HTTP port (--port)"),

@@ -3,7 +3,7 @@
 from itertools import count
 
 import pytest
-from support.nodes import LoneNode, request_id, responses, view
+from support.nodes import LoneNode, layout_changing, request_id, responses, view
 
 from zdynamo.core.admin.bucket_changes import CHANGES_MAX
 from zdynamo.core.admin.bucket_drops import REQUESTS_MAX
@@ -12,6 +12,7 @@ from zdynamo.core.anti_entropy.repair_sessions import SESSIONS_MAX
 from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.listing.base import LISTINGS_MAX
 from zdynamo.core.listing.survey import SURVEYS_MAX
+from zdynamo.core.ring.layout import with_reads_moved
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
     ChangeBucket,
@@ -53,6 +54,26 @@ def test_requests_that_time_out_free_their_capacity(capacity, make_request, refu
 
         assert [refusal in map(type, each) for each in replies] == [False] * capacity + [True]
         assert node.busy == {}
+
+
+@pytest.mark.parametrize("kind", ["gets", "puts", "listings", "surveys"])
+@pytest.mark.parametrize(
+    "change",
+    [view(others="bcd", number=2, layout=with_reads_moved(layout_changing("abc", "abd"))), view(number=2, down="bc")],
+    ids=["new owners", "owners down"],
+)
+def test_a_request_that_a_new_view_restarts_or_fails_frees_its_capacity(kind, change):
+    capacity, make_request, refusal = REQUESTS[kind]
+    node = LoneNode(limits=LIMITS)
+    node.submit(make_request(request_id(0), 0))
+
+    node.step(ViewChanged(change))
+    node.monotonic_ms += 1_000
+    node.step(Tick())
+    node.step(ViewChanged(view(others="bcd", number=3, layout=change.layout)))
+    replies = [responses(node.submit(make_request(request_id(n), n))) for n in range(1, capacity + 2)]
+
+    assert [refusal in map(type, each) for each in replies] == [False] * capacity + [True]
 
 
 def test_greetings_of_non_members_fill_the_table_of_handshakes_only_until_the_next_view(monkeypatch):

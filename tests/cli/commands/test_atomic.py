@@ -84,6 +84,14 @@ def test_increment_prints_the_new_value(run):
     assert (found["value"], "expires_ms" in found) == (-4, True)
 
 
+def test_increment_honours_an_amount_or_bound_of_zero(run):
+    options = ["--by 0", "--maximum 0", "--by -1 --maximum 0", "--minimum 0"]
+
+    results = [run(f"increment zero {each}") for each in options]
+
+    assert [(done.returncode, done.stdout) for done in results] == [(0, "0\n"), (1, ""), (0, "-1\n"), (0, "0\n")]
+
+
 def test_append_prints_the_new_length_in_bytes(run):
     assert run("append log é").stdout == "2\n"
 

@@ -129,6 +129,20 @@ def test_an_unreadable_older_backup_does_not_prevent_a_restore(backup):
     assert run("restore", "backups", "--check").stdout.startswith(f"{backup} is intact")
 
 
+def test_a_partial_backup_can_be_checked_but_is_restored_only_by_its_own_path(backup):
+    partial = shutil.copytree(backup, backup.with_name(NEWER))
+    changes = {"format": 2, "partial": True, "made_at": "2031-01-01T00:00:00.000000+00:00"}
+    (partial / "manifest.json").write_text(json.dumps(json.loads((backup / "manifest.json").read_text()) | changes))
+
+    checked = run("restore", "backups", "a", "--check", "--json")
+    refused, restored = (run("restore", str(path), "a", "--as=new", "--data=new") for path in ("backups", partial))
+
+    assert (checked.returncode, refused.returncode, restored.returncode) == (0, 1, 0)
+    expected = {"backup": str(partial), "made_at": changes["made_at"], "nodes": ["a"], "partial": True}
+    assert json.loads(checked.stdout) == expected
+    assert f"pass {partial} to restore it, or {backup} for the newest complete backup" in refused.stderr
+
+
 def test_a_backup_of_a_later_release_names_that_release(backup):
     (backup / "manifest.json").write_text('{"format": 9, "version": "7.1.0", "files": "an unknown shape"}')
 

@@ -25,6 +25,8 @@ from support.cli import as_text, zdynamo
         ("plan --zone x", "specify the change"),
         ("safe restart a", "neither stop nor remove"),
         ("restore backups --rejoin", "restores a single node"),
+        ("restore backups a --rejoin --min-token 1", "only to a new cluster"),
+        ("local --memory --nodes 2 --zones 3", "each zone needs a node"),
         ("restore backups a", "requires --as LABEL"),
     ],
 )

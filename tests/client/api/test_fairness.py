@@ -143,9 +143,9 @@ def test_the_reservation_of_a_dead_waiter_delays_a_single_attempt_but_does_not_f
     assert 1_000 <= clients.run(clients.turn(0, turns, wait_ms=0)) < 1_300
 
 
-def test_a_client_remembers_a_limited_number_of_locks():
+def test_a_client_forgets_the_least_recently_acquired_lock():
     turns = Turns()
-    for number in range(LOCKS_MAX + 1):
+    for number in (1, *range(LOCKS_MAX + 1)):
         turns.begin(("locks", b"%d" % number), 0, 0)
         turns.end(("locks", b"%d" % number), 1_000)
 

@@ -9,6 +9,7 @@ from support.nodes import LoneNode, request_id, responses, view
 from zdynamo import errors
 from zdynamo.admin.json_values import event_fields
 from zdynamo.client.api.watching import Watcher, scope_of
+from zdynamo.client.api.watching.reads import ReadQueue
 from zdynamo.client.api.watching.scan import PAGES_MAX
 from zdynamo.client.api.watching.watcher import LIST_AHEAD_MAX, READ_AHEAD_BYTES, READ_AHEAD_MAX, RESYNC_MS
 from zdynamo.client.engine.calls import Batch
@@ -448,3 +449,19 @@ def test_a_permanent_failure_ends_the_watch_and_its_subscriptions(arguments, err
 def test_invalid_arguments_are_rejected(arguments, known, error):
     with pytest.raises(error):
         scope_of(**arguments).check_known(known)
+
+
+def test_the_delay_of_failed_reads_doubles_until_they_succeed():
+    reads, now_ms, delays_ms = ReadQueue(), 0, []
+
+    for succeeds in [False] * 7 + [True, False]:
+        reads.add(b"k")
+        key = reads.start_next(now_ms)
+        if succeeds:
+            reads.on_success(key)
+        else:
+            reads.on_failure(key, now_ms, now_ms)
+            delays_ms.append(reads.retry_at_ms - now_ms)
+            now_ms = reads.retry_at_ms
+
+    assert delays_ms == [100, 200, 400, 800, 1_600, 2_000, 2_000, 100]

@@ -445,11 +445,15 @@ def test_a_partition_that_cannot_be_compared_is_reported() -> None:
     assert array("Q", response.hashes).tolist() == [UNKNOWN] + [BUILDING] * (PARTITIONS - 1)
 
 
-def test_no_leaves_are_returned_for_a_partition_that_cannot_be_compared() -> None:
+@pytest.mark.parametrize("state", [UNKNOWN, BUILDING], ids=["recovering", "building"])
+def test_no_leaves_are_returned_for_a_partition_that_cannot_be_compared(state) -> None:
     node = AntiEntropyNode(holds={KEY: VALUE})
-    node.node.replica.partitions[3].start_recovery("for this test")
+    if state == BUILDING:
+        node = AntiEntropyNode(store=node.store)  # After a restart, the trees must be rebuilt.
+    else:
+        node.node.replica.partitions[3].start_recovery("for this test")
 
-    effects = [node.receive("b", CompareHashes(7, 1, 3, root)) for root in (99, UNKNOWN)]
+    effects = [node.receive("b", CompareHashes(7, 1, 3, root)) for root in (99, state)]
 
     assert effects == [[Send("b", Hashes(7, 3, False, 0, b""))]] * 2
 

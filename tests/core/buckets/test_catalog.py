@@ -3,7 +3,7 @@
 import pytest
 from support.nodes import LoneNode, delete, get, put, responses, sent, view
 
-from zdynamo.core.buckets.catalog import Buckets, table_digest
+from zdynamo.core.buckets.catalog import UNCONFIGURED_MAX, Buckets, table_digest
 from zdynamo.core.buckets.types import LAST_WRITE_WINS
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.ring.layout import amended
@@ -148,6 +148,16 @@ def test_a_put_to_an_unconfigured_bucket_raises_a_temporary_notice() -> None:
     assert written == ["recent writes used unconfigured buckets: onne (compare the names in zdynamo bucket list)"]
     node.monotonic_ms += 600_000
     assert not [notice for notice in node.describe().notices if "onne" in notice]
+
+
+def test_that_notice_names_the_most_recently_written_buckets() -> None:
+    buckets = Buckets(TABLE, NodeLimits())
+    others = [f"other{number}" for number in range(UNCONFIGURED_MAX - 1)]
+
+    for name in ("busy", "idle", "busy", *others):
+        buckets.put_refusal(name, 0)
+
+    assert f": {', '.join(['busy', *others])} (" in buckets.notices(0)[0]
 
 
 def test_without_configured_buckets_no_name_raises_a_notice() -> None:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from support.nodes import PARTITIONS, WALL_MS, layout_of, member
 
 from zdynamo.core.events import Now, Send
-from zdynamo.core.membership.ballot_timer import BACKOFF_MAX_MS
+from zdynamo.core.membership.ballot_timer import BACKOFF_MAX_MS, BallotTimer
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, Profile, SavedMembership
 from zdynamo.core.membership.layout_paxos import LayoutPaxos
@@ -350,3 +350,14 @@ def test_the_backoff_grows_only_while_a_quorum_responds(reachable, is_due_soon):
             voters.on_message(mail[1], mail[0], mail[2])
 
     assert voters.agreements["a"].is_due(voters.ms + 4_000) == is_due_soon
+
+
+def test_the_resend_delay_doubles_and_is_reset_by_a_new_ballot():
+    timer, delays_ms = BallotTimer(Random(0)), []
+
+    for event in [timer.on_new_ballot, *[timer.on_resend] * 5, timer.on_new_ballot, timer.on_resend]:
+        now_ms = timer.due_ms
+        event(now_ms)
+        delays_ms.append(timer.due_ms - now_ms)
+
+    assert delays_ms == [200, 400, 800, 1_600, 2_000, 2_000, 200, 400]

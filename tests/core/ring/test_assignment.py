@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zdynamo.core.ring.assignment import next_owners, target_shares
-from zdynamo.core.ring.neighbours import circle_of
+from zdynamo.core.ring.neighbours import Shares, arrange, circle_of, count_moves
 from zdynamo.protocol.cluster import LayoutMember, NodeId
 
 PARTITIONS = 256
@@ -265,3 +265,13 @@ def test_the_circle_is_read_from_the_table_and_not_from_the_order_of_the_ids() -
     table = [tuple((circle * 2)[start : start + 3]) for start in range(len(circle))]
 
     assert "".join(circle_of(table)) == circle
+
+
+@pytest.mark.parametrize("start", range(6))
+def test_a_table_that_fits_the_circle_is_kept_wherever_the_circle_begins(start) -> None:
+    shares = Shares(60, 3, [20, 40, 25, 35, 15, 45], [""] * 6, zone_replicas_min=1, zone_replicas_max=3)
+    table = arrange([[]] * 60, [], shares)
+
+    rearranged = arrange(table, [(start + step) % 6 for step in range(6)], shares)
+
+    assert count_moves(table, rearranged) == 0

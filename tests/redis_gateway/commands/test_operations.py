@@ -1,4 +1,4 @@
-"""The behaviour that the comparison with Redis cannot check: exact times, limits, ordering and purity."""
+"""The behaviour that the random comparison with Redis can miss: exact times, limits, ordering and purity."""
 
 import copy
 import random
@@ -65,6 +65,46 @@ def test_some_commands_that_change_nothing_count_as_writes_for_watch(setup, writ
     state, _ = run(None, setup)
 
     assert [command for command in writes + others if run(state, command)[0] is not state] == writes
+
+
+@pytest.mark.parametrize(
+    ("setup", "command", "reply"),
+    [
+        ("SET k 5", "INCRBY k 0", 5),
+        ("SET k 5", "DECRBY k 0", 5),
+        ("SET k 0", f"INCRBY k {2**63 - 1}", 2**63 - 1),
+        ("SET k 1", f"INCRBY k {2**63 - 1}", Error(b"ERR increment or decrement would overflow")),
+        ("SET k 0", f"INCRBY k {-(2**63)}", -(2**63)),
+        ("SET k -1", f"INCRBY k {-(2**63)}", Error(b"ERR increment or decrement would overflow")),
+        ("SET k 0", f"INCRBY k {2**63}", Error(b"ERR value is not an integer or out of range")),
+        ("SET k 0", f"DECRBY k {-(2**63)}", Error(b"ERR decrement would overflow")),
+        ("SET k v", "SET k v PX 1", OK),
+        ("SET k v", "SET k v PX 0", Error(b"ERR invalid expire time in 'set' command")),
+        ("SET k v", "SETEX k 0 v", Error(b"ERR invalid expire time in 'setex' command")),
+        ("HSET k f 5", "HINCRBY k f 0", 5),
+        ("RPUSH k a b a", "LPOP k 0", []),
+        ("RPUSH k a b a", "LPOP k -1", Error(b"ERR value is out of range, must be positive")),
+        ("RPUSH k a b a", "LREM k 0 a", 2),
+        ("RPUSH k a b c", "LRANGE k 0 0", [b"a"]),
+        ("RPUSH k a b c", "LRANGE k -4 3", [b"a", b"b", b"c"]),
+        ("RPUSH k a b c", "LRANGE k 0 -4", []),
+        ("RPUSH k a b c", "LINDEX k -3", b"a"),
+        ("RPUSH k a b c", "LINDEX k -4", None),
+        ("RPUSH k a b c", "LINDEX k 3", None),
+        ("SADD k a", "SPOP k 0", SetReply([])),
+        ("ZADD k 0 a 1 b", "ZCOUNT k 0 0", 1),
+        ("ZADD k 0 a 1 b", "ZCOUNT k (0 (1", 0),
+        ("ZADD k 0 a 1 b", "ZRANK k a", 0),
+        ("ZADD k 0 a 1 b", "ZRANGEBYSCORE k 0 1 LIMIT 0 0", []),
+        ("ZADD k 0 a 1 b", "ZRANGEBYSCORE k 0 1 LIMIT 1 -1", [b"b"]),
+        ("ZADD k 0 a 1 b", "ZRANDMEMBER k 0", []),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_zero_and_boundary_arguments_get_the_reply_of_redis(setup, command, reply):
+    state, _ = run(None, setup)
+
+    assert run(state, command)[1] == reply
 
 
 def test_an_expired_entry_is_absent_and_reading_it_writes_nothing():

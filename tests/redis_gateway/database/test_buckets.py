@@ -3,12 +3,23 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 from support.clusters import running
 from support.redis_database import caller_of
 from support.redis_peers import in_event_loop
+from support.snapshots import description, snapshot
 
 from zdynamo.errors import RequestError
-from zdynamo.redis.database.buckets import BUCKETS, DATABASES, BucketConflict, create_buckets
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.redis.database.buckets import (
+    BUCKETS,
+    DATABASES,
+    META_BUCKET,
+    BucketConflict,
+    create_buckets,
+    has_buckets,
+    has_database,
+)
 from zdynamo.redis.replies import OK
 
 
@@ -47,3 +58,18 @@ async def test_names_in_use_are_reported_and_the_other_buckets_are_created() -> 
             created = {each.name: each for each in await caller.client.buckets() if each.consistency == "linearizable"}
             assert created.keys() == set(BUCKETS) - {"redis1", "redis2", "redis4"}
             assert created["redis3"].expiry_ms == 5000
+
+
+def topology_with(*buckets):
+    topology = snapshot(description("a")).topology
+    return replace(topology, layout=replace(topology.layout, buckets=buckets))
+
+
+@pytest.mark.parametrize("name", [BUCKETS[0], BUCKETS[DATABASES - 1], META_BUCKET])
+def test_only_an_active_linearizable_bucket_is_usable(name) -> None:
+    others = [ClusterBucket(Bucket(each), "linearizable") for each in BUCKETS if each != name]
+    active = ClusterBucket(Bucket(name), "linearizable")
+    cases = [[active], [], [replace(active, state="creating")], [replace(active, consistency="eventual")]]
+
+    assert [has_buckets(topology_with(*others, *case)) for case in cases] == [True, False, False, False]
+    assert [has_database(topology_with(*case)) for case in cases] == [name != META_BUCKET, False, False, False]

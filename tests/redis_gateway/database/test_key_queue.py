@@ -106,7 +106,7 @@ def test_streaks_are_limited_in_length_duration_and_number():
     streaks = Streaks(timeout_ms=3_000)
     targets = [Target(b"", "redis0", b"%d" % number) for number in range(KEYS_MAX + 1)]
 
-    for target in targets:
+    for target in (targets[1], *targets):  # The second streak is the oldest, but the first is extended least recently.
         streaks.extend(target, STREAK_MAX + 1, now_ms=0)
 
     assert [streaks.length(target, now_ms=999) for target in targets] == [0] + [STREAK_MAX] * KEYS_MAX

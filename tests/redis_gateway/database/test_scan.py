@@ -188,3 +188,13 @@ async def test_a_scan_returns_each_key_once_for_all_small_sizes(cluster, native,
 
                 assert sorted(chain(*pages)) == sorted(keys[:size])
     native.delete_many(keys, bucket="redis2")
+
+
+def test_the_least_recently_returned_cursor_is_forgotten(monkeypatch) -> None:
+    monkeypatch.setattr(scans, "POSITIONS_MAX", 3)  # Two cursors, and the latest position in their partition.
+    positions = scans.Positions()
+
+    for cursor in (100, 200, 100, 300):
+        positions.remember("redis0", 0, cursor, scans.Position(b"%d" % cursor))
+
+    assert [positions.find("redis0", 0, cursor).searches > 0 for cursor in (100, 200, 300)] == [False, True, False]
