@@ -16,8 +16,6 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 15s
   mem_limit: 2g
-  ulimits:
-    nofile: 65536
 
 x-environment: &environment
   ZDYNAMO_NODE_BIND: "*"
