@@ -9,7 +9,7 @@ from zdynamo.client.api.convergent import make_map_update, make_set_update
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connect, Connected, Disconnected, Send, Tick
 from zdynamo.client.engine.failover import MISSED_QUORUM_NODES_MAX, PENDING_MS, RETRY_BURST
-from zdynamo.client.engine.health import OVERTAKEN_MS
+from zdynamo.client.engine.health import OVERTAKEN_MS, HealthMonitor, NodeHealth
 from zdynamo.client.engine.policy import HEDGED_NAMES_MAX
 from zdynamo.client.engine.routing import RUN_REQUESTS_MAX
 from zdynamo.hedging import Budget
@@ -715,3 +715,14 @@ def test_a_budget_earns_tokens_from_calls_and_from_time_up_to_its_burst():
     moments = [(0, 0)] * 3 + [(10, 0)] * 2 + [(10, 1_000)] * 2 + [(1_000, 9_000)] * 3
 
     assert [int(budget.spend(*moment)) for moment in moments] == [1, 1, 0, 1, 0, 1, 0, 1, 1, 0]
+
+
+def test_no_two_probes_of_a_node_share_a_request_id():
+    node = NodeHealth(A, member="alive", up=True, received_at_ms=1_000, round_trips_ms=(80,), distance_ms=80)
+    monitor = HealthMonitor({A: node}, client=bytes(8))
+
+    monitor.request_view(node, now_ms=1_000)
+    monitor.check(calls=1, now_ms=1_000)
+    monitor.ping(node, now_ms=1_000)
+
+    assert [type(probe) for _, probe in monitor.outbox] == [DescribeCluster]
