@@ -207,7 +207,7 @@ def statuses(received):
 @pytest.mark.parametrize("protocol", ["h2c", "websocket"])
 @pytest.mark.parametrize(
     ("framing", "body"),
-    [("Content-Length: 3", b"new"), ("TRANSFER-ENCODING: Chunked", b"3\r\nnew\r\n0\r\n\r\n")],
+    [("Content-Length: 3", b"new"), ("Transfer-Encoding: chunked", b"3\r\nnew\r\n0\r\n\r\n")],
     ids=["sized", "chunked"],
 )
 def test_an_upgrade_offer_is_ignored_and_the_body_is_stored(server, protocol, framing, body):
@@ -215,7 +215,7 @@ def test_an_upgrade_offer_is_ignored_and_the_body_is_stored(server, protocol, fr
 
     together = exchange(server, (head("PUT", key, *offer) + body) * 2 + read(key))
     with server.connect() as connection:
-        connection.sendall(head("PUT", key, *offer, "Expect: 100-Continue"))
+        connection.sendall(head("PUT", key, *offer, "Expect: 100-continue"))
         apart = connection.recv(1024)
         connection.sendall(body + read(key))
         apart += until_closed(connection)

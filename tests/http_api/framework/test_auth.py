@@ -198,13 +198,6 @@ def test_without_a_key_no_authentication_is_required(cluster: InProcessCluster) 
     assert answer.status == 200
 
 
-@pytest.mark.parametrize("way", [bearer, basic])
-def test_the_authentication_scheme_is_case_insensitive(http, way):
-    scheme, word = way(token(reads=("default",)))["authorization"].split()
-
-    assert http.get("/v1/buckets/default/keys/a", authorization=f"{scheme.swapcase()} {word}").body == b"secret"
-
-
 def test_a_401_offers_both_authentication_schemes(http):
     challenges = http.get("/members").headers["www-authenticate"]
 

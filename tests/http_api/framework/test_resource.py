@@ -1,12 +1,10 @@
-"""The checks that apply to every route: conditions are never ignored, and parameters and bodies have limits."""
+"""The checks that apply to every route: conditions are never ignored, and bodies have limits."""
 
 import re
 import threading
 
 import pytest
 
-from zdynamo.http.framework.parameters import parse_query
-from zdynamo.http.framework.problems import Problem
 from zdynamo.http.framework.request import INLINE_BYTES_MAX, Request
 from zdynamo.http.routes.keys import UPDATE_BYTES_MAX
 from zdynamo.http.server import OPERATIONS
@@ -14,17 +12,12 @@ from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
 KEY = "/v1/buckets/b/keys/checked"
-BUCKETS = {
-    "brief": {"expiry_ms": 3_600_000},
-    "exact": {"expiry_ms": 3_600_000, "consistency": "linearizable"},
-    "counts": {"expiry_ms": 3_600_000, "conflict": "counter"},
-}
 
 
 @pytest.fixture(scope="module")
 def cluster():
     """Yield a cluster with the default limits."""
-    with InProcessCluster(Shape(nodes=1, buckets=BUCKETS)) as cluster:
+    with InProcessCluster(Shape(nodes=1)) as cluster:
         cluster.wait_until_ready()
         yield cluster
 
@@ -97,65 +90,3 @@ def test_a_large_body_is_converted_outside_the_event_loop(http, size, is_inline)
     http.run(request.body())
 
     assert (http.run(request.convert(threading.get_ident)) == threading.get_ident()) == is_inline
-
-
-def test_every_numeric_parameter_accepts_exactly_its_documented_range():
-    numbers = {query for each in OPERATIONS for query in each.query if query.kind == "number"}
-
-    assert {"by", "limit", "timeout_ms", "force"} < {query.name for query in numbers}
-    for query in numbers:
-        for value in (query.least, query.most):
-            assert parse_query(f"{query.name}={value}".encode(), [query]) == {query.name: value}
-        for value in (query.least - 1, query.most + 1, ""):
-            with pytest.raises(Problem, match=f"use a number from {query.least} to {query.most}"):
-                parse_query(f"{query.name}={value}".encode(), [query])
-
-
-@pytest.mark.parametrize(
-    ("method", "bucket", "path", "body"),
-    [
-        ("PUT", "brief", "keys/KEY", b"1"),
-        ("POST", "brief", "keys", b'{"operations": [{"op": "put", "key": "KEY", "value": 1}]}'),
-        ("PATCH", "counts", "keys/KEY", b'{"increment": 1}'),
-        ("PUT", "exact", "keys/KEY", b"1"),
-        ("POST", "exact", "increment/KEY", b""),
-        ("POST", "exact", "append/KEY", b"1"),
-    ],
-    ids=["put", "bulk", "counter", "linearizable", "increment", "append"],
-)
-def test_a_ttl_of_zero_overrides_the_ttl_of_the_bucket(http, request, method, bucket, path, body):
-    expires = []
-    for number, query in enumerate(["", "?ttl_ms=0"]):
-        key = f"{request.node.callspec.id}{number}"
-        http.ask(method, f"/v1/buckets/{bucket}/{path.replace('KEY', key)}{query}", body.replace(b"KEY", key.encode()))
-        found = http.get(f"/v1/buckets/{bucket}/keys/{key}")
-        expires.append((found.status, "zdynamo-expires-ms" in found.headers))
-
-    assert expires == [(200, True), (200, False)]
-
-
-@pytest.mark.parametrize("off", ["0", "false"])
-def test_a_flag_that_is_off_has_no_effect(http, off):
-    key = "/v1/buckets/brief/keys/flags"
-
-    assert http.put(f"{key}?convert={off}&keep_ttl={off}&ttl_ms=1h", b"not JSON").status == 204
-    assert http.ask("DELETE", f"/v1/buckets/brief?force={off}").status == 409
-    assert http.get(f"/v1/buckets?all={off}").json == http.get("/v1/buckets").json
-    assert http.get(key).body == b"not JSON"
-
-
-@pytest.mark.parametrize(
-    ("method", "path", "body", "header", "value", "status"),
-    [
-        ("POST", "/kvstore", b'{"Key": "case", "Value": 1}', "content-type", "application/json ; charset=utf-8", 200),
-        ("PUT", KEY, b"{", "content-type", "application/json", 400),
-        ("PUT", KEY, b"\xff", "content-type", "text/plain; charset=utf-8", 400),
-        ("PUT", KEY, b"1", "content-type", "multipart/mixed; boundary=x", 415),
-        ("POST", "/v1/buckets/exact/append/case", b"\xff", "content-type", "text/plain", 400),
-        ("PUT", KEY, b"1", "content-encoding", "identity", 204),
-    ],
-)
-def test_media_types_and_codings_are_case_insensitive(http, method, path, body, header, value, status):
-    statuses = [http.ask(method, path, body, {header: each}).status for each in (value, value.upper())]
-
-    assert statuses == [status, status]

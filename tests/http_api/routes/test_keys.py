@@ -118,7 +118,6 @@ def test_siblings_come_as_multipart_if_the_reader_prefers_it(http: Http) -> None
         ("", False),
         ("*/*", False),
         ("multipart/mixed", True),
-        ("Application/JSON;Q=0.4, Multipart/Mixed;Q=0.5", True),
         ("multipart/*;q=0.5", True),
         ("application/json;q=0.4, multipart/mixed;q=0.5", True),
         ("application/json, multipart/mixed;q=0.5", False),

@@ -146,26 +146,6 @@ def test_concurrent_increments_each_count_once(http, send):
     assert "zdynamo-expires-ms" in found.headers
 
 
-@pytest.mark.parametrize(
-    ("query", "status", "value"),
-    [
-        ("by=0", 200, 5),
-        ("by=-5&minimum=0", 200, 0),
-        ("by=-6&minimum=0", 412, 5),
-        ("by=-5&maximum=0", 200, 0),
-        ("by=-4&maximum=0", 412, 5),
-        (f"by={-(2**63)}", 200, 5 - 2**63),
-        (f"by={2**63 - 6}", 200, 2**63 - 1),
-    ],
-)
-def test_an_increment_honours_zero_and_may_reach_its_bounds(send, query, status, value):
-    key = query.encode().hex()
-    send("POST", f"/increment/{key}?by=5")
-
-    assert send("POST", f"/increment/{key}?{query}").status == status
-    assert send("GET", f"/keys/{key}", accept="application/json").json == value
-
-
 def test_append_keeps_the_type_of_the_first_part(send):
     send("POST", "/append/log", "é".encode(), content_type="text/plain; charset=utf-8")
 

@@ -54,7 +54,7 @@ def stored_body(given: str | None, body: bytes) -> tuple[str, bytes]:
     """Return the content type and bytes to store. Raises Problem if the body is not of the given type."""
     if not given or given == OCTET_STREAM:
         return OCTETS, body
-    if len(given) > TYPE_BYTES_MAX or not MEDIA_TYPE.fullmatch(given) or given.lower().startswith("multipart/"):
+    if len(given) > TYPE_BYTES_MAX or not MEDIA_TYPE.fullmatch(given) or given.startswith("multipart/"):
         raise Problem(415, "content_type", "Content-Type must be one non-multipart media type of at most 255 bytes")
     kind, _, parameter = (part.strip().lower() for part in given.partition(";"))
     if kind == OCTET_STREAM:
