@@ -260,7 +260,8 @@ class Attempts:
         violation = "" if call.attempts else self._limits.violation(call.request, call.value_bytes)
         if violation and self._limits.refuses(call.value_bytes):
             return self._finish(call, Refused(call.id, violation))
-        call.detach()
+        if call.link:
+            call.detach()
         if violation:
             return self._park(call, None, now_ms)
         link = call.bound_to or self._routes.pick(call.request, call.policy.first_node, call.tried, owners)

@@ -65,7 +65,9 @@ class Failover:
         if call.policy.is_comparable and not call.is_hedged:
             request_type = type(call.request)
             fastest_ms = self._health.fastest_ms.get(request_type, link.presumed_ms)
-            fastest_ms = min(fastest_ms, link.peaks_ms.get(request_type, fastest_ms))
+            peak_ms = link.peaks_ms.get(request_type, fastest_ms)
+            if peak_ms < fastest_ms:
+                fastest_ms = peak_ms
             late_ms = LATE_MS_MIN + LATE_PEAKS * fastest_ms + len(link.outstanding) // QUEUED_PER_MS
             if late_ms < wait_ms:
                 wait_ms = late_ms
