@@ -8,6 +8,7 @@ import pytest
 from benchmarks import report
 from benchmarks.tables import TABLES, everyday, throughput
 from harness.output import format_figure
+from msgspec.structs import replace
 
 from zdynamo import __version__
 from zdynamo.console import WrongUsage
@@ -72,7 +73,51 @@ def test_measuring_one_table_keeps_the_release_of_the_others_and_ignores_their_e
     _, old, new = (tmp_path / "benchmarks.md").read_text().replace("\n", " ").split(" ### ")
     assert "Measured with zdynamo 0.3.0: one run." in old and "--only reclaim" in old
     assert f"Measured with zdynamo {__version__}," in new and "medians of 2 rounds." in new
+    assert [section.source for section in result.sections.values()] == ["", report.hash_source(report.PRODUCT)]
     assert result.holds
+
+
+@pytest.mark.parametrize(
+    ("saved_source", "source", "environment", "runs"),
+    [
+        ("a", "a", "zdynamo 0.6.0, 2 cores, May 2027", 3),
+        ("a", "a", "zdynamo 0.6.0, 2 cores, June 2027", 3),
+        ("a", "a", "zdynamo 0.6.0, 8 cores, May 2027", 1),
+        ("a", "b", "zdynamo 0.6.0, 2 cores, May 2027", 1),
+        ("", "a", "zdynamo 0.6.0, 2 cores, May 2027", 1),
+        ("", "", "zdynamo 0.6.0, 2 cores, May 2027", 1),
+    ],
+)
+def test_only_runs_of_the_same_source_and_machine_are_pooled(saved_source, source, environment, runs):
+    first = report.Section("zdynamo 0.6.0, 2 cores, May 2027", 1, 1.0, source=saved_source)
+    result = report.Report({"throttle": replace(first, earlier=[first])})
+
+    result.add("throttle", report.Section(environment, 1, 1.0, source=source))
+
+    assert len(result.sections["throttle"].runs) == runs
+
+
+@pytest.mark.parametrize(("source", "method"), [("a", "2 runs"), ("", "2 runs, possibly of different commits")])
+def test_a_pool_without_a_hash_is_labelled(source, method):
+    first = report.Section("", 1, 1.0, source=source)
+
+    assert replace(first, earlier=[first]).method == method
+
+
+def test_the_hash_covers_names_and_contents_but_no_bytecode(tmp_path):
+    (tmp_path / "__pycache__").mkdir()
+    (tmp_path / "node.py").write_text("one")
+    original = report.hash_source(tmp_path)
+
+    (tmp_path / "__pycache__" / "node.pyc").write_text("bytecode")
+    (tmp_path / ".node.py.swp").write_text("editor")
+    cached = report.hash_source(tmp_path)
+    (tmp_path / "node.py").write_text("two")
+    edited = report.hash_source(tmp_path)
+    (tmp_path / "node.py").rename(tmp_path / "ring.py")
+
+    assert cached == original
+    assert len({original, edited, report.hash_source(tmp_path)}) == 3
 
 
 def test_rendering_without_saved_results_writes_no_page(tmp_path):

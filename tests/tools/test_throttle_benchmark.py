@@ -24,7 +24,7 @@ def test_a_repeated_run_does_not_replace_a_failed_one(tmp_path):
     failed = Result(1_000, [replace(ROW, p99_ms=900)], problems=["refill: 5 requests failed"])
     report = Report()
     for result in (failed, Result(1_000, [ROW]), Result(1_000, [ROW])):
-        report.add("throttle", page.Section("", 1, 1.0, throttle=result))
+        report.add("throttle", page.Section("", 1, 1.0, throttle=result, source="same"))
 
     text = page.write_page(report.sections, tmp_path).read_text()
 

@@ -161,7 +161,7 @@ GENERATED = "generated"  # The subdirectory for the saved figures and the plots.
 class Section(Struct, omit_defaults=True):
     """The saved results for one section of the benchmarks page, and how they were measured."""
 
-    environment: str
+    environment: str  # The version, the machine and the month, separated by commas.
     rounds: int
     seconds: float
     figures: Figures = {}
@@ -176,7 +176,13 @@ class Section(Struct, omit_defaults=True):
     throttle: ThrottleResult | None = None
     volume: large.Result | None = None
     redis_import: ImportResult | None = None
-    earlier: list["Section"] = []  # Earlier runs in the same environment, oldest first.
+    earlier: list["Section"] = []  # Earlier runs that are pooled with this one, oldest first.
+    source: str = ""  # The hash of the measured zdynamo/. If empty, it was not recorded.
+
+    def can_pool_with(self, other: "Section") -> bool:
+        """Return True if both runs measured the same known source on the same machine, in any month."""
+        is_same_machine = self.environment.split(", ")[:-1] == other.environment.split(", ")[:-1]
+        return bool(self.source) and self.source == other.source and is_same_machine
 
     @property
     def runs(self) -> list["Section"]:
@@ -196,7 +202,8 @@ class Section(Struct, omit_defaults=True):
     def method(self) -> str:
         duration = f" of {self.seconds:g} s" if self.seconds else ""
         if self.earlier:
-            return f"{len(self.runs)} runs{duration if self.availability else ''}, possibly of different commits"
+            runs = f"{len(self.runs)} runs{duration if self.availability else ''}"
+            return runs if self.source else f"{runs}, possibly of different commits"
         if self.watch or self.sites or self.throttle or self.redis_import:
             return "one run"
         return f"one run{duration}" if self.rounds == 1 else f"medians of {self.rounds} rounds{duration}"

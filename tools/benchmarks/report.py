@@ -2,7 +2,7 @@
 
 Each section is saved in generated/benchmarks.json as soon as it is measured, and the page is rendered from that file.
 Sections that are not measured keep their saved figures. The sections availability and throttle also keep their earlier
-runs of the same version, machine and month, and the page reports all of them.
+runs on the same machine, good or bad, and the page reports all of them. A run replaces them if zdynamo/ has changed.
 
     tools/bench.py report                                 all sections, which takes over an hour
     tools/bench.py report --only peers --rounds 7
@@ -12,6 +12,7 @@ runs of the same version, machine and month, and the page reports all of them.
     tools/bench.py report --render --peers-json FILE      use the saved output of tools/peers.py --json
 """
 
+import hashlib
 import os
 import platform
 from collections.abc import Callable, Sequence
@@ -27,6 +28,7 @@ from harness.hosts import why_unavailable
 from msgspec import Struct
 from msgspec.structs import replace
 
+import zdynamo
 from benchmarks.consensus import linearizable
 from benchmarks.failures import availability
 from benchmarks.page import GENERATED, SECTIONS, Section, write_page
@@ -44,11 +46,11 @@ from benchmarks.tables.table import Figures
 from benchmarks.volume import volume
 from benchmarks.watches import watch
 from benchmarks.wide_area import sites
-from zdynamo import __version__
 from zdynamo.console import WrongUsage, note
 
 T = TypeVar("T")
 
+PRODUCT = Path(zdynamo.__file__).parent
 ROUNDS = 3
 RENAMED = {"failover": "sentinel"}  # Names that earlier releases accepted.
 CUMULATIVE = ("availability", "throttle")  # The sections in which a run is one round.
@@ -93,9 +95,9 @@ class Report(Struct, omit_defaults=True):
     measured: Sequence[str] = ()  # If set, only these sections decide the exit status. It is not saved.
 
     def add(self, name: str, section: Section) -> None:
-        """Save a run. In a cumulative section, keep the earlier runs in the same environment."""
+        """Save a run. In a cumulative section, keep all earlier runs of the same source and machine."""
         saved = self.sections.get(name)
-        if name in CUMULATIVE and saved and saved.environment == section.environment:
+        if name in CUMULATIVE and saved and section.can_pool_with(saved):
             section.earlier = [*saved.earlier, replace(saved, earlier=[])]
         self.sections[name] = section
 
@@ -126,7 +128,8 @@ def run(options: Options) -> Report:
     for name in names:
         note(f"section: {name}")
         for _ in range((options.rounds or ROUNDS) if name == "availability" else 1):
-            report.add(name, measure_section(name, options))
+            source = hash_source(PRODUCT)
+            report.add(name, replace(measure_section(name, options), source=source))
             path.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
             write_page(report.sections, options.folder)
     note(f"wrote {write_page(report.sections, options.folder)}")
@@ -136,6 +139,16 @@ def run(options: Options) -> Report:
 def show(report: Report) -> None:
     if missing := [name for name in SECTIONS if name not in report.sections]:
         print("not measured yet:", *missing)
+
+
+def hash_source(package: Path) -> str:
+    """Hash the names and contents of a package's files, except for bytecode and hidden files."""
+    digest = hashlib.sha256()
+    for path in sorted(package.rglob("*")):
+        name = path.relative_to(package)
+        if path.is_file() and not any(part.startswith((".", "__pycache__")) for part in name.parts):
+            digest.update(name.as_posix().encode() + b"\0" + hashlib.sha256(path.read_bytes()).digest())
+    return digest.hexdigest()
 
 
 def _read_json(path: Path, kind: type[T]) -> T:
@@ -148,7 +161,7 @@ def _read_json(path: Path, kind: type[T]) -> T:
 def measure_section(name: str, options: Options) -> Section:
     cores = len(os.sched_getaffinity(0))
     machine = f"{cores} {'core' if cores == 1 else 'cores'} ({platform.machine()}), Python {peers.python_version()}"
-    environment = f"zdynamo {__version__}, {machine}, {datetime.now(UTC):%B %Y}"
+    environment = f"zdynamo {zdynamo.__version__}, {machine}, {datetime.now(UTC):%B %Y}"
     if table := TABLES.get(name):
         rounds = (options.rounds or table.rounds) if table.rounds else 1
         seconds = (options.seconds or table.seconds) if table.seconds else 0.0
