@@ -21,7 +21,7 @@ def test_a_quarter_of_the_idle_speed_and_three_times_the_latency_are_the_limits(
 
 
 def test_a_repeated_run_does_not_replace_a_failed_one(tmp_path):
-    failed = Result(1_000, [replace(ROW, p99_ms=900)], problems=["refill: 5 requests failed"])
+    failed = Result(1_000, [replace(ROW, p99_ms=900)], problems=["refill: 5 requests failed with Overloaded"])
     report = Report()
     for result in (failed, Result(1_000, [ROW]), Result(1_000, [ROW])):
         report.add("throttle", page.Section("", 1, 1.0, throttle=result, source="same"))
@@ -29,7 +29,31 @@ def test_a_repeated_run_does_not_replace_a_failed_one(tmp_path):
     text = page.write_page(report.sections, tmp_path).read_text()
 
     assert "| p99, undisturbed | 10 (10 to 10) |\n| p99 | 30 (30 to 900) |" in text
-    assert "Run 1 missed its targets (refill: 5 requests failed)." in text
+    assert "| Slowdown | 3 (3 to 90) |\n| Runs that missed a target | 1 of 3 |" in text
+    assert "| Failed requests | 5 |" in text
+
+
+def test_failed_requests_are_summed_by_work_and_error(tmp_path):
+    rows = [ROW, replace(ROW, work="expiry", control_p99_ms=20.0)]
+    problems = [
+        ["expiry: 1,001 requests failed with Overloaded", "expiry: 2 requests failed with OutcomeUnknown"],
+        ["expiry: 30 requests failed with Overloaded", "control: 7 requests failed with Overloaded"],
+        ["refill: the speed fell to 20% of the idle speed"],
+    ]
+    report = Report()
+    for each in problems:
+        report.add("throttle", page.Section("", 1, 1.0, throttle=Result(1_000, rows, problems=each), source="same"))
+
+    text = page.write_page(report.sections, tmp_path).read_text()
+
+    assert [line for line in text.splitlines() if line.startswith(("| Runs", "| Failed"))] == [
+        "| Runs that missed a target | 1 of 3 | 2 of 3 |",
+        "| Runs with failed requests | 0 of 3 | 2 of 3 |",
+        "| Failed requests | 0 | 1,033 |",
+        "| Failed with `Overloaded` | 0 | 1,031 |",
+        "| Failed with `OutcomeUnknown` | 0 | 2 |",
+        "| Failed in the control with `Overloaded` | - | 7 |",
+    ]
 
 
 def test_a_small_refill_completes_under_load():

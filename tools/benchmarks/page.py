@@ -1,6 +1,7 @@
 """Renders saved benchmark results as the benchmarks page and its plots."""
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 from statistics import median
 from textwrap import fill
@@ -14,6 +15,7 @@ from benchmarks.consensus import linearizable as consensus
 from benchmarks.failures.availability import SETTLING_SECONDS, FailureTable
 from benchmarks.failures.clusters import SLOW_MS
 from benchmarks.failures.load import DEADLINE_SECONDS
+from benchmarks.rebalance.throttle import SLOWDOWN_MAX, SPEED_SHARE_MIN
 from benchmarks.rebalance.throttle import Result as ThrottleResult
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
@@ -21,7 +23,7 @@ from benchmarks.redis_gateway.redis_import import Result as ImportResult
 from benchmarks.redis_gateway.sentinel_clients import Comparison as SentinelComparison
 from benchmarks.redis_gateway.writers import INTERVAL_MS
 from benchmarks.tables import TABLES
-from benchmarks.tables.failures import FAILED, FAULTS
+from benchmarks.tables.failures import FAILED, FAULTS, count_failed
 from benchmarks.tables.table import Cell, Figures
 from benchmarks.volume import volume as large
 from benchmarks.watches.watch import Result as WatchResult
@@ -31,7 +33,8 @@ from benchmarks.wide_area.sites import SiteLatencies
 INTRODUCTION = """All figures are from one shared machine that runs the nodes and their clients. Its speed varies, so
 compare figures only within a table. Rounds of one workload can differ by a factor of two, so a small difference between
 medians shows nothing. Figures have two significant digits, with the range of the rounds in parentheses. A median has no
-range if its rounds were not saved. Unless stated otherwise, clusters have three nodes, N=3, R=W=2, and 10,000 keys with
+range if its rounds were not saved. Failed requests are exact sums over all rounds.
+Unless stated otherwise, clusters have three nodes, N=3, R=W=2, and 10,000 keys with
 100-byte values, which fit in a node's record cache."""
 COMMANDS = """**Each table names the release that it measured,** possibly at a commit during that release's development.
 The command below a table measures your checkout on your machine, and rewrites that table. `--rounds` and `--seconds`
@@ -39,7 +42,7 @@ change the length of a measurement."""
 AVAILABILITY = """`tools/bench.py availability` sends {rate:,} requests per second, half gets and half puts, while one
 of three nodes has failed. Latencies are in milliseconds and count from the intended send time. The late p99 covers the
 requests from {settling:g} s after the fault began. A request fails after an error or {deadline:g} s, and counts as
-taking at least that long. Failed requests are summed over the runs. The slowest few requests of a run decide its
+taking at least that long. The slowest few requests of a run decide its
 p99.9."""
 AVAILABILITY_METHOD = """Each row uses a new cluster with one network namespace per node, and fsync before every
 acknowledgement. A node is killed with SIGKILL and paused with SIGSTOP. A slow node's packets are delayed by {delay:g}
@@ -78,9 +81,10 @@ with a minimal Redis client. `redis` and `http` use one gateway with one connect
 etcd's gRPC and JSON interfaces."""
 THROTTLE = """`tools/bench.py throttle` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends
 gets and puts of random keys at half of its maximum rate, regardless of the responses. Latencies are in milliseconds and
-count from the intended send time. The undisturbed figures are measured before the work, and include no
-compaction. The control repeats the load of a wave for as long, on a new cluster without expiry. Runs of release 0.5
-have no control."""
+count from the intended send time. The undisturbed figures are measured before the work, and include no compaction."""
+THROTTLE_TARGETS = """A run misses its targets if a request fails, the slowdown exceeds {slowdown:g}, or a refill falls
+below {share:.0%} of its idle speed. The slowdown is the p99 divided by the undisturbed one, or by that of the control
+if the table has one. A control repeats the load of a wave for as long, on a new cluster without expiry."""
 THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recovery to its end. A wave lasts from the
 expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
 removed. On two cores, the client and the nodes use nearly all CPU time even when undisturbed. The worst
@@ -273,7 +277,6 @@ def _availability(runs: list[FailureTable]) -> Iterator[str]:
     if slow := [row for row in results if row.slow_puts_percent is not None]:
         share = _format_field(slow, "slow_puts_percent")
         yield f"While it was slow, the zdynamo node coordinated {share} percent of the puts."
-    yield from (f"Error in {problem}." for run in runs for problem in run.problems)
 
 
 def _format_field(rounds: Iterable[Struct], name: str) -> str:
@@ -295,12 +298,31 @@ def _throttle(runs: list[ThrottleResult]) -> Iterator[str]:
     columns = {WORK[row.work]: [each for each in results if each.work == row.work] for row in results}
     rows = [["Keys", *(f"{rounds[-1].keys:,}" for rounds in columns.values())]]
     for name, title in THROTTLE_ROWS.items():
-        rows.append([title, *(_format_field(rounds, name) for rounds in columns.values())])
-    yield _table(["Measurement", *columns], rows)
+        if any(getattr(row, name) is not None for row in results):
+            rows.append([title, *(_format_field(rounds, name) for rounds in columns.values())])
+    slowdowns = (
+        [row.p99_ms / (row.control_p99_ms or row.undisturbed_p99_ms) for row in rounds] for rounds in columns.values()
+    )
+    rows.append(["Slowdown", *map(format_figure, slowdowns)])
+    yield _table(["Measurement", *columns], [*rows, *_throttle_failures(runs)])
+    yield THROTTLE_TARGETS.format(slowdown=SLOWDOWN_MAX, share=SPEED_SHARE_MIN)
     yield THROTTLE_METHOD
-    for number, run in enumerate(runs, start=1):
-        if run.problems:
-            yield f"Run {number} missed its targets ({'; '.join(run.problems)})."
+
+
+def _throttle_failures(runs: list[ThrottleResult]) -> Iterator[list[str]]:
+    """Yield the rows that count bad runs and failed requests, with a column for each kind of work."""
+    works = dict.fromkeys(row.work for run in runs for row in run.results)
+    problems = [[[each for each in run.problems if each.startswith(work)] for run in runs] for work in works]
+    yield ["Runs that missed a target", *(f"{sum(map(bool, column))} of {len(runs)}" for column in problems)]
+    failing = (sum(bool(count_failed(run)) for run in column) for column in problems)
+    yield ["Runs with failed requests", *(f"{count} of {len(runs)}" for count in failing)]
+    failed = [count_failed(chain(*column)) for column in problems]
+    yield ["Failed requests", *(f"{errors.total():,}" for errors in failed)]
+    for error in dict.fromkeys(chain(*failed)):
+        yield [f"Failed with `{error}`", *(f"{errors[error]:,}" for errors in failed)]
+    control = count_failed(each for run in runs for each in run.problems if each.startswith("control"))
+    for error, count in control.items():
+        yield [f"Failed in the control with `{error}`", *(f"{count:,}" if work == "expiry" else "-" for work in works)]
 
 
 def _comparison(comparison: Comparison) -> Iterator[str]:
@@ -395,7 +417,7 @@ def _import(result: ImportResult) -> Iterator[str]:
 def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
     table = TABLES[name]
     columns = list(dict.fromkeys(column for cells in figures.values() for column in cells))
-    rows = ([row, *(format_figure(cells.get(column)) for column in columns)] for row, cells in figures.items())
+    rows = ([row, *(_format_cell(column, cells.get(column)) for column in columns)] for row, cells in figures.items())
     yield f"### {table.title}"
     yield from table.description.split("\n\n")
     yield _table([table.corner, *columns], rows)
@@ -404,6 +426,12 @@ def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
         medians = {row: list(map(_median, cells.values())) for row, cells in figures.items()}
         draw_lines(folder / plot, columns, medians, "o", xlabel=table.corner, ylim=(0, None))
         yield f"![{table.title}]({plot})"
+
+
+def _format_cell(column: str, cell: Cell | None) -> str:
+    if column == FAILED and isinstance(cell, list | int | float):
+        return f"{sum(cell) if isinstance(cell, list) else cell:,.0f}"
+    return format_figure(cell)
 
 
 def _median(cell: Cell) -> float:

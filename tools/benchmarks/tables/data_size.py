@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 from benchmarks import bookkeeping, reclaim
+from benchmarks.tables.failures import FAILED, count_failed
 from benchmarks.tables.table import Figures, Sample, Table, repeated
 from benchmarks.volume import compaction, expiry, scrub, volume
 from zdynamo.devtools.local_cluster import ClusterFailed
@@ -35,8 +36,11 @@ def expiry_backlog(seconds: float) -> Sample:
 
 @repeated
 def compaction_latency(_seconds: float) -> Sample:
-    runs = (compaction.Options(), compaction.Options(rate=6_000, seconds=30))
-    return {f"{options.rate:,.0f}": {"p99, ms": compaction.run(options).p99_ms} for options in runs}
+    sample: Sample = {}
+    for options in (compaction.Options(), compaction.Options(rate=6_000, seconds=30)):
+        result = compaction.run(options)
+        sample[f"{options.rate:,.0f}"] = {"p99, ms": result.p99_ms, FAILED: count_failed(result.problems).total()}
+    return sample
 
 
 def scrub_latency(rounds: int, seconds: float) -> Figures:
