@@ -71,6 +71,11 @@ def test_every_table_has_a_place_on_the_page():
     assert set(TABLES) <= set(report.SECTIONS)
 
 
+@pytest.mark.parametrize("name", ["failover", "routing"])
+def test_the_released_name_of_a_section_selects_its_successor(name):
+    assert report.RENAMED[name] in report.SECTIONS
+
+
 def test_measuring_one_table_keeps_the_release_of_the_others_and_ignores_their_errors(tmp_path):
     saved = report.Report({"reclaim": report.Section("zdynamo 0.3.0", 1, 0, {"Seconds": {"Result": 0}})})
     (tmp_path / "generated").mkdir()

@@ -97,11 +97,7 @@ TABLES = {
         title="Compaction",
         description="""`tools/bench.py compaction` makes three nodes compact one million keys each at the same time,
         while a client sends gets and puts at a fixed rate. It measures the next 24 s, or 30 s at the higher rate, which
-        can saturate two cores. Automatic compactions are several times rarer than one in such a period.
-
-        Release 0.4 compacts at the lowest CPU priority, so that a busy process can stall it. Its columns come from the
-        same tool in a checkout of that release, in alternating pairs, and the command below omits them. Failed requests
-        are summed over the rounds.""",
+        can saturate two cores. Automatic compactions are several times rarer than one in such a period.""",
         corner="Requests per second",
         measure=compaction_latency,
         rounds=5,

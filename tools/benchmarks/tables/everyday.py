@@ -119,10 +119,16 @@ TABLES = {
         seconds=0.5,
     ),
     "batching": Table(
-        title="Keeping puts in one batch",
-        description="""Put throughput of one `AsyncClient`, relative to [first-owner routing](#routing-of-puts), with
-        the default durability. A node with the highest priority coordinates all such puts of its keys, which limits a
-        cluster with many clients.""",
+        title="Routing of puts",
+        description="""A client with fewer than 64 requests in flight sends each put without a context to its key's
+        first owner, which [avoids siblings](../consistency.md#contexts) but splits its batches. Puts with a context and
+        puts in `lww` buckets are not affected.
+
+        #### Keeping puts in one batch
+
+        The table gives the put throughput of one `AsyncClient`, relative to first-owner routing, with the default
+        durability. A node with the highest priority coordinates all such puts of its keys, which limits a cluster with
+        many clients.""",
         corner="Puts in flight",
         measure=batching,
         rounds=5,

@@ -25,8 +25,6 @@ YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # Share of gets, by workload.
 COUNTER_BUCKET = "counters"
 ZIPFIAN = 0.99  # YCSB's exponent.
 SEQUENCE_LENGTH = 200_000  # A workload repeats after this many operations.
-ROUTED_ROWS = ("put-async:1", "put-async:4", "put-async:16", "put-async:64", "put-http:16", "put-http:64")
-ROUTED_CLIENTS = {"put-async": "`AsyncClient`", "put-http": "One HTTP gateway"}
 
 
 class Ycsb(LoadGenerator):
@@ -125,17 +123,6 @@ def _filled_cluster(memory: bool = True, keys: int = KEYS, value_bytes: int = 10
             yield load
 
 
-def routing(rounds: int, seconds: float) -> Samples:
-    rows = list(map(peers.parse_row, ROUTED_ROWS))
-    comparison = peers.run(peers.Options(rows=rows, systems=["fsync"], baseline="0.4", rounds=rounds, seconds=seconds))
-    if not comparison.holds:
-        raise ClusterFailed("puts failed during the measurement")
-    figures: Samples = {}
-    for row, _ in comparison.pairs_with(peers.BASELINE):
-        figures.setdefault(str(row.in_flight), {})[ROUTED_CLIENTS[row.op]] = row.round_ratios(peers.BASELINE)
-    return figures
-
-
 def range_reads(rounds: int, seconds: float, etcd: str = "etcd") -> Samples:
     result = ranges.run(ranges.Options(rounds=rounds, seconds=seconds, etcd=etcd))
     return {row.replace("etcd", f"etcd {result.etcd_version}"): cells for row, cells in ranges.tabulate(result).items()}
@@ -150,17 +137,6 @@ def real_capacity(rounds: int, seconds: float) -> Figures:
 
 
 TABLES = {
-    "routing": Table(
-        title="Routing of puts",
-        description="""A client with fewer than 64 requests in flight sends each put without a context to its key's
-        first owner, which [avoids siblings](../consistency.md#contexts) but splits its batches. Puts with a context and
-        puts in `lww` buckets are not affected. The table gives put throughput with fsync, relative to that of release
-        0.4 in the same round. That release batches all puts.""",
-        corner="Puts in flight",
-        measure=routing,
-        rounds=5,
-        seconds=1.0,
-    ),
     "ranges": Table(
         title="Range reads",
         description="""`tools/bench.py ranges` reads the latest 20 keys of a small and a large
