@@ -193,8 +193,9 @@ TABLES = {
         idle connections, fsyncs and the client's socket calls, so its capacity is optimistic. With `--only real`, the
         tool measures the CPU time of real nodes.
 
-        Pipelined gets scale least. With three nodes, a client sends them all to one owner in one frame, and no
-        placement preserves that.""",
+        Pipelined gets cost more CPU time in a larger cluster. With three nodes, a client sends them all to one owner in
+        one frame. With more, they span several sets of owners and need more frames. A capacity below 1 reflects this
+        cost on the busiest node, and does not mean that a client's throughput falls.""",
         corner=capacity.MODEL_CELL,
         measure=modelled_capacity,
         rounds=0,
