@@ -67,6 +67,22 @@ def test_failed_requests_are_an_exact_sum_of_the_rounds(tmp_path):
     assert "| 6,000 | 2 (1 to 3) | 1,234 |" in page.read_text()
 
 
+def test_the_machine_is_stated_once_and_each_section_has_its_version_name_and_exceptions(tmp_path):
+    environments = {
+        "detection": "zdynamo 0.5.0, 2 cores, Python 3.11, May 2027",
+        "counters": "zdynamo 0.6.0, 2 cores, Python 3.11, May 2027",
+        "expiry": "zdynamo 0.5.0, 1 core, June 2027",
+    }
+    sections = {name: report.Section(each, 1, 0.0, {"a": {"b": 1.0}}) for name, each in environments.items()}
+
+    text = " ".join(report.write_page(sections, tmp_path).read_text().split())
+
+    assert text.count("2 cores, Python 3.11, May 2027") == text.count("make bench") == 1
+    assert "*zdynamo 0.5.0: one run* (`--only detection`)" in text
+    assert "*zdynamo 0.6.0: one run* (`--only counters`)" in text
+    assert "*zdynamo 0.5.0, 1 core, June 2027, Python version not recorded: one run* (`--only expiry`)" in text
+
+
 def test_every_table_has_a_place_on_the_page():
     assert set(TABLES) <= set(report.SECTIONS)
 
@@ -84,8 +100,8 @@ def test_measuring_one_table_keeps_the_release_of_the_others_and_ignores_their_e
     result = report.run(report.Options(only=["large-counters"], rounds=2, seconds=9, folder=tmp_path))
 
     _, old, new = (tmp_path / "benchmarks.md").read_text().replace("\n", " ").split(" ### ")
-    assert "Measured with zdynamo 0.3.0: one run." in old and "--only reclaim" in old
-    assert f"Measured with zdynamo {__version__}," in new and "medians of 2 rounds." in new
+    assert "zdynamo 0.3.0: one run" in old and "--only reclaim" in old
+    assert f"zdynamo {__version__}," in new and ": 2 rounds*" in new
     assert [section.source for section in result.sections.values()] == ["", report.hash_source(report.PRODUCT)]
     assert result.holds
 
@@ -145,7 +161,7 @@ def test_separate_runs_keep_their_methods_and_the_comparison_comes_first(tmp_pat
     report.run(report.Options(only=["workloads"], seconds=0.1, rounds=2, folder=tmp_path))
     report.run(report.Options(render=True, peers_json=peers_json, folder=tmp_path))
 
-    _, comparison, workloads = (tmp_path / "benchmarks.md").read_text().split("\n### ")
+    _, comparison, workloads = " ".join((tmp_path / "benchmarks.md").read_text().split()).split(" ### ")
     assert "2 rounds of 0.1 s" in workloads
     assert "5 rounds of 2 s" in comparison
     assert "| Workload | A | B | C |" in workloads

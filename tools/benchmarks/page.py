@@ -1,5 +1,6 @@
 """Renders saved benchmark results as the benchmarks page and its plots."""
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from pathlib import Path
@@ -30,15 +31,18 @@ from benchmarks.watches.watch import Result as WatchResult
 from benchmarks.wide_area.deployment import ROUND_TRIPS_MS
 from benchmarks.wide_area.sites import SiteLatencies
 
-INTRODUCTION = """All figures are from one shared machine that runs the nodes and their clients. Its speed varies, so
-compare figures only within a table. Rounds of one workload can differ by a factor of two, so a small difference between
-medians shows nothing. Figures have two significant digits, with the range of the rounds in parentheses. A median has no
-range if its rounds were not saved. Failed requests are exact sums over all rounds.
-Unless stated otherwise, clusters have three nodes, N=3, R=W=2, and 10,000 keys with
-100-byte values, which fit in a node's record cache."""
-COMMANDS = """**Each table names the release that it measured,** possibly at a commit during that release's development.
-The command below a table measures your checkout on your machine, and rewrites that table. `--rounds` and `--seconds`
-change the length of a measurement."""
+INTRODUCTION = """All figures are from one shared machine that runs the nodes and their clients{machine}. Its speed
+varies, so compare only figures that were measured together. Rounds of one workload can differ by a factor of two, so a
+small difference between medians shows nothing."""
+FIGURES = """Figures are medians with two significant digits, followed by the range of the rounds if those were saved.
+Failed requests are exact sums over all rounds. Unless stated otherwise, clusters have three nodes, N=3, R=W=2, and
+10,000 keys with 100-byte values, which fit in a node's record cache."""
+COMMANDS = """**The last line of each section names the version that it measured,** which includes that release's
+development commits. It also gives any difference in the machine or date, and the section's name for this command:"""
+COMMAND = "```sh\nmake bench ARGS='--only NAME'\n```"
+COMMAND_EFFECT = """The command measures your checkout on your machine, and rewrites that section. `--rounds` and
+`--seconds` change the length of a measurement. `availability` and `throttle` keep all runs on one machine, including
+bad ones, until the source in `zdynamo/` changes."""
 AVAILABILITY = """`tools/bench.py availability` sends {rate:,} requests per second, half gets and half puts, while one
 of three nodes has failed. Latencies are in milliseconds and count from the intended send time. The late p99 covers the
 requests from {settling:g} s after the fault began. A request fails after an error or {deadline:g} s, and counts as
@@ -210,22 +214,35 @@ class Section(Struct, omit_defaults=True):
             return runs if self.source else f"{runs}, possibly of different commits"
         if self.watch or self.sites or self.throttle or self.redis_import:
             return "one run"
-        return f"one run{duration}" if self.rounds == 1 else f"medians of {self.rounds} rounds{duration}"
+        return f"one run{duration}" if self.rounds == 1 else f"{self.rounds} rounds{duration}"
 
 
 def write_page(sections: dict[str, Section], folder: Path) -> Path:
     """Write benchmarks.md and its plots to `folder`, and return the page's path."""
-    blocks = ["# Benchmarks", INTRODUCTION, COMMANDS]
+    conditions = Counter(tuple(section.environment.split(", ")[1:]) for section in sections.values())
+    usual = max(conditions, key=conditions.__getitem__, default=())
+    introduction = INTRODUCTION.format(machine=f": {', '.join(usual)}" if usual else "")
+    blocks = ["# Benchmarks", introduction, FIGURES, COMMANDS, COMMAND, COMMAND_EFFECT]
     for chapter, names in CHAPTERS.items():
         measured = {name: sections[name] for name in names if name in sections}
         blocks += [f"## {chapter}"] if measured else []
         for name, section in measured.items():
             blocks += _render(name, section, folder)
-            blocks.append(f"Measured with {section.environment}: {section.method}.")
-            blocks.append(f"```sh\nmake bench ARGS='--only {name}'\n```")
+            blocks.append(_describe_measurement(name, section, usual))
     page = folder / "benchmarks.md"
     page.write_text("\n\n".join(map(_wrap, blocks)) + "\n")
     return page
+
+
+def _describe_measurement(name: str, section: Section, usual: tuple[str, ...]) -> str:
+    """State a section's version, method and name, and how its machine and month differ from the usual ones."""
+    version, *conditions = dict.fromkeys(part for run in section.runs for part in run.environment.split(", "))
+    exceptions = [each for each in conditions if each not in usual]
+    if len(section.runs) > 1 and len(conditions) > len(usual):  # The runs span several months.
+        exceptions = conditions
+    if "Python" in "".join(usual) and "Python" not in section.environment:
+        exceptions.append("Python version not recorded")
+    return f"*{', '.join([version, *exceptions])}: {section.method}* (`--only {name}`)."
 
 
 def _wrap(block: str) -> str:
