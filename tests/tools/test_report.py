@@ -50,11 +50,15 @@ def test_a_figure_is_a_median_with_its_range_and_two_significant_digits(figure, 
     assert format_figure(figure) == text
 
 
+def _copy_published(folder):
+    shutil.copytree(report.Options().folder / "generated", folder / "generated")
+    return folder
+
+
 def test_the_published_page_is_rendered_from_the_saved_results(tmp_path):
     published = report.Options().folder
-    shutil.copytree(published / "generated", tmp_path / "generated")
 
-    report.run(report.Options(render=True, folder=tmp_path))
+    report.run(report.Options(render=True, folder=_copy_published(tmp_path)))
 
     assert (tmp_path / "benchmarks.md").read_text() == (published / "benchmarks.md").read_text()
 
@@ -81,6 +85,18 @@ def test_the_machine_is_stated_once_and_each_section_has_its_version_name_and_ex
     assert "*zdynamo 0.5.0: one run* (`--only detection`)" in text
     assert "*zdynamo 0.6.0: one run* (`--only counters`)" in text
     assert "*zdynamo 0.5.0, 1 core, June 2027, Python version not recorded: one run* (`--only expiry`)" in text
+
+
+def test_large_stores_share_a_table_and_keep_their_own_versions(tmp_path):
+    saved = report.run(report.Options(render=True, folder=_copy_published(tmp_path))).sections
+    larger = report.Section("zdynamo 9.9", 1, 0.0, {"Uncached gets per second": {"Result": 7.0}})
+
+    merged = report.write_page({"volume": saved["volume"], "ten-million": larger}, tmp_path).read_text()
+    alone = report.write_page({"ten-million": larger}, tmp_path).read_text()
+
+    assert "| Uncached gets per second | - | - | 7 |" in merged and "| Puts per second |" in merged
+    assert "*zdynamo 9.9" in merged
+    assert "| Uncached gets per second | 7 |" in alone
 
 
 def test_every_table_has_a_place_on_the_page():

@@ -122,6 +122,7 @@ cache. etcd's gets are omitted, because they are several times slower than in th
 reason. Only zdynamo
 restarts with an empty page cache. The restarted etcd member is a follower. Rows other than gets and puts are measured
 once. See [Sizing](../operations/sizing.md#size-a-node) for larger stores."""
+TEN_MILLION = "The last column of the previous table is a separate measurement."
 SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
 [Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
 server that it uses fails. Cells show the longest interval between acknowledged writes in seconds.
@@ -227,7 +228,7 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
         measured = {name: sections[name] for name in names if name in sections}
         blocks += [f"## {chapter}"] if measured else []
         for name, section in measured.items():
-            blocks += _render(name, section, folder)
+            blocks += _render(name, sections, folder)
             blocks.append(_describe_measurement(name, section, usual))
     page = folder / "benchmarks.md"
     page.write_text("\n\n".join(map(_wrap, blocks)) + "\n")
@@ -249,7 +250,8 @@ def _wrap(block: str) -> str:
     return block if block.startswith(("|", "```")) else fill(" ".join(block.split()), 120, break_on_hyphens=False)
 
 
-def _render(name: str, section: Section, folder: Path) -> Iterator[str]:
+def _render(name: str, sections: dict[str, Section], folder: Path) -> Iterator[str]:
+    section = sections[name]
     if section.availability:
         yield from _availability([run.availability for run in section.runs if run.availability])
     elif section.sites:
@@ -263,7 +265,9 @@ def _render(name: str, section: Section, folder: Path) -> Iterator[str]:
     elif section.watch:
         yield from _watch(section.watch)
     elif section.volume:
-        yield from _volume(section.volume)
+        yield from _volume(section.volume, sections["ten-million"].figures if "ten-million" in sections else {})
+    elif name == "ten-million" and "volume" in sections:
+        yield from (f"### {TABLES[name].title}", f"{TEN_MILLION} {TABLES[name].description}")
     elif section.sentinel:
         yield from _sentinel(section.sentinel)
     elif section.redis and section.idle_connections:
@@ -397,15 +401,20 @@ def _watch(result: WatchResult) -> Iterator[str]:
     yield from (f"Error in {problem}." for problem in result.problems)
 
 
-def _volume(result: large.Result) -> Iterator[str]:
+def _volume(result: large.Result, ten_million: Figures) -> Iterator[str]:
     yield from ("### Large data sets", VOLUME.format(keys=result.keys, in_flight=large.IN_FLIGHT))
-    rows = []
+    cells = {}
     for row in result.results:
         if row.measurement.startswith("Uncached"):  # At this size, the node's own cache still serves these requests.
             continue
         etcd = None if row.measurement.startswith("Gets") else row.rounds.get("etcd", row.etcd)
-        rows.append([row.measurement, format_figure(row.rounds.get("zdynamo", row.zdynamo)), format_figure(etcd)])
-    yield _table(["Measurement", "zdynamo", f"etcd {result.etcd_version}"], rows)
+        cells[row.measurement] = [format_figure(row.rounds.get("zdynamo", row.zdynamo)), format_figure(etcd)]
+    header = ["Measurement", "zdynamo", f"etcd {result.etcd_version}"]
+    rows = [[name, *cells.get(name, ["-", "-"])] for name in dict.fromkeys([*ten_million, *cells])]
+    if ten_million:
+        header.append("zdynamo, [ten million keys](#ten-million-keys)")
+        rows = [[*row, format_figure(ten_million.get(row[0], {}).get("Result"))] for row in rows]
+    yield _table(header, rows)
 
 
 def _sentinel(comparison: SentinelComparison) -> Iterator[str]:
@@ -434,8 +443,12 @@ def _import(result: ImportResult) -> Iterator[str]:
 def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
     table = TABLES[name]
     columns = list(dict.fromkeys(column for cells in figures.values() for column in cells))
-    rows = ([row, *(_format_cell(column, cells.get(column)) for column in columns)] for row, cells in figures.items())
+    formats = {column: _format_sum if column == FAILED else table.format_cell for column in columns}
+    rows = [[row, *(formats[column](cells.get(column)) for column in columns)] for row, cells in figures.items()]
     yield f"### {table.title}"
+    if table.sentence:
+        yield f"{table.description} {table.sentence.format(rows[0][1])}"
+        return
     yield from table.description.split("\n\n")
     yield _table([table.corner, *columns], rows)
     if table.has_plot:
@@ -445,8 +458,8 @@ def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
         yield f"![{table.title}]({plot})"
 
 
-def _format_cell(column: str, cell: Cell | None) -> str:
-    if column == FAILED and isinstance(cell, list | int | float):
+def _format_sum(cell: Cell | None) -> str:
+    if isinstance(cell, list | int | float):
         return f"{sum(cell) if isinstance(cell, list) else cell:,.0f}"
     return format_figure(cell)
 

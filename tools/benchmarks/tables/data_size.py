@@ -89,7 +89,6 @@ TABLES = {
         `storage.memory_bytes` at 256 MiB. In the uncached rows, the page cache is emptied ten times per second, but a
         node's own cache stays in use. Backups and the rebuilding of Merkle trees read the whole store, so expect them
         to take ten times as long with 100 million keys. That size has not been measured.""",
-        corner="Measurement",
         measure=ten_million_keys,
         seconds=4.0,
     ),
@@ -116,7 +115,7 @@ TABLES = {
         title="Scrubbing",
         description="""`tools/bench.py scrub` times one client's gets and puts while three nodes
         [scrub](../operations/disk-damage.md#scrubs) one million keys each, and while they do not.""",
-        corner="Measurement",
+        sentence="The p99 with a scrub is {} times that without.",
         measure=scrub_latency,
         rounds=5,
         seconds=5.0,
@@ -125,7 +124,7 @@ TABLES = {
         title="Disk space",
         description="""`tools/bench.py reclaim` deletes half of 1,000 MiB on one node, and waits for
         [compaction](../operations/data-size.md#full-disks).""",
-        corner="Measurement",
+        sentence="After {} s, 80% of the deleted bytes are free.",
         measure=disk_space,
         rounds=1,
     ),
@@ -133,7 +132,6 @@ TABLES = {
         title="Large values",
         description="""`tools/bench.py large-values` uses three RocksDB nodes. Large values also delay small requests,
         which share the nodes' threads and connections with them.""",
-        corner="Measurement",
         measure=large_values,
         rounds=1,
     ),

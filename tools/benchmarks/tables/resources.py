@@ -71,9 +71,9 @@ TABLES = {
     ),
     "key-memory": Table(
         title="Memory per key",
-        description="""`tools/bench.py memory` fills one node with 16-byte keys and 100-byte values. For RocksDB, see
+        description="""`tools/bench.py memory` fills one node with 16-byte keys and 100-byte values.""",
+        sentence="""The memory engine uses {} bytes per key. For RocksDB, see
         [Size a node](../operations/sizing.md#size-a-node).""",
-        corner="Storage engine",
         measure=memory_per_key,
         rounds=1,
     ),

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
+from harness.output import format_figure
 from msgspec import Struct
 
 Cell = list[float] | float | str  # All rounds, a single figure, or formatted text.
@@ -16,11 +17,13 @@ class Table(Struct, frozen=True, kw_only=True):
 
     title: str
     description: str
-    corner: str  # The heading of the first column.
+    corner: str = "Measurement"  # The heading of the first column.
     measure: Measure
     rounds: int = 3  # If zero, the measurement is deterministic, and runs once.
     seconds: float = 0.0  # If zero, a round has no fixed duration.
     has_plot: bool = False
+    sentence: str = ""  # If set, the only figure replaces its `{}`, and the page has no table.
+    format_cell: Callable[[Cell | None], str] = format_figure
 
 
 def repeated(measure_round: Callable[[float], Sample]) -> Measure:

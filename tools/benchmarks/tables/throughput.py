@@ -13,7 +13,7 @@ from harness.output import track
 
 from benchmarks.cluster_size import capacity
 from benchmarks.ranges import ranges
-from benchmarks.tables.table import Figures, Samples, Table
+from benchmarks.tables.table import Cell, Figures, Samples, Table
 from zdynamo import Client, Value
 from zdynamo.devtools.load import LoadGenerator, Measurement
 from zdynamo.devtools.local_cluster import ClusterFailed
@@ -132,6 +132,11 @@ def modelled_capacity(_rounds: int, _seconds: float) -> Figures:
     return capacity.tabulate(capacity.run(capacity.Options(only="model")).modelled)
 
 
+def _omit_calls(cell: Cell | None) -> str:
+    """Drop the two counts of function calls from a cell of the model. They remain in the saved figures."""
+    return str(cell).split("; ", 2)[-1]
+
+
 def real_capacity(rounds: int, seconds: float) -> Figures:
     return capacity.tabulate(capacity.run(capacity.Options(only="real", rounds=rounds, seconds=seconds)).real)
 
@@ -190,20 +195,20 @@ TABLES = {
 
         This table is from a model, which runs the real node and client code in virtual time, with one core each.
         Function calls and frames are counted, and estimated prices turn them into CPU time. The model omits gossip,
-        idle connections, fsyncs and the client's socket calls, so its capacity is optimistic. With `--only real`, the
-        tool measures the CPU time of real nodes.
+        idle connections, fsyncs and the client's socket calls, so its capacity is optimistic.
 
         Pipelined gets cost more CPU time in a larger cluster. With three nodes, a client sends them all to one owner in
         one frame. With more, they span several sets of owners and need more frames. A capacity below 1 reflects this
         cost on the busiest node, and does not mean that a client's throughput falls.""",
-        corner=capacity.MODEL_CELL,
+        corner="Frames; capacity",
+        format_cell=_omit_calls,
         measure=modelled_capacity,
         rounds=0,
     ),
     "capacity": Table(
         title="Cluster size with real nodes",
-        description="""The workloads and the implied capacity are those of [Cluster size](#cluster-size). The nodes use
-        RocksDB and share one core, and their idle cost is subtracted.""",
+        description="""`tools/bench.py capacity --only real` measures the same workloads and implied capacity as
+        [Cluster size](#cluster-size). The nodes use RocksDB and share one core, and their idle cost is subtracted.""",
         corner=capacity.REAL_CELL,
         measure=real_capacity,
         seconds=capacity.Options().seconds,
