@@ -6,7 +6,7 @@ import msgspec
 import peers
 import pytest
 from benchmarks import report
-from benchmarks.tables import TABLES, everyday, throughput
+from benchmarks.tables import TABLES, everyday, summary, throughput
 from harness.output import format_figure
 from msgspec.structs import replace
 
@@ -97,6 +97,22 @@ def test_large_stores_share_a_table_and_keep_their_own_versions(tmp_path):
     assert "| Uncached gets per second | - | - | 7 |" in merged and "| Puts per second |" in merged
     assert "*zdynamo 9.9" in merged
     assert "| Uncached gets per second | 7 |" in alone
+
+
+def test_the_summary_quotes_the_tables_including_their_errors(tmp_path, peers_json):
+    report.run(report.Options(render=True, peers_json=peers_json, folder=tmp_path))
+
+    opening = (tmp_path / "benchmarks.md").read_text().split("\n## ")[0]
+    assert [line for line in opening.splitlines() if line.startswith("| [")] == [
+        "| [Puts per second, 64 in flight](#comparison-with-etcd-and-redis) "
+        f"| {__version__} | 1,000, 3 errors | 2,000 |"
+    ]
+
+
+def test_the_published_summary_has_every_row():
+    page = (report.Options().folder / "benchmarks.md").read_text()
+
+    assert [title for title, *_ in summary.ROWS if f"| [{title}](" not in page] == []
 
 
 def test_every_table_has_a_place_on_the_page():

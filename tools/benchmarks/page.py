@@ -23,7 +23,7 @@ from benchmarks.redis_gateway.redis_benchmark import Comparison as RateCompariso
 from benchmarks.redis_gateway.redis_import import Result as ImportResult
 from benchmarks.redis_gateway.sentinel_clients import Comparison as SentinelComparison
 from benchmarks.redis_gateway.writers import INTERVAL_MS
-from benchmarks.tables import TABLES
+from benchmarks.tables import TABLES, summary
 from benchmarks.tables.failures import FAILED, FAULTS, count_failed
 from benchmarks.tables.table import Cell, Figures
 from benchmarks.volume import volume as large
@@ -223,12 +223,17 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     conditions = Counter(tuple(section.environment.split(", ")[1:]) for section in sections.values())
     usual = max(conditions, key=conditions.__getitem__, default=())
     introduction = INTRODUCTION.format(machine=f": {', '.join(usual)}" if usual else "")
-    blocks = ["# Benchmarks", introduction, FIGURES, COMMANDS, COMMAND, COMMAND_EFFECT]
+    rendered = {name: list(_render(name, sections, folder)) for name in SECTIONS if name in sections}
+    versions = {name: each.environment.split(", ")[0].removeprefix("zdynamo ") for name, each in sections.items()}
+    blocks = ["# Benchmarks"]
+    if rows := list(summary.summarize(rendered, versions)):
+        blocks += [summary.DESCRIPTION, _table(summary.HEADER, rows, labels=2)]
+    blocks += [introduction, FIGURES, COMMANDS, COMMAND, COMMAND_EFFECT]
     for chapter, names in CHAPTERS.items():
         measured = {name: sections[name] for name in names if name in sections}
         blocks += [f"## {chapter}"] if measured else []
         for name, section in measured.items():
-            blocks += _render(name, sections, folder)
+            blocks += rendered[name]
             blocks.append(_describe_measurement(name, section, usual))
     page = folder / "benchmarks.md"
     page.write_text("\n\n".join(map(_wrap, blocks)) + "\n")
