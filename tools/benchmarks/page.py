@@ -34,9 +34,9 @@ from benchmarks.wide_area.sites import SiteLatencies
 INTRODUCTION = """All figures are from one shared machine that runs the nodes and their clients{machine}. Its speed
 varies, so compare only figures that were measured together. Rounds of one workload can differ by a factor of two, so a
 small difference between medians shows nothing."""
-FIGURES = """Figures are medians with two significant digits, followed by the range of the rounds if those were saved.
-Failed requests are exact sums over all rounds. Unless stated otherwise, clusters have three nodes, N=3, R=W=2, and
-10,000 keys with 100-byte values, which fit in a node's record cache."""
+FIGURES = """Figures have two significant digits. A figure from several rounds is their median, followed by their range
+if they were saved. Failed requests are exact sums over all rounds. Unless stated otherwise, clusters have three nodes,
+N=3, R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache."""
 COMMANDS = """**The last line of each section names the version that it measured,** which includes that release's
 development commits. It also gives any difference in the machine or date, and the section's name for this command:"""
 COMMAND = "```sh\nmake bench ARGS='--only NAME'\n```"
@@ -116,12 +116,11 @@ and etcd a minimal client. Only the first row acknowledges puts before fsync."""
 WATCH_COSTS = """{watches:,} idle key watches changed a node's CPU use from {without:.1f}% to {watched:.1f}%
 of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s and {puts:,} puts, the resident memory
 with the memory engine was:"""
-VOLUME = """`tools/bench.py volume` stores {keys:,} keys on each node, and keeps {in_flight} requests for random keys in
-flight. A put completes after fsync on two nodes, and only etcd's reads are linearizable. The data fits in zdynamo's
-cache. etcd's gets are omitted, because they are several times slower than in the other sections, for an unknown
-reason. Only zdynamo
-restarts with an empty page cache. The restarted etcd member is a follower. Rows other than gets and puts are measured
-once. See [Sizing](../operations/sizing.md#size-a-node) for larger stores."""
+VOLUME = """`tools/bench.py volume` stores {keys:,} keys on each node, which fit in zdynamo's cache, and keeps
+{in_flight} requests for random keys in flight. A put completes after fsync on two nodes, and only etcd's reads are
+linearizable. etcd's gets are several times slower than in the other sections, and are omitted because this unexplained
+figure would favour zdynamo. Only zdynamo restarts with an empty page cache. The restarted etcd member is a follower.
+Rows other than gets and puts are measured once. See [Sizing](../operations/sizing.md#size-a-node) for larger stores."""
 TEN_MILLION = "The last column of the previous table is a separate measurement."
 SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
 [Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
