@@ -78,12 +78,16 @@ def shell(script, folder, address):
     return subprocess.check_output(["sh", "-ec", script], cwd=folder, env=environment, text=True)
 
 
-def jq(program, data):
-    return subprocess.run(["jq", "-c", program], input=data, capture_output=True, check=False).stdout
+def run_jq(arguments, data):
+    return subprocess.run(f"jq {arguments}", shell=True, input=data, capture_output=True, check=False)
+
+
+def jq(arguments, data):
+    return run_jq(arguments, data).stdout
 
 
 def advised_filters(refused):
-    return re.findall(r"jq -c '(.*?)'", refused.stderr.decode())
+    return re.findall(r"jq (-cn? '.*?')", refused.stderr.decode())
 
 
 @pytest.mark.parametrize("system", LOADED)
@@ -155,6 +159,7 @@ def test_the_advised_filter_loads_records_and_invents_no_key(bucket, text, addre
 
     assert values_in(bucket, address) == LOADED["JSON"]
     assert jq(program, text.replace('"id"', '"sku"').encode()) == b""
+    assert run_jq(program, text.replace('"id"', '"sku"', 1).encode()).returncode != 0
 
 
 @pytest.mark.parametrize(
@@ -204,7 +209,7 @@ def test_the_advised_filters_convert_a_dynamodb_batch_and_scan_like_an_export(in
     for_batch, for_scan = advised_filters(convert(command, batch))
 
     assert for_batch in PAGE and for_scan in PAGE
-    assert jq(for_batch, batch) == jq(for_scan, scan) == jq(".", ITEMS) != b""
+    assert jq(for_batch, batch) == jq(for_scan, scan) == jq("-c .", ITEMS) != b""
 
 
 def test_a_redis_snapshot_is_imported_by_following_the_linked_section(address, tmp_path):

@@ -19,7 +19,8 @@ FORMATS = {  # The first match applies.
     rb"\s*\{\s*$": f"the input has an object that spans several lines: {CONVERT}#json",
     rb"[^{\[\x00]*[,;\t|][^{\x00]*$": f"the input looks like CSV: {CONVERT}#csv",
 }
-UNKNOWN_FORMAT = f"{EXPECTED}: pass records with other fields through jq -c '{RECORD_FILTER}', {JQ_REMARKS}"
+# Without `inputs`, jq skips a record that fails, and can still exit with 0.
+UNKNOWN_FORMAT = f"{EXPECTED}: pass records with other fields through jq -cn 'inputs | {RECORD_FILTER}', {JQ_REMARKS}"
 
 
 def starts_json_document(line: bytes) -> bool:
