@@ -145,6 +145,8 @@ class LinearizableRun(Run):
                 self._run_for(DETECTED_WITHIN_MS)
         if not self._until([self.workload.scripts.finished], CONVERGENCE_MS):
             return False
+        nodes = self.simulation.nodes  # All may be starting after an early outage, but the backup needs a view.
+        self.simulation.run_until(lambda: any(node.view for node in nodes.values()))
         for disk in self.simulation.disks.values() if self.is_bundled else ():
             disk.slow_ms = BUNDLED_COMMIT_MS
         workload.begin(for_ms, cluster)
