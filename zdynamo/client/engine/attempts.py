@@ -307,6 +307,8 @@ class Attempts:
         attempt = call.attempts if is_counted else call.attempts_open
         if attempt == 1:
             call.first_coordinator = link
+        if link is call.first_coordinator:
+            call.first_coordinator_has_retry = attempt > 1
         message = call.message(self._discovery.cluster, now_ms, attempt=attempt, confirms=self._routes.has_receipts)
         if call.attempts_open > 1 and type(message) is Put and self._wall_ms:
             elapsed_ms = now_ms - (call.due_ms - call.deadline_ms)
@@ -347,6 +349,8 @@ class Attempts:
         call.last, call.failed_at_ms = answer, now_ms
         if not isinstance(answer, OutcomeUnknown):
             call.attempts_open -= 1
+        if link is call.first_coordinator and not call.first_coordinator_has_retry:
+            call.first_coordinator = None  # The first attempt has ended, so any later success is that of a retry.
         if type(answer) is Stale and self._wall_ms:
             self._clock_offset_ms = answer.issued_ms + (now_ms - sent_at_ms) // 2 - self._wall_ms()
         if isinstance(answer, QuorumNotMet | OutcomeUnknown):
