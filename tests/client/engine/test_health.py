@@ -726,3 +726,17 @@ def test_no_two_probes_of_a_node_share_a_request_id():
     monitor.ping(node, now_ms=1_000)
 
     assert [type(probe) for _, probe in monitor.outbox] == [DescribeCluster]
+
+
+def test_a_retry_needs_no_confirmation_after_its_node_has_failed_the_first_attempt():
+    world = World(addresses=(A, B)).warm_up()
+    first, second = world.nodes.values()
+    first.quorum_ms = 100
+    first.failure = lambda id: Refused(id, "stopping", retry=True)
+    second.quorum_ms = 9_000
+
+    world.submit()
+    first.failure = None
+    world.run(5_000)
+
+    assert (world.targets().count(A), world.outcome_types) == (2, {Done})
