@@ -408,6 +408,24 @@ def test_hints_of_an_earlier_batch_are_retargeted_when_the_new_owner_has_capacit
     assert node.node.replica.hints.backlogs == {}
 
 
+def test_two_full_backlogs_whose_targets_have_swapped_partitions_drain():
+    before = layout_owned_by(*["acd", "bcd"] * 7, "cde", "cde", number=1)
+    after = layout_owned_by(*["bcd", "acd"] * 7, "cde", "cde", number=2)
+    node = LoneNode(view("e", "abcd", layout=before, down="ab"), limits=NodeLimits(hint_count_max=1))
+    for number in range(20):
+        key = node.key(b"%d" % number)
+        node.receive("c", StoreHint(number, 1000, 1, 0, key, RECORD, ("ab"[partition_of_storage_key(key) % 2],)))
+    assert sorted(node.node.replica.hints.backlogs) == ["a", "b"]
+    node.step(ViewChanged(view("e", "abcd", layout=after, number=2)))
+
+    for _ in range(10):
+        node.monotonic_ms += RETRY_MS
+        for target, message in sent(node.step(Tick()), ReplayHint):
+            node.receive(target, ReplicaStored(message.request))
+
+    assert node.node.replica.hints.backlogs == {}
+
+
 @pytest.mark.parametrize("count", range(1, 6))
 @pytest.mark.parametrize(("limit", "size"), [("WINDOW", 1), ("WINDOW", 2), ("SCAN_MAX", 1), ("SCAN_MAX", 2)])
 def test_one_replay_delivers_every_hint_for_all_small_sizes(limit: str, size: int, count: int, monkeypatch) -> None:

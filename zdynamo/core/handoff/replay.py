@@ -162,15 +162,26 @@ class Handoff(Service):
         self._needs_rescan = False
 
     def _retarget(self, owners: list[NodeId], before: NodeId, key: bytes, placement: Placement) -> bool:
-        """Retarget a hint to the owners. Return False and keep the hint if there is no owner or no capacity."""
+        """Retarget a hint to the owners. Return False and keep the hint if there is no owner, or one will make room.
+
+        An owner whose full backlog also awaits retargeting is left to anti-entropy, or each could wait for the other.
+        """
         others = [owner for owner in owners if owner != placement.me]
-        if not owners or not all(self._hints.has_capacity(owner, key) for owner in others):
+        full = [owner for owner in others if not self._hints.has_capacity(owner, key)]
+        if len(full) == len(owners) or any(self._can_drain(owner, placement) for owner in full):
             return False
         size = len(self._replica.fetch(key))
         for owner in others:
-            self._hints.add(owner, key, size)
+            if owner in full:
+                self._counters["hints.refused"] += 1
+            else:
+                self._hints.add(owner, key, size)
         self._hints.remove(before, key)
         return True
+
+    def _can_drain(self, target: NodeId, placement: Placement) -> bool:
+        """Return True unless the first hint for a target needs retargeting."""
+        return all(target in placement.writers_of(key) for key in islice(self._hints.keys(target, b""), 1))
 
     def _fill_window(self, target: NodeId, replay: Replay, placement: Placement, now: Now) -> list[Effect]:
         """Send hints until the window is full. If hints remain after a complete scan, restart it after a pause."""
