@@ -26,7 +26,7 @@ from zdynamo.protocol.client import (
     QuorumNotMet,
     Refused,
 )
-from zdynamo.protocol.peer import Forward, Forwarded, Frame, StoreReplica
+from zdynamo.protocol.peer import FetchReplica, Forward, Forwarded, Frame, StoreReplica
 
 LIMITS = NodeLimits(replica_timeout_ms=100)
 PATIENCE_MS = PATIENCE * LIMITS.replica_timeout_ms
@@ -328,6 +328,16 @@ def test_queueing_time_counts_against_a_forwarded_request() -> None:
 
     assert len(sent(in_time, StoreReplica)) == 2
     assert sent(late, Forwarded) == [("b", Forwarded(8, Refused(request_id(1), LATE, retry=True)))]
+
+
+def test_a_write_whose_owner_reports_an_unknown_outcome_is_coordinated_by_the_forwarding_node() -> None:
+    node, key = one_of_five()
+    ((owner, forward),) = sent(node.submit(put(key=key)), Forward)
+
+    effects = node.receive(owner, Forwarded(forward.request, OutcomeUnknown(forward.message.request, 2, 1)))
+
+    assert responses(effects) == []
+    assert sorted(to for to, _ in sent(effects, FetchReplica)) == sorted(owners(node, key))
 
 
 def test_a_write_that_no_owner_has_a_quorum_for_is_coordinated_by_the_node_that_reaches_them() -> None:
