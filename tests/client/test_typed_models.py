@@ -4,6 +4,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import lru_cache
 from threading import Lock
 from types import SimpleNamespace
 from typing import Annotated
@@ -256,6 +257,7 @@ def pad(item):
     "members",
     [
         {"__post_init__": pad},
+        {"__post_init__": lru_cache(maxsize=0)(pad)},
         {"__post_init__": lambda self: pad(self) and None},
         {"__post_init__": lambda self: self.finish(), "finish": pad},
         {"finish": pydantic.model_validator(mode="after")(pad)},

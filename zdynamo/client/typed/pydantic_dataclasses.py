@@ -101,7 +101,9 @@ def _has_validator(kind: Any, name: str) -> bool:
 
 def _may_assign(hook: Any, kind: Any, name: str) -> bool:
     """Return True if the code of a hook names the field, or refers to other code that could."""
-    code = hook.__code__
+    code = getattr(hook, "__code__", None)
+    if code is None:  # A partial function or another callable object.
+        return True
     other_code = {*hook.__globals__, *dir(kind), "setattr", "vars"} - kind.__pydantic_fields__.keys()
     return bool(code.co_freevars or code.co_cellvars or {name, *other_code}.intersection(code.co_names))
 
