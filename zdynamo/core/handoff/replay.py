@@ -2,7 +2,7 @@
 
 Each target has a window of records in flight, sent in storage key order. A hint is removed when the target has durably
 stored the current local record. A fallback drops its copy with the last hint. If a target no longer owns the key or was
-removed, its hint is retargeted to all current owners.
+removed, its hint is retargeted to the current owners, within their limits.
 """
 
 from itertools import islice
