@@ -55,12 +55,17 @@ from zdynamo.security.tokens import own_credentials
 WITHOUT_CREATED_BUCKETS, WITH_CREATED_BUCKETS = list(COMMITS)[:2], list(COMMITS)[2:]
 
 
+def quick_for(quick, versions):
+    """Return the versions as parameters, of which all but one are slow tests, because each starts a cluster."""
+    return [pytest.param(version, marks=() if version == quick else pytest.mark.slow) for version in versions]
+
+
 @pytest.fixture(autouse=True)
 def working_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.parametrize("version", WITHOUT_CREATED_BUCKETS)
+@pytest.mark.parametrize("version", quick_for("0.1", WITHOUT_CREATED_BUCKETS))
 def test_a_cluster_serves_the_values_contexts_and_cursors_of_a_release(version):
     unpack(version, Path())
 
@@ -69,7 +74,7 @@ def test_a_cluster_serves_the_values_contexts_and_cursors_of_a_release(version):
         assert client.topology().level == FeatureLevel(1, 1)
 
 
-@pytest.mark.parametrize("version", WITH_CREATED_BUCKETS)
+@pytest.mark.parametrize("version", quick_for("0.3", WITH_CREATED_BUCKETS))
 def test_a_cluster_serves_the_receipts_redis_values_and_watch_state_of_a_release_too(version, monkeypatch):
     expected = unpack_in_place(version)
     level = membership_in(Path("a")).level
@@ -206,7 +211,7 @@ def test_the_backup_dump_key_and_token_of_0_2_still_work():
         assert client.topology().level == FeatureLevel(1, 1)
 
 
-@pytest.mark.parametrize("version", WITH_CREATED_BUCKETS)
+@pytest.mark.parametrize("version", quick_for("0.5", WITH_CREATED_BUCKETS))
 def test_the_backup_and_the_dumps_of_created_buckets_still_work(version):
     expected = unpack(version, Path())
     level = membership_in(Path("a")).level

@@ -142,7 +142,7 @@ def test_a_lost_zone_is_detected_by_monitors_in_other_zones_and_the_survivors_ge
     assert {len(cluster.monitors(name)) for name in cluster.nodes} == {NEIGHBOURS}
 
 
-@pytest.mark.parametrize("size", [1, 3, 6])
+@pytest.mark.parametrize("size", [3, *(pytest.param(size, marks=pytest.mark.slow) for size in (1, 6))])
 def test_both_sides_of_a_partition_detect_it_and_recover_after_healing(size: int) -> None:
     cluster = Cluster()
     left, right = set(NAMES[:size]), set(NAMES[size:])
@@ -157,7 +157,7 @@ def test_both_sides_of_a_partition_detect_it_and_recover_after_healing(size: int
     assert cluster.all_see(NAMES)
 
 
-@pytest.mark.parametrize("is_neighbour", [True, False])
+@pytest.mark.parametrize("is_neighbour", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_one_way_cut_is_detected_at_both_ends_and_no_other_node_suspects_them(is_neighbour: bool) -> None:
     cluster = Cluster()
     other = min(cluster.monitors("a") if is_neighbour else cluster.distant_from("a"))
