@@ -38,6 +38,7 @@ def markdown() -> str:
     commands = {name: command for section in sections.values() for name, command in section.items()}
     uses = Counter(option for command in commands.values() for option in options(command))
     common = [option for option, count in uses.items() if count >= COMMON_MIN]
+    assert len(set(map(short_name, common))) == len(common), "two common options have the same name"
 
     blocks = [HEAD, index(), "## Common options", "Each command below names those that it accepts.", table(common)]
     for title, section in sections.items():
@@ -72,16 +73,21 @@ def command_blocks(name: str, command: Any, common: list[Option]) -> Iterator[st
     yield from (prose(paragraph) for paragraph in paragraphs if not paragraph.startswith(EXAMPLE))
     if own := [option for option in options(command) if option not in common]:
         yield table(own)
-    if shared := [f"`{option[0]}`" for option in options(command) if option in common]:
+    if shared := [f"`{short_name(option)}`" for option in options(command) if option in common]:
         yield f"[Common options](#common-options): {', '.join(shared)}."
     if examples := [paragraph.removeprefix(EXAMPLE) for paragraph in paragraphs if paragraph.startswith(EXAMPLE)]:
         yield "```sh\n" + ALTERNATIVE.sub(r"\n# \1:\n", "\n".join(examples)) + "\n```"
 
 
+def short_name(option: Option) -> str:
+    """Return the last name of an option, without its value: `--bucket` for `-b, --bucket NAME`."""
+    return option[0].split(", ")[-1].split()[0]
+
+
 def table(listed: list[Option]) -> str:
     rows = [(f"`{spelling}`", prose(" ".join(text.split()))) for spelling, text in listed]
     lines = ["| " + " | ".join(cell.replace("|", "\\|") for cell in row) + " |" for row in rows]
-    return "\n".join(["| Argument or option | Description |", "|---|---|", *lines])
+    return "\n".join(["| Parameter | Description |", "|---|---|", *lines])
 
 
 def prose(text: str) -> str:

@@ -18,7 +18,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "python.md"
 WIDTH = 100  # A longer signature has one parameter per line.
-INDEX_MIN = 8  # A class with this many methods starts with a table of them.
+INDEX_MIN = 8  # A class with this many methods starts with an index of them.
 # These items of `Client.get` and `Client.put` are described once. A method repeats one only if its text differs.
 COMMON = ("key", "bucket", "r", "w", "pr", "pw", "resolver", "ttl_ms", "deadline_ms", "RequestError")
 SECTION = re.compile(r"^(Args|Attributes|Example|Raises|Returns|Yields):\n((?:\n*    .*)+)", re.MULTILINE)
@@ -134,10 +134,19 @@ def class_blocks(kind: Any, rendered: set[object]) -> Iterator[str]:
         yield f"These methods take the arguments of their namesakes, and return a future: {', '.join(futures)}."
     methods = {name: each for name, each in methods.items() if not name.startswith("submit_")}
     if len(methods) >= INDEX_MIN:
-        rows = [f"| [`{name}`](#{kind.__name__.lower()}{name}) | {summary(each)} |" for name, each in methods.items()]
-        yield "\n".join(["| Method | Summary |", "|---|---|", *rows])
+        yield index(kind, methods)
     for name, method in methods.items():
         yield from (f"#### {kind.__name__}.{name}", signature(name, method), docstring(method))
+
+
+def index(kind: Any, methods: dict[str, Any]) -> str:
+    """Return links to the methods of a class, with their summaries unless most methods have no further text."""
+    links = {name: f"[`{name}`](#{kind.__name__.lower()}{name})" for name in methods}
+    brief = [each for each in methods.values() if summary(each) == docstring(each)]
+    if 2 * len(brief) > len(methods):
+        return f"**Methods:** {', '.join(links.values())}."
+    rows = [f"| {links[name]} | {summary(each)} |" for name, each in methods.items()]
+    return "\n".join(["| Method | Summary |", "|---|---|", *rows])
 
 
 def members_of(kind: Any) -> dict[str, Any]:
