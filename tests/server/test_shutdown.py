@@ -19,6 +19,7 @@ from zdynamo.core.membership.events import Profile, SavedMembership
 from zdynamo.core.membership.membership import Membership
 from zdynamo.core.replica import startup_check
 from zdynamo.core.settings import MembershipTiming
+from zdynamo.core.store import load_state
 from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import ConfigError, StoreFailed
 from zdynamo.protocol.client import Done, Found, OutcomeUnknown, Overloaded, Refused
@@ -58,7 +59,7 @@ class StalledStore(MemoryStore):
         self.may_finish = threading.Event()
 
     def commit(self) -> None:
-        if startup_check._load_session(self).clean:
+        if load_state(self, startup_check.KEY, startup_check._SavedSession).clean:
             self.may_finish.wait()
         super().commit()
 

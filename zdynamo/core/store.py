@@ -2,9 +2,9 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Literal, Protocol
+from typing import Literal, Protocol, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, msgpack
 
 from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.protocol.cluster import CheckpointFile
@@ -168,3 +168,11 @@ OWN_KEYS = b"\xff\xff"  # Key prefix of node metadata. No partition has this pre
 KEYS_END = OWN_KEYS + b"\xff"  # Sorts after every key.
 # An engine stores this key if committed writes are missing. `StartupCheck` removes it and starts a recovery.
 LOST_WRITES_KEY = OWN_KEYS + b"lost writes"
+
+State = TypeVar("State", bound=Struct)
+
+
+def load_state(store: Store, key: bytes, kind: type[State]) -> State:
+    """Decode the node metadata that is stored under a key. If the key is absent, return the defaults of `kind`."""
+    encoded = store.get(key)
+    return msgpack.decode(encoded, type=kind) if encoded else kind()

@@ -28,7 +28,7 @@ from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.replica.merkle import MerkleTree
 from zdynamo.core.replica.startup_check import DAMAGED, POWER_CUT
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.store import OWN_KEYS, Store
+from zdynamo.core.store import OWN_KEYS, Store, load_state
 from zdynamo.keyspace import PREFIX_BYTES, partition_range
 from zdynamo.protocol.cluster import NodeId
 
@@ -254,8 +254,7 @@ class Partitions(dict[int, Partition]):
         for key, encoded in store.scan(KEY, KEY + b"\xff" * (PREFIX_BYTES + 1)):
             number = int.from_bytes(key[len(KEY) :], "big")
             self[number] = Partition(store, number, msgpack.decode(encoded, type=SavedPartition))
-        node_state = store.get(LAYOUT_KEY)
-        self._node_state = msgpack.decode(node_state, type=_NodeState) if node_state else _NodeState()
+        self._node_state = load_state(store, LAYOUT_KEY, _NodeState)
         self._confirmed: set[int] = set()  # Partitions whose round an owner has reported since the rounds were lost.
         if loss and not (loss == POWER_CUT and self._node_state.reason):
             self._node_state.reason = loss
@@ -364,7 +363,6 @@ class Partitions(dict[int, Partition]):
 
 def reassign_to_cluster(store: Store, cluster: str) -> None:
     """Stage the reassignment of the saved partition ownership to `cluster`."""
-    found = store.get(LAYOUT_KEY)
-    state = msgpack.decode(found, type=_NodeState) if found else _NodeState()
+    state = load_state(store, LAYOUT_KEY, _NodeState)
     state.cluster = cluster
     store.put(LAYOUT_KEY, msgpack.encode(state), synced=True)

@@ -12,7 +12,7 @@ from msgspec import Struct, msgpack
 
 from zdynamo.core.records.dots import COUNTER_KEY
 from zdynamo.core.replica.damage import load_damage
-from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Store
+from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Store, load_state
 
 KEY = OWN_KEYS + b"session"
 # Reasons are stored with the partition states and compared after a restart, so their text must not change.
@@ -44,7 +44,7 @@ class StartupCheck:
         location) are empty if unknown.
         """
         self._store = store
-        self._session = _load_session(store)
+        self._session = load_state(store, KEY, _SavedSession)
         self._damage = load_damage(store)
         self.gaps = self._damage.gaps if self._damage else ()  # The key ranges that a salvage has lost.
         self.loss_reason = self._find_loss(generation, machine, place, had_data)  # Why writes may be missing, or empty.
@@ -96,7 +96,7 @@ class StartupCheck:
 
 def trust(store: Store) -> None:
     """Mark the store so that the next process treats it as complete, even in another location. The caller commits."""
-    session = _load_session(store)
+    session = load_state(store, KEY, _SavedSession)
     session.clean, session.place = True, ""
     store.put(KEY, msgpack.encode(session), synced=True)
 
@@ -104,8 +104,3 @@ def trust(store: Store) -> None:
 def distrust(store: Store) -> None:
     """Mark the store so that the next process treats it as a stale copy. The caller commits."""
     store.put(KEY, msgpack.encode(_SavedSession()), synced=True)
-
-
-def _load_session(store: Store) -> _SavedSession:
-    found = store.get(KEY)
-    return msgpack.decode(found, type=_SavedSession) if found else _SavedSession()

@@ -22,7 +22,7 @@ from zdynamo.core.records.register import Header
 from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.store import OWN_KEYS, Store
+from zdynamo.core.store import OWN_KEYS, Store, load_state
 from zdynamo.keyspace import PREFIX_BYTES, partition_range
 
 VOTER_KEY = OWN_KEYS + b"incarnation"  # Stores the voter ID. Existing stores depend on this spelling.
@@ -230,8 +230,7 @@ class Votes:
         self._salvage.majorities.pop(number, None)
 
     def _load_salvage(self) -> _Salvage:
-        saved = self._store.get(SALVAGE_KEY)
-        salvage = msgpack.decode(saved, type=_Salvage) if saved else _Salvage()
+        salvage = load_state(self._store, SALVAGE_KEY, _Salvage)
         is_current = salvage.voter == self._voter and not any(map(self.is_complete, salvage.gaps))
         return salvage if is_current else _Salvage(salvage.voter)
 

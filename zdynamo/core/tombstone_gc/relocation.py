@@ -21,7 +21,7 @@ from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Now
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.store import OWN_KEYS
+from zdynamo.core.store import OWN_KEYS, load_state
 from zdynamo.core.tasks.job import Job
 from zdynamo.core.tombstone_gc.purge import SEEK_RECORDS, Purge
 from zdynamo.keyspace import bucket_range, split_storage_key, storage_key
@@ -42,8 +42,7 @@ class Relocation(Job):
         super().__init__(context)
         self._verify_rounds = verify_rounds  # See `HintEligibility`.
         self._purge = purge
-        saved = self._store.get(KEY)
-        self._saved = msgpack.decode(saved, type=_SavedGrouping) if saved else _SavedGrouping()
+        self._saved = load_state(self._store, KEY, _SavedGrouping)
         self._partition = 0  # This and the next field are the position in the first unchecked bucket.
         self._next_key = b""
         self._obstacle = ""
