@@ -343,9 +343,7 @@ def _query(survey: Survey | None, placement: Placement, now_ms: int) -> list[Eff
     if survey is None or now_ms < survey.query_due_ms:
         return []
     survey.query_due_ms = now_ms + (QUERY_MS if survey.request.bucket else POLL_MS)
-    return [
-        Send(node, survey.request) for node in survey.missing if node != placement.me and not placement.is_down(node)
-    ]
+    return [Send(node, survey.request) for node in placement.others_up(survey.missing)]
 
 
 def _kind_of(entry: ClusterBucket) -> str:

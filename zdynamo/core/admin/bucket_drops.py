@@ -111,7 +111,7 @@ class BucketDrops(Service):
         effects = self._advance(placement, now.monotonic_ms)
         if self._reports:
             self._timer.set(now.monotonic_ms + POLL_MS)
-        peers = [node for node in placement.members if node != placement.me and not placement.is_down(node)]
+        peers = placement.others_up(placement.members)
         queries = [DropStatusRequest(placement.layout, name, now.monotonic_ms) for name in self._reports]
         return effects + [Send(node, query) for query in queries for node in peers]
 

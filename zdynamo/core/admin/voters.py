@@ -89,5 +89,5 @@ class Voters(Service):
         message = NotVoting(self._replica.votes.not_voting(placement))
         if message.partitions:
             self._timer.set(now.monotonic_ms + ANNOUNCE_MS)
-        peers = (node for node in placement.members if node != placement.me and node not in placement.down)
+        peers = placement.others_up(placement.members)
         return [Send(peer, message) for peer in peers if self._has_handshake(peer)]

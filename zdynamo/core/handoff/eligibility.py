@@ -60,9 +60,8 @@ class HintEligibility(Service):
         if not unknown:
             return []
         due_ms, effects = now.monotonic_ms + RETRY_MS, list[Effect]()
-        for peer in sorted({owner for number in unknown for owner in placement.writers[number]}):
-            if peer == placement.me or placement.is_down(peer):
-                continue
+        owners = {owner for number in unknown for owner in placement.writers[number]}
+        for peer in placement.others_up(sorted(owners)):
             retry_at_ms = self._requested_at_ms.get(peer, -RETRY_MS) + RETRY_MS
             if not self._has_handshake(peer):
                 due_ms = min(due_ms, now.monotonic_ms + HANDSHAKE_POLL_MS)

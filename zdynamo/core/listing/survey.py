@@ -53,7 +53,7 @@ class Surveys(Service, Handler):
         self._in_progress += 1
         survey = Survey(client, request, placement.layout)
         survey.due_ms = min(due_ms, now.monotonic_ms + WAIT_MS)
-        peers = [node for node in placement.layout_members if node != placement.me and not placement.is_down(node)]
+        peers = placement.others_up(placement.layout_members)
         survey.waiting = {placement.me, *peers}
         self._pending.add(survey, self)
         message = SurveyReplica(survey.number, placement.layout, request.bucket, request.partition, request.prefix)

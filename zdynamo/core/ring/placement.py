@@ -7,7 +7,7 @@ from zdynamo.core.ring.machines import Machines
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.keyspace import is_storage_key, partition_of_storage_key
 from zdynamo.protocol.client import OTHER_CLUSTER
-from zdynamo.protocol.cluster import FIRST, MemberView, NodeId, Owners
+from zdynamo.protocol.cluster import FIRST, MemberView, NodeId
 from zdynamo.protocol.internal import View
 
 REGROUPED = "the bucket was created or dropped during the request: retry"
@@ -46,8 +46,12 @@ class Placement:
         self.writers = ring.writers  # Owners that receive writes and take part in reaping.
         # Partitions for which this node serves reads.
         self.read_here = frozenset(number for number, owners in enumerate(self.readers) if self.me in owners)
-        self.readers_up = self._others_up(self.readers)  # By partition, the other readers not known to be down.
-        self.writers_up = self._others_up(self.writers) if ring.changing else self.readers_up  # Likewise for writers.
+        self.readers_up = tuple(
+            map(self.others_up, self.readers)
+        )  # By partition, the other readers not known to be down.
+        self.writers_up = (
+            tuple(map(self.others_up, self.writers)) if ring.changing else self.readers_up
+        )  # Likewise for writers.
         self.peers = tuple(map(self._peers, range(self.partitions)))  # By partition, the other owners if all are up.
         self.relinquished = frozenset(filter(self._relinquishes, self.changing))  # Left without a successor.
         self.fences = self._fences(before)  # By partition, the oldest layout whose requests are accepted.
@@ -123,11 +127,6 @@ class Placement:
         all_up = partition in self.read_here and len(up) + 1 == len(self.writers[partition])
         return tuple(sorted(up)) if all_up and partition not in self.changing else ()
 
-    def _others_up(self, table: Owners) -> Owners:
-        return tuple(
-            tuple(owner for owner in owners if owner != self.me and not self.is_down(owner)) for owners in table
-        )
-
     def _fences(self, before: "Placement | None") -> tuple[int, ...]:
         """Return the oldest acceptable layout number for each partition.
 
@@ -152,6 +151,10 @@ class Placement:
 
     def is_down(self, node: NodeId) -> bool:
         return node in self.down or node not in self.members
+
+    def others_up(self, nodes: Iterable[NodeId]) -> tuple[NodeId, ...]:
+        """Return these nodes in the same order, without this node and without those that are down."""
+        return tuple(node for node in nodes if node != self.me and not self.is_down(node))
 
     def drop_former_members(self, table: dict[NodeId, Any]) -> None:
         """Delete the entries of nodes that are not members. Call this in `on_view` for each table of peers."""

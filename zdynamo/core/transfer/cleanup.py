@@ -98,8 +98,8 @@ class PartitionCleanup(Job):
             await self.sleep(0 if digests else SCAN_PAUSE_MS)
 
     def _reachable_targets(self, number: int) -> list[NodeId]:
-        others = set(_targets(number, self.placement)) - {self.placement.me}
-        return sorted(owner for owner in others if not self.placement.is_down(owner) and self._has_handshake(owner))
+        others = self.placement.others_up(_targets(number, self.placement))
+        return sorted(owner for owner in others if self._has_handshake(owner))
 
     def _read_page(self, partition: Partition, records_max: int) -> tuple[dict[bytes, int], bytes]:
         """Return the digests of the next records to hand off, and the last key read, which is empty if none remains."""
