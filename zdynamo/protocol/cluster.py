@@ -181,6 +181,11 @@ class Layout(Struct, array_like=True, frozen=True):
         return self._named(self.others)
 
     @property
+    def member_ids(self) -> set[NodeId]:
+        """The IDs of all members, including those that own no partition."""
+        return {member.id for member in self.members}
+
+    @property
     def voters(self) -> set[NodeId]:
         """The nodes that serve reads, and therefore vote on the next layout."""
         return {owner for owners in self.owners for owner in owners}

@@ -41,7 +41,7 @@ class Amendments:
             return []
         layout, me = self._cluster.joined_layout, self._cluster.me.id
         voter_ids = dict(layout.voter_ids)
-        is_member = any(member.id == me for member in layout.members)
+        is_member = me in layout.member_ids
         if not (is_member and layout.has_linearizable("active")) or voter_ids.get(me) == self._voter_id:
             self._voter_id = 0
             return []

@@ -302,7 +302,7 @@ class Discovery:
     def _occupants(self, topology: Topology) -> list[MemberView]:
         """Return the members that match the replacement target, or else the member at this node's address."""
         address, replaced = self._profile.addresses.client, self._profile.replaces
-        in_layout = {member.id for member in topology.layout.members}
+        in_layout = topology.layout.member_ids
         at_address = [member for member in topology.members if member.record.addresses.client == address]
         at_address.sort(key=lambda member: member.record.id not in in_layout)  # Prefer a member of the layout.
         named = [

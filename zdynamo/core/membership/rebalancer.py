@@ -98,7 +98,7 @@ class Rebalancer:
     def on_layout_change(self, now_ms: int) -> None:
         """Discard the progress reports and the plan of the previous layout."""
         self._reports.clear()
-        for member in self._down_since_ms.keys() - {each.id for each in self._layout.members}:
+        for member in self._down_since_ms.keys() - self._layout.member_ids:
             if member not in self._detector:  # A removed member counts as down until it has left the layout.
                 del self._down_since_ms[member]
         self._plan, self._satisfied = None, ()
@@ -131,11 +131,7 @@ class Rebalancer:
     def _has_finished_leaving(self, member: MemberRecord) -> bool:
         """Return True if the member is leaving, no partition is moving, and the layout no longer includes it."""
         layout = self._layout
-        return (
-            member.status == "leaving"
-            and layout.step == "rest"
-            and all(each.id != member.id for each in layout.members)
-        )
+        return member.status == "leaving" and layout.step == "rest" and member.id not in layout.member_ids
 
     @property
     def next_due_ms(self) -> int | None:
@@ -243,7 +239,7 @@ class Rebalancer:
     def _choose_owners(self) -> tuple[LayoutMember, ...]:
         """Return the desired owners, including as many leaving members as are needed for N replicas or a majority."""
         layout, owners, stuck = self._layout, self._paxos.voters, self._obstacles.stuck
-        in_layout = {member.id for member in layout.members}
+        in_layout = layout.member_ids
         participants = owners if layout.step == "rest" else in_layout
         eligible = [
             record
@@ -356,7 +352,7 @@ class Rebalancer:
     def _drop_former_owners(self, layout: Layout) -> tuple[Layout | None, set[NodeId]]:
         """Drop former owners from the layout once they have handed off all records and hints, or were removed."""
         members = {record.id for record in self._cluster.table.members}
-        former = {member.id for member in layout.members} - self._paxos.voters
+        former = layout.member_ids - self._paxos.voters
         former -= {member.id for member in self._desired}
         done = {node for node in former if node not in members or self._is_drained(node)}
         return (without(done.__contains__, layout), set()) if done else (None, former)

@@ -73,7 +73,7 @@ def is_outdated(participants: Iterable[MemberRecord], topology: Topology) -> boo
 
 def live_members(topology: Topology) -> list[MemberRecord]:
     """Return the live members of the layout, which may store data."""
-    in_layout = {member.id for member in topology.layout.members}
+    in_layout = topology.layout.member_ids
     return [each.record for each in topology.members if each.state == "alive" and each.record.id in in_layout]
 
 

@@ -16,7 +16,7 @@ def host_of(record: MemberRecord) -> str:
 
 def hosts_of(cluster: View | Topology) -> dict[NodeId, str]:
     """Return the host of each member of the layout that has not been removed."""
-    in_layout = {member.id for member in cluster.layout.members}
+    in_layout = cluster.layout.member_ids
     return {each.record.id: host_of(each.record) for each in cluster.members if each.record.id in in_layout}
 
 

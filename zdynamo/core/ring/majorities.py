@@ -45,7 +45,7 @@ def missing_majorities(
     if not layout.has_linearizable("active"):
         return missing
     abstentions = {node: frozenset(partitions) for node, partitions in not_voting.items() if node not in removed}
-    if not any(abstentions.values()) and all(member.id in abstentions for member in layout.members):
+    if not any(abstentions.values()) and layout.member_ids.issubset(abstentions):
         return missing
     ring = ring_of(layout)
     for partition in range(len(layout.places)):
