@@ -5,9 +5,10 @@ from typing import Any, Generic, NamedTuple, Never, TypeVar, overload
 
 from msgspec.structs import replace
 
+from zdynamo.client.api.linearizable import check_range
 from zdynamo.client.api.listing import PAGE_KEYS, STUCK
 from zdynamo.client.api.update import BucketResolver, StepsTo
-from zdynamo.client.api.validation import DEFAULT, UNSENT, Duration, check_bucket, check_copies, check_int, check_key
+from zdynamo.client.api.validation import DEFAULT, UNSENT, Duration, check_bucket, check_copies, check_key
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of
@@ -126,9 +127,7 @@ def make_range(
     prefix = check_key(prefix, name="prefix", bytes_min=0)
     if GROUP_END not in prefix:
         raise Refused(NO_GROUP)
-    check_int("limit", limit)
-    if not 1 <= limit <= PAGE_KEYS:
-        raise Refused(f"limit is {limit}: use 1 to {PAGE_KEYS}")
+    check_range("limit", limit, lowest=1, highest=PAGE_KEYS)
     start = _check_bound("start", start, prefix)
     end = _check_bound("end", end, prefix)
     if end and start > end:

@@ -39,7 +39,7 @@ class Voters(Service):
         return {NotVoting: self.on_announcement}
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
-        self._announcements = {node: each for node, each in self._announcements.items() if node in placement.members}
+        placement.drop_former_members(self._announcements)
         if self._replica.votes.not_voting(placement):
             self._timer.by(now.monotonic_ms)
 

@@ -28,7 +28,7 @@ from zdynamo.core.store import Store
 from zdynamo.core.tasks.job import UNNUMBERED, Job
 from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.core.transfer.ranges import Entry, digest_ranges, read_page
-from zdynamo.keyspace import PREFIX_BYTES, bucket_range, is_in_partition, is_storage_key, partition_range
+from zdynamo.keyspace import bucket_range, is_in_partition, is_storage_key, partition_range
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import Readmit
 from zdynamo.protocol.linearizable import TERM_MAX, FetchRegisters, RegisterPage
@@ -265,8 +265,7 @@ class CatchUp(Service):
 def scan_buckets(store: Store, partition: int, buckets: frozenset[bytes], after: bytes) -> Iterator[Entry]:
     """Yield the stored copies of these buckets in a partition, in key order, starting after the key `after`."""
     first, _ = partition_range(partition, after)
-    for name in sorted(bytes((len(bucket),)) + bucket for bucket in buckets):
-        prefix = partition.to_bytes(PREFIX_BYTES, "big") + name
-        start, end = max(prefix, first), prefix[:-1] + bytes((prefix[-1] + 1,))  # UTF-8 never contains 0xff.
+    for prefix, end in sorted(bucket_range(partition, bucket) for bucket in buckets):
+        start = max(prefix, first)
         if start < end:
             yield from store.scan(start, end)

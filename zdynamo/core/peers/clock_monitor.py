@@ -115,7 +115,7 @@ class ClockMonitor(Component):
         """Forget removed members. A node that has moved to another cluster starts measuring again."""
         if placement.view.cluster != self._cluster:
             self._cluster, self._agreed, self.state = placement.view.cluster, None, "measuring"
-        self._samples = {peer: sample for peer, sample in self._samples.items() if peer in placement.members}
+        placement.drop_former_members(self._samples)
         return self.evaluate(placement, now)
 
     def evaluate(self, placement: Placement, now: Now) -> list[Effect]:

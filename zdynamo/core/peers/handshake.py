@@ -63,8 +63,7 @@ class Handshakes(Component):
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Send a Hello to new and restarted members, or to all members if this node's generation has changed."""
-        for peer in self._by_peer.keys() - placement.members.keys():
-            del self._by_peer[peer]
+        placement.drop_former_members(self._by_peer)
         if placement.view.me.generation != self._generation:
             self._generation = placement.view.me.generation
             for handshake in self._by_peer.values():

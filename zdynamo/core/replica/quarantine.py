@@ -8,7 +8,7 @@ A stale copy may itself contain an older quarantine, into which its records are 
 tombstone GC round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
 """
 
-from zdynamo.core.background.slices import SLICE_BYTES, SLICE_RECORDS
+from zdynamo.core.background.slices import Slice
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
 from zdynamo.core.records.record import EMPTY, Record, VersionVector, decode_record, encode_record, merge
 from zdynamo.core.replica.partitions import Partition
@@ -41,31 +41,28 @@ class Quarantine:
 
     def move(self, partition: Partition) -> None:
         """Quarantine one batch of records. After the last batch, the partition becomes *quarantined*."""
-        size, moved_to = 0, b""
-        for count, (key, stored) in enumerate(
-            self._store.scan(*partition_range(partition.number, partition.quarantined_to))
-        ):
-            if count >= SLICE_RECORDS or size >= SLICE_BYTES:
-                partition.advance_quarantine(moved_to)
-                return
+        batch: Slice[tuple[bytes, bytes]] = Slice()
+        moved_to = b""
+        for key, stored in batch.limit(self._store.scan(*partition_range(partition.number, partition.quarantined_to))):
             self._move(partition, key)
             moved_to = key
-            size += len(stored)
-        partition.advance("quarantined")
+            batch.bytes += len(stored)
+        if batch.resume_at is None:
+            partition.advance("quarantined")
+        else:
+            partition.advance_quarantine(moved_to)
 
     def pop_batch(self, partition: Partition) -> list[tuple[bytes, bytes]]:
         """Remove and return one batch of quarantined (storage key, stored copy) pairs, or [] if none remain."""
         start, end = partition_range(partition.number)
-        batch: list[tuple[bytes, bytes]] = []
-        size = 0
-        for key, stored in self._store.scan(KEY + start, KEY + end):
-            if len(batch) >= SLICE_RECORDS or size >= SLICE_BYTES:
-                break
-            batch.append((key[len(KEY) :], stored[ROUND_BYTES:]))
-            size += len(stored)
+        batch: Slice[tuple[bytes, bytes]] = Slice()
+        removed: list[tuple[bytes, bytes]] = []
+        for key, stored in batch.limit(self._store.scan(KEY + start, KEY + end)):
+            removed.append((key[len(KEY) :], stored[ROUND_BYTES:]))
+            batch.bytes += len(stored)
             self._store.delete(key)
             self._store.garbage[OWN_KEYS] += len(stored)
-        return batch
+        return removed
 
     def _move(self, partition: Partition, key: bytes) -> None:
         """Move a copy into quarantine, unless it was already moved in this tombstone GC round."""

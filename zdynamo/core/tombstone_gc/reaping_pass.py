@@ -193,7 +193,7 @@ def find_obstacle(replica: Replica, partition: int, placement: Placement) -> str
         return f"{placement.name_of(placement.me)} {BACKED_UP}"
     if replica.is_relocating:
         return f"{placement.name_of(placement.me)} {RELOCATING}"
-    down = placement.names(node for node in placement.layout_members if placement.is_down(node))
+    down = placement.names_of_down(placement.layout_members)
     if down:
         return f"{down} is down" if "," not in down else f"{down} are down"
     return "" if replica.partitions[partition].is_settled else f"{placement.name_of(placement.me)} {RECOVERING}"

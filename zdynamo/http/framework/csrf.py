@@ -6,11 +6,9 @@ resolves to this machine, so only the `Host` header reveals the attack.
 
 import functools
 import ipaddress
-from collections.abc import Iterable
 
+from zdynamo.http.framework.auth import Headers
 from zdynamo.http.framework.problems import Problem
-
-Headers = Iterable[tuple[bytes, bytes]]
 
 
 def check_host(headers: Headers, names: frozenset[str]) -> None:

@@ -24,7 +24,7 @@ from zdynamo.protocol.client import (
 from zdynamo.protocol.levels import SURVEY_LEVEL
 from zdynamo.redis.commands import Arguments, type_name
 from zdynamo.redis.commands.patterns import literal_prefix, matches
-from zdynamo.redis.database.buckets import DATABASES, bucket_of
+from zdynamo.redis.database.buckets import BUCKETS, DATABASES, bucket_of
 from zdynamo.redis.database.failures import (
     check_write_right,
     error_in,
@@ -67,7 +67,7 @@ class Keyspace:
             return sum([len(page) async for page in self._list(bucket, await self.describe([bucket]))])
         if [word.lower() for word in arguments[1:]] not in ([], [b"sync"], [b"async"]):
             raise CommandError(SYNTAX_ERROR)
-        return await self.flush([bucket] if name == b"flushdb" else [bucket_of(each) for each in range(DATABASES)])
+        return await self.flush([bucket] if name == b"flushdb" else list(BUCKETS[:DATABASES]))
 
     async def _keys(self, bucket: str, pattern: bytes) -> Reply:
         prefix = literal_prefix(pattern)
