@@ -93,7 +93,7 @@ class Rebalancer:
         self._satisfied: tuple[LayoutMember, ...] = ()  # Desired owners that need no change, though some own nothing.
         self._plan: Layout | None = None  # Computed from `_desired` and the current layout.
         self._query_due_ms = now_ms
-        self._due_ms: int | None = None
+        self.next_due_ms: int | None = None  # The time of the next progress query, if this node waits for a member.
 
     def on_layout_change(self, now_ms: int) -> None:
         """Discard the progress reports and the plan of the previous layout."""
@@ -133,14 +133,9 @@ class Rebalancer:
         layout = self._layout
         return member.status == "leaving" and layout.step == "rest" and member.id not in layout.member_ids
 
-    @property
-    def next_due_ms(self) -> int | None:
-        """The time of the next progress query, or None if this node waits for no member."""
-        return self._due_ms
-
     def tick(self, now_ms: int) -> list[MembershipEffect]:
         """Query progress or propose the next layout, if this node drives the change."""
-        self._due_ms = None
+        self.next_due_ms = None
         if self.is_idle:
             return []
         if self._cluster.is_forming:
@@ -188,7 +183,7 @@ class Rebalancer:
         is_due = now_ms >= self._query_due_ms
         if is_due:
             self._query_due_ms = now_ms + QUERY_MS
-        self._due_ms = self._query_due_ms
+        self.next_due_ms = self._query_due_ms
         return self._query(pending) if is_due else []
 
     @property

@@ -181,11 +181,6 @@ class Replica:
         """The number of keys with a value in the owned partitions. Incomplete until the trees are built."""
         return sum(partition.tree.records for partition in self.partitions.values() if partition.tree is not None)
 
-    @property
-    def safe_wall_ms(self) -> int:
-        """The wall time by which a value must have expired before it may be removed."""
-        return self.clock.safe_wall_ms
-
     def stage(self, key: bytes, birth: int, record: Record, local: StoredRecord) -> bytes:
         """Stage `record` in place of the copy `local`, and return its encoding."""
         encoded = encode_record(record)

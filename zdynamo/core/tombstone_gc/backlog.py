@@ -41,7 +41,7 @@ class Backlog(Service):
     def on_sweep(self, partition: int, placement: Placement, now_ms: int) -> None:
         """Check a partition for due entries, even if reaping is blocked."""
         is_owner = placement.me in placement.writers[partition]
-        if is_owner and (first := self._index.first_due(partition, self._replica.safe_wall_ms)):
+        if is_owner and (first := self._index.first_due(partition, self._clock.safe_wall_ms)):
             self._delays.setdefault(partition, Delay(now_ms, first))
         else:
             self._delays.pop(partition, None)

@@ -270,4 +270,4 @@ class Reaper(Service):
     def _reschedule(self, partition: int, placement: Placement, now_ms: int, *, is_complete: bool) -> None:
         if is_complete:
             self.backlog.on_swept(partition)
-        self._schedule.reschedule(partition, placement, now_ms, self._replica.safe_wall_ms)
+        self._schedule.reschedule(partition, placement, now_ms, self._clock.safe_wall_ms)

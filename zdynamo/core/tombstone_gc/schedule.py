@@ -182,7 +182,7 @@ def dead_records(
     A record that remembers retried updates is kept for `receipt_ms`, because another attempt may still be in progress.
     A register that needs a rewrite first is added to `work` instead.
     """
-    safe_wall_ms = replica.safe_wall_ms
+    safe_wall_ms = replica.clock.safe_wall_ms
     items: list[Item] = []
     if not sweep.after:
         sweep.begin()

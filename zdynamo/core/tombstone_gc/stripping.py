@@ -79,13 +79,13 @@ class Stripper(Service):
         """
         replica = self._replica
         # All nodes sweep at the same wall time with the same cutoff, so anti-entropy rarely sees their copies differ.
-        phase_ms = replica.safe_wall_ms % SWEEP_MS
+        phase_ms = replica.clock.safe_wall_ms % SWEEP_MS
         self._step_at_ms = now_ms + SWEEP_MS - phase_ms
         if not replica.clock.is_confirmed or replica.store.disk_space == "none":
             return []
         is_urgent = placement.down or replica.store.disk_space == "little"
         overdue_ms = BACKLOG_MS if now_ms < self._reaping_until_ms else OVERDUE_MS
-        cutoff_ms = replica.safe_wall_ms - phase_ms - (0 if is_urgent else overdue_ms)
+        cutoff_ms = replica.clock.safe_wall_ms - phase_ms - (0 if is_urgent else overdue_ms)
         self._remaining = self._remaining or self._begin_sweep(cutoff_ms, placement)
         if not self._remaining:
             return []

@@ -105,7 +105,7 @@ class PageMerger(Service):
         if self._store.is_saturated:
             return False
         replica = self._replica
-        at_ms = replica.safe_wall_ms if replica.clock.is_confirmed else 0
+        at_ms = replica.clock.safe_wall_ms if replica.clock.is_confirmed else 0
         return not replica.fetch(key) and replica.is_dead(key, decode_record(encoded), at_ms=at_ms)
 
 
