@@ -28,12 +28,6 @@ def hsetnx(state: State, arguments: Arguments, now_ms: int) -> Result:
     return (state, 0) if arguments[2] in _hash_in(state).elements else hset(state, arguments, now_ms)
 
 
-def hdel(state: State, arguments: Arguments, now_ms: int) -> Result:
-    fields = _hash_in(state)
-    removed = fields.remove(arguments[2:])
-    return with_collection(state, fields) if removed else state, removed
-
-
 def hincrby(state: State, arguments: Arguments, now_ms: int) -> Result:
     field, increment = arguments[2], parse_integer(arguments[3])
     fields = _hash_in(state)
@@ -66,10 +60,6 @@ def hgetall(state: State, arguments: Arguments, now_ms: int) -> Result:
 
 def hexists(state: State, arguments: Arguments, now_ms: int) -> Result:
     return state, int(arguments[2] in _hash_in(state).elements)
-
-
-def hlen(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, len(_hash_in(state))
 
 
 def hkeys(state: State, arguments: Arguments, now_ms: int) -> Result:

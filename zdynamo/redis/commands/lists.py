@@ -24,15 +24,7 @@ def rpush(state: State, arguments: Arguments, now_ms: int) -> Result:
     return with_collection(state, items), len(items)
 
 
-def lpop(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return _pop(state, arguments, from_end=False)
-
-
-def rpop(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return _pop(state, arguments, from_end=True)
-
-
-def _pop(state: State, arguments: Arguments, *, from_end: bool) -> Result:
+def pop(state: State, arguments: Arguments, now_ms: int, *, from_end: bool = False) -> Result:
     if len(arguments) > 3:
         raise arity_error(arguments[0].lower().decode())
     has_count = len(arguments) > 2
@@ -44,10 +36,6 @@ def _pop(state: State, arguments: Arguments, *, from_end: bool) -> Result:
         return state, []
     popped = items.splice(-count, len(items))[::-1] if from_end else items.splice(0, count)
     return with_collection(state, items), list(popped) if has_count else popped[0]
-
-
-def llen(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, len(_list_in(state))
 
 
 def lindex(state: State, arguments: Arguments, now_ms: int) -> Result:

@@ -24,12 +24,6 @@ def sadd(state: State, arguments: Arguments, now_ms: int) -> Result:
     return with_collection(state, members) if added else state, added
 
 
-def srem(state: State, arguments: Arguments, now_ms: int) -> Result:
-    members = _set_in(state)
-    removed = members.remove(arguments[2:])
-    return with_collection(state, members) if removed else state, removed
-
-
 def spop(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Remove and return one random member, or up to `count` of them."""
     has_count = len(arguments) > 2
@@ -53,10 +47,6 @@ def sismember(state: State, arguments: Arguments, now_ms: int) -> Result:
 def smismember(state: State, arguments: Arguments, now_ms: int) -> Result:
     members = _set_in(state).elements
     return state, [int(member in members) for member in arguments[2:]]
-
-
-def scard(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, len(_set_in(state))
 
 
 def sscan(state: State, arguments: Arguments, now_ms: int) -> Result:

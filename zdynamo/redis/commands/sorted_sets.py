@@ -81,12 +81,6 @@ def _new_score(current: float | None, given: float, flags: set[bytes]) -> float 
     return None if (b"gt" in flags and score <= current) or (b"lt" in flags and score >= current) else score
 
 
-def zrem(state: State, arguments: Arguments, now_ms: int) -> Result:
-    members = _sorted_set_in(state)
-    removed = members.remove(arguments[2:])
-    return with_collection(state, members) if removed else state, removed
-
-
 def zremrange(order: Order, state: State, arguments: Arguments, now_ms: int) -> Result:
     wanted = parse_range(order, arguments[2], arguments[3])
     members = _sorted_set_in(state)
@@ -103,10 +97,6 @@ def zpop(state: State, arguments: Arguments, now_ms: int, *, is_reversed: bool =
         return state, []
     popped = members.remove_ranks(-count, len(members))[::-1] if is_reversed else members.remove_ranks(0, count)
     return with_collection(state, members), Scored(popped) if has_count else [*popped[0]]
-
-
-def zcard(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, len(_sorted_set_in(state))
 
 
 def zscore(state: State, arguments: Arguments, now_ms: int) -> Result:

@@ -1,17 +1,20 @@
-"""The table of data commands, and DEL, EXISTS and TYPE, which apply to every type."""
+"""The table of data commands, and the commands that work in the same way for several types."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import Struct
 
 from zdynamo.redis.commands import expiry, hashes, lists, sets, sorted_sets, strings
-from zdynamo.redis.commands.entry import Arguments, Result, State, type_name
+from zdynamo.redis.commands.drafts import HashDraft, ListDraft, SetDraft, SortedSetDraft
+from zdynamo.redis.commands.entry import Arguments, Result, SomeDraft, State, collection_in, type_name, with_collection
 from zdynamo.redis.commands.expiry import EX, EXAT, PX, PXAT
 from zdynamo.redis.commands.ranges import Order
 from zdynamo.redis.replies import OK, Reply, Status
+
+DistinctDraft = TypeVar("DistinctDraft", HashDraft, SetDraft, SortedSetDraft)  # Its elements are distinct.
 
 
 class Command(Struct, frozen=True):
@@ -36,6 +39,16 @@ def _delete(state: State, arguments: Arguments, now_ms: int) -> Result:
 
 def _exists(state: State, arguments: Arguments, now_ms: int) -> Result:
     return state, int(state is not None)
+
+
+def _count_elements(kind: type[SomeDraft], state: State, arguments: Arguments, now_ms: int) -> Result:
+    return state, len(collection_in(state, kind))
+
+
+def _remove_elements(kind: type[DistinctDraft], state: State, arguments: Arguments, now_ms: int) -> Result:
+    collection = collection_in(state, kind)
+    removed = collection.remove(arguments[2:])
+    return with_collection(state, collection) if removed else state, removed
 
 
 def _type(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -76,43 +89,43 @@ _TABLE = (
     Command("hset", -4, hashes.hset, writes=True),
     Command("hmset", -4, hashes.hmset, writes=True),
     Command("hsetnx", 4, hashes.hsetnx, writes=True),
-    Command("hdel", -3, hashes.hdel, writes=True),
+    Command("hdel", -3, partial(_remove_elements, HashDraft), writes=True),
     Command("hincrby", 4, hashes.hincrby, writes=True),
     Command("hincrbyfloat", 4, hashes.hincrbyfloat, writes=True),
     Command("hget", 3, hashes.hget),
     Command("hmget", -3, hashes.hmget),
     Command("hgetall", 2, hashes.hgetall),
     Command("hexists", 3, hashes.hexists),
-    Command("hlen", 2, hashes.hlen),
+    Command("hlen", 2, partial(_count_elements, HashDraft)),
     Command("hkeys", 2, hashes.hkeys),
     Command("hvals", 2, hashes.hvals),
     Command("hscan", -3, hashes.hscan),
     Command("sadd", -3, sets.sadd, writes=True),
-    Command("srem", -3, sets.srem, writes=True),
+    Command("srem", -3, partial(_remove_elements, SetDraft), writes=True),
     Command("spop", -2, sets.spop, writes=True),
     Command("smembers", 2, sets.smembers),
     Command("sismember", 3, sets.sismember),
     Command("smismember", -3, sets.smismember),
-    Command("scard", 2, sets.scard),
+    Command("scard", 2, partial(_count_elements, SetDraft)),
     Command("sscan", -3, sets.sscan),
     Command("lpush", -3, lists.lpush, writes=True),
     Command("rpush", -3, lists.rpush, writes=True),
-    Command("lpop", -2, lists.lpop, writes=True),
-    Command("rpop", -2, lists.rpop, writes=True),
-    Command("llen", 2, lists.llen),
+    Command("lpop", -2, lists.pop, writes=True),
+    Command("rpop", -2, partial(lists.pop, from_end=True), writes=True),
+    Command("llen", 2, partial(_count_elements, ListDraft)),
     Command("lindex", 3, lists.lindex),
     Command("lrange", 4, lists.lrange),
     Command("ltrim", 4, lists.ltrim, writes=True),
     Command("lrem", 4, lists.lrem, writes=True),
     Command("zadd", -4, sorted_sets.zadd, writes=True),
     Command("zincrby", 4, sorted_sets.zincrby, writes=True),
-    Command("zrem", -3, sorted_sets.zrem, writes=True),
+    Command("zrem", -3, partial(_remove_elements, SortedSetDraft), writes=True),
     Command("zremrangebyrank", 4, partial(sorted_sets.zremrange, Order.RANK), writes=True),
     Command("zremrangebyscore", 4, partial(sorted_sets.zremrange, Order.SCORE), writes=True),
     Command("zremrangebylex", 4, partial(sorted_sets.zremrange, Order.LEX), writes=True),
     Command("zpopmin", -2, sorted_sets.zpop, writes=True),
     Command("zpopmax", -2, partial(sorted_sets.zpop, is_reversed=True), writes=True),
-    Command("zcard", 2, sorted_sets.zcard),
+    Command("zcard", 2, partial(_count_elements, SortedSetDraft)),
     Command("zscore", 3, sorted_sets.zscore),
     Command("zmscore", -3, sorted_sets.zmscore),
     Command("zrank", 3, sorted_sets.zrank),
