@@ -228,8 +228,8 @@ class BucketResolver(Struct, frozen=True):
         """Merge the siblings. Raises: SiblingsFound if the bucket has no merge function; MergeFunctionError."""
         function = self._function()
         if function is None:
-            verb = "set" if self._conflict else "create"
-            raise siblings_found(len(siblings), lww_command=f"{verb} {shlex.quote(self.bucket)}")
+            subcommand = "set" if self._conflict else "create"
+            raise siblings_found(len(siblings), lww_command=f"{subcommand} {shlex.quote(self.bucket)}")
         try:
             return reduce(function, siblings)
         except Exception as error:  # The merge function is user code.

@@ -10,7 +10,7 @@ HEDGED_NAMES_MAX = 8  # A set or map remembers each name of a retried update, so
 
 
 class RetryPolicy(Struct, frozen=True):
-    """What the client may do with a request. The defaults apply to listings and administrative requests."""
+    """The rules for routing and retrying a request. The defaults apply to listings and administrative requests."""
 
     first_node: FirstNode = "any_near"
     is_linearizable: bool = False  # Its request ID is applied at most once, so it is retried until its deadline.

@@ -260,7 +260,7 @@ class Rebalancer:
         return roll_back(blocked, plan, plan.number) if blocked else plan
 
     def _propose(self, layout: Layout, now_ms: int) -> list[MembershipEffect]:
-        """Propose a layout, but give a rival's ballot time. With slow disks, all owners would otherwise compete."""
+        """Propose a layout, but first wait for another proposer's ballot. With slow disks, all owners would compete."""
         rival_at_ms = self._paxos.rival_at_ms
         if rival_at_ms is not None and not self._has_turn(rival_at_ms, now_ms):
             return []

@@ -1,4 +1,4 @@
-"""What a salvage has lost. The engine stores this report as the value of `LOST_WRITES_KEY`.
+"""The report of the data that a salvage has lost. The engine stores it as the value of `LOST_WRITES_KEY`.
 
 Releases before 0.5 ignore the value, and recover every partition.
 """

@@ -44,7 +44,7 @@ class _Voter(Struct, array_like=True):
 
 
 class _Salvage(Struct, array_like=True):
-    """What remains valid after a salvage. Releases before 0.5 ignore it, and copy whole partitions from voters."""
+    """The voting state that survives a salvage. Releases before 0.5 ignore it, and copy whole partitions instead."""
 
     voter: _Voter | None = None  # If the stored voter differs, such a release has made this state obsolete.
     former_ids: tuple[int, ...] = ()  # Voter IDs whose votes are intact outside the gaps.

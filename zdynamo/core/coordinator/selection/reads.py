@@ -94,7 +94,7 @@ class ReadSelection(Service):
     def _use_last_fallback(
         self, read: Read, reachable_owners: Collection[NodeId], others: Collection[NodeId], placement: Placement
     ) -> bool:
-        """Give the read an empty local copy, and return True, if this node may count beside these replicas."""
+        """Give the read an empty local copy, and return True, if this node may count in addition to these replicas."""
         is_needed = read.quorum.has_last_fallback and 0 < len(reachable_owners) < read.quorum.needed
         read.quorum.has_last_fallback = False
         if not is_needed or placement.machines.is_colocated(placement.me, (*reachable_owners, *others)):
