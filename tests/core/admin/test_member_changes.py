@@ -2,9 +2,11 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import LoneNode, request_id, view
+from support.nodes import CLUSTER, LoneNode, request_id, responses, view
 
-from zdynamo.protocol.client import ChangeMember
+from zdynamo.core.events import Reply, ToRouter
+from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused
+from zdynamo.protocol.layouts import MemberStatusChange
 
 
 @pytest.mark.parametrize(
@@ -27,3 +29,36 @@ def test_a_refused_change_has_no_other_effect(action, states, n, accept_data_los
     (reply,) = node.submit(ChangeMember(request_id(1), "", "b", action, accept_data_loss=accept_data_loss))
 
     assert reason in reply.answer.reason
+
+
+@pytest.mark.parametrize(
+    ("action", "options", "n", "down", "expected"),
+    [
+        ("join", {}, 3, "", MemberStatusChange("b", "member")),
+        ("leave", {}, 2, "", MemberStatusChange("b", "leaving", keeps_replicas=True)),
+        ("leave", {"force": True}, 3, "", MemberStatusChange("b", "leaving")),
+        ("remove", {}, 3, "b", MemberStatusChange("b", "removed")),
+        ("remove", {"accept_data_loss": True}, 1, "bc", MemberStatusChange("b", "removed")),
+    ],
+)
+def test_an_accepted_change_is_passed_to_the_membership(action, options, n, down, expected):
+    node = LoneNode(view(n=n, down=down))
+
+    effects = node.submit(ChangeMember(request_id(1), "", "b", action, **options))
+
+    assert effects == [ToRouter(CLUSTER, "a", expected), Reply(b"client", MemberChanged(request_id(1)))]
+
+
+@pytest.mark.parametrize(
+    ("member", "reason"),
+    [
+        ("z", "member z does not exist: see zdynamo members"),
+        ("a", "no member other than a owns data: add another node first"),
+    ],
+)
+def test_neither_an_unknown_member_nor_the_last_one_can_leave(member, reason):
+    node = LoneNode(view(others="", layout="a"))
+
+    effects = node.submit(ChangeMember(request_id(1), "", member, "leave", force=True))
+
+    assert responses(effects) == [Refused(request_id(1), reason)]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zdynamo.core.transfer.progress import STALL_MS, SpaceCheck, StallCheck
+from zdynamo.core.transfer.progress import RETRY_MS, STALL_MS, SpaceCheck, StallCheck
 
 
 @pytest.mark.parametrize(("free_bytes", "lacks_space"), [(300, True), (500, False)])
@@ -23,3 +23,30 @@ def test_records_count_as_progress_unless_their_transfer_has_to_start_again(rema
     stall.update(0, layout=3, remaining=5, done=0, skipped=0)
 
     assert stall.update(STALL_MS, layout=3, remaining=remaining, done=done, skipped=skipped) == is_stalled
+
+
+def test_the_next_attempt_requires_twice_the_space_that_the_failed_one_used():
+    space = SpaceCheck()
+    space.update(50, 300, is_low=False, is_receiving=False)
+    space.update(250, 100, is_low=True, is_receiving=True)
+
+    lacks_space = [space.update(50, free_bytes, is_low=False, is_receiving=False) for free_bytes in (499, 500, 499)]
+
+    assert lacks_space == [True, False, False]
+
+
+@pytest.mark.parametrize(("rollback_ms", "expected"), [(STALL_MS, [True, True, False]), (STALL_MS - 1, [False] * 3)])
+def test_only_a_stalled_node_refuses_work_for_a_while_after_a_rollback(rollback_ms, expected):
+    stall = StallCheck()
+    for now_ms in (0, rollback_ms):
+        stall.update(now_ms, layout=3, remaining=5, done=0, skipped=0)
+
+    times_ms = (rollback_ms, rollback_ms + RETRY_MS - 1, rollback_ms + RETRY_MS)
+
+    assert [stall.update(now_ms, layout=4, remaining=0, done=0, skipped=0) for now_ms in times_ms] == expected
+
+
+def test_a_node_without_work_is_never_stalled():
+    stall = StallCheck()
+
+    assert not any(stall.update(now_ms, layout=3, remaining=0, done=0, skipped=0) for now_ms in (0, STALL_MS))

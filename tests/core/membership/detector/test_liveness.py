@@ -441,3 +441,43 @@ def test_widely_spaced_restarts_are_not_a_crash_loop() -> None:
         watched.liveness.on_record(member("b", generation=2 + number), watched.ms)
 
         assert watched.state == "alive"
+
+
+def test_a_restarted_member_refutes_a_suspicion_with_an_incarnation_below_that_of_its_old_process() -> None:
+    watched = alive()
+    watched.liveness.on_heartbeat(incarnation=5, stalled_ms=300, now_ms=watched.ms)
+
+    watched.liveness.on_record(member("b", generation=2), watched.ms)
+
+    assert watched.liveness.stalled_ms == 0
+
+    watched.falls_silent()
+    while watched.state == "alive":
+        watched.run(10)
+    cause = watched.liveness.suspicion.cause
+    watched.liveness.on_heartbeat(incarnation=1, stalled_ms=0, now_ms=watched.ms)
+
+    assert (cause, watched.liveness.suspicion.cause) == ("silent", "unanswered")
+
+
+def test_a_pause_of_this_node_extends_an_indirect_probe() -> None:
+    watched = MonitoredMember(answers=False)
+    watched.relays_say("missed", wait_ms=600)
+
+    watched.liveness.shift(1_000)
+
+    assert watched.liveness.probe.until_ms == 1_600
+
+
+@pytest.mark.parametrize("paused_ms", [0, 1_000])
+def test_a_member_that_a_peer_reports_has_half_a_probe_timeout_to_respond(paused_ms: int) -> None:
+    watched = alive().falls_silent()
+    watched.liveness.monitor(enabled=False, now_ms=watched.ms)
+    watched.liveness.on_report(incarnation=0, now_ms=watched.ms)
+    due_ms = watched.ms + paused_ms + TIMING.probe_timeout_ms // 2
+
+    watched.liveness.shift(paused_ms)
+    watched.ms += paused_ms
+    watched.run(TIMING.probe_timeout_ms // 2)
+
+    assert watched.states == [(due_ms, "suspect")]
