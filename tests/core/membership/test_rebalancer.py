@@ -7,7 +7,7 @@ from support.nodes import PARTITIONS, layout_changing, layout_of, member
 from zdynamo.core.events import LogEvent, Send, Tick
 from zdynamo.core.membership.events import SavedMembership, StopNode
 from zdynamo.core.membership.membership import HAS_LEFT
-from zdynamo.core.membership.rebalancer import ROLLBACK_MS, STABLE_MS
+from zdynamo.core.membership.rebalancer import FULL_MS, ROLLBACK_MS, STABLE_MS, Obstacles
 from zdynamo.core.ring.layout import with_reads_moved
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.cluster import Constants
@@ -211,3 +211,24 @@ def test_an_implausibly_high_ballot_is_ignored() -> None:
     a.run(3 * STABLE_MS, "b", lacking=1)
 
     assert a.decided == ["taking"]
+
+
+@pytest.mark.parametrize(("lacked_space_between", "expected"), [(True, {"b"}), (False, set())])
+def test_a_member_is_persistently_full_only_after_consecutive_reports(lacked_space_between, expected) -> None:
+    obstacles = Obstacles()
+
+    for now_ms, lacks_space in ((0, True), (1, lacked_space_between), (2, True)):
+        obstacles.on_report("b", LayoutStatusResponse(1, 1, 0, 0, lacks_space=lacks_space), now_ms)
+
+    assert obstacles.stuck == {"b"}
+    assert [obstacles.persistently_full(now_ms) for now_ms in (FULL_MS - 1, FULL_MS)] == [set(), expected]
+
+
+def test_a_report_replaces_all_earlier_obstacles_of_its_member() -> None:
+    obstacles = Obstacles()
+    for node in "bc":
+        obstacles.on_report(node, LayoutStatusResponse(1, 1, 0, 0, is_stalled=True), now_ms=0)
+
+    obstacles.on_report("b", LayoutStatusResponse(1, 1, 0, 0, keeps_replicas=True), now_ms=1)
+
+    assert obstacles.stuck == obstacles.stalled == obstacles.may_reduce_replicas == {"c"}
