@@ -10,7 +10,7 @@ from support.scripted_node import ScriptedCluster, ScriptedNode
 from zdynamo import Client, errors
 from zdynamo.client.io.connection import FRAME_BYTES, REQUEST_BYTES, cut
 from zdynamo.client.io.loop_delivery import LoopDelivery
-from zdynamo.protocol.client import Delete, Get, Put
+from zdynamo.protocol.client import Delete, Get, Modify, Mutate, Put, Touch
 
 
 def test_a_response_to_a_cancelled_call_does_not_affect_the_next_call():
@@ -77,6 +77,10 @@ def test_closing_fails_the_pending_keys_of_a_batch_in_another_thread():
         lambda size: Get(bytes(16), "", 0, "b", bytes(size)),
         lambda size: Delete(bytes(16), "", 0, "b", bytes(size)),
         lambda size: Delete(bytes(16), "", 0, "b", b"k", context=bytes(size)),
+        lambda size: Touch(bytes(16), "", 0, "b", b"k", context=bytes(size)),
+        lambda size: Mutate(bytes(16), "", 0, "b", bytes(size), "put"),
+        lambda size: Mutate(bytes(16), "", 0, "b", b"k", "put", value=bytes(size)),
+        lambda size: Modify(bytes(16), "", 0, "b", b"k", "set", value=bytes(size)),
     ],
 )
 def test_a_frame_holds_about_a_mebibyte_or_one_request(request_of):
