@@ -1,9 +1,12 @@
 """Each cluster-wide invariant detects a deliberate violation."""
 
+from msgspec.structs import replace
 from support.records import merged, record, sibling
 from support.scenarios import BUCKET, NAMES, cluster, delete, put
 
+from zdynamo.core.events import LogEvent
 from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
+from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.replica import NO_BIRTH
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol import codec
@@ -158,3 +161,66 @@ def test_a_disk_that_is_never_refilled_is_detected() -> None:
     simulation.run(5_000)
 
     assert (before, found(cluster_invariants.settled, simulation)) == ([], ["settling"])
+
+
+def described(audit: cluster_invariants.Audit, simulation: Simulation) -> list[str]:
+    return [broken.what for broken in audit(simulation)]
+
+
+def test_each_unfinished_part_of_a_recovery_is_detected() -> None:
+    simulation = cluster(names=("a",), partitions=2)
+    simulation.run_until(lambda: not found(cluster_invariants.settled, simulation))
+
+    simulation.nodes["a"].node.replica.is_relocating = True
+    simulation.disks["a"].store.put(QUARANTINE + STORED, b"")
+
+    assert described(cluster_invariants.settled, simulation) == [
+        "a is still checking a bucket for misplaced records",
+        "a still has stale records in quarantine",
+    ]
+
+
+def test_a_stopped_node_and_a_different_member_table_are_detected() -> None:
+    simulation = cluster(partitions=2)
+    node = simulation.nodes["b"]
+
+    simulation.kill("c")
+    node.view = replace(node.view, table_digest=node.view.table_digest ^ 1)
+
+    assert described(cluster_invariants.one_view, simulation) == [
+        "c is not running",
+        "b and a have different tables or layouts",
+    ]
+
+
+def test_an_unfinished_change_of_the_layout_is_detected() -> None:
+    simulation = cluster(names=("a",), partitions=2)
+    node = simulation.nodes["a"]
+
+    node.view = replace(node.view, layout=replace(node.view.layout, step="leaving", placement="pending"))
+
+    assert described(cluster_invariants.all_own, simulation) == [
+        "a sees layout 1 still leaving",
+        "a sees an incomplete neighbour placement",
+    ]
+
+
+def test_a_record_that_bypassed_the_index_or_its_partition_is_detected() -> None:
+    simulation = cluster(names=("a",))
+    store = simulation.disks["a"].store
+
+    planted(simulation, "a", record(expires_ms=2**45))
+
+    assert described(cluster_invariants.indexed, simulation) == ["a lacks a tombstone index entry"]
+
+    store.put(bytes((0, STORED[1] ^ 1)) + STORED[2:], NO_BIRTH + record())
+
+    assert described(cluster_invariants.convergence, simulation) == ["a record is stored in the wrong partition"]
+
+
+def test_a_tree_that_had_to_be_repaired_is_detected() -> None:
+    simulation = cluster(names=("a",), partitions=2)
+
+    simulation.note("a", LogEvent("tree.rebuilding", {}))
+
+    assert found(cluster_invariants.trees_match, simulation) == ["trees-match"]

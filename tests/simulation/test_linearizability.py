@@ -242,3 +242,17 @@ def test_a_watch_must_not_miss_a_value_that_was_deleted_again(since, called, is_
     history = [put(2, 3, "a"), call("delete", 4, 5), put(called, 7, "b", if_version=0, unchanged_since=since)]
 
     assert (check(history) == []) == is_valid
+
+
+@pytest.mark.parametrize(
+    ("action", "returned", "fields", "message"),
+    [
+        ("put", 2, {}, "not a valid `value`"),
+        ("get", 0, {}, "is earlier than `called`"),
+        ("increment", 2, {"value": 1, "result": 1, "if_version": 5}, "does not accept `if_version`"),
+        ("append", 2, {"value": "a"}, "requires an integer `result`"),
+    ],
+)
+def test_an_operation_that_the_model_cannot_interpret_is_rejected(action, returned, fields, message) -> None:
+    with pytest.raises(ValueError, match=message):
+        call(action, 1, returned, **fields)

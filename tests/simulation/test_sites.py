@@ -6,21 +6,29 @@ from random import Random
 import pytest
 from support.scenarios import cluster, owners, put
 
-from zdynamo.simulation.checks.zones import ZoneObserver
-from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.checks.zones import AFTERMATH_MS, ZoneObserver
+from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.sites import SITE_KINDS
 from zdynamo.simulation.runs import RUNS, RunPlan, run
 
 
-@pytest.mark.parametrize(("is_impaired", "violations"), [(False, ["two-zones"]), (True, [])])
-def test_a_write_in_one_zone_is_a_violation_unless_the_other_zone_is_impaired(is_impaired, violations):
-    """The nodes do not know their zones, so they let a near fallback complete the quorum."""
+def cluster_with_a_far_owner():
+    """Return a cluster, and a near and a far owner of `key`, whose third owner is down.
+
+    The nodes do not know their zones, so they let a near fallback complete the quorum.
+    """
     simulation = cluster(names=tuple("abcd"), partitions=4)
     near, far, dead = owners(simulation, b"key")
     simulation.zones = {name: {far: "y", dead: "z"}.get(name, "x") for name in "abcd"}
     simulation.network.round_trips_ms = {("x", "y"): 40}
     simulation.kill(dead)
     simulation.run(200)
+    return simulation, near, far
+
+
+@pytest.mark.parametrize(("is_impaired", "violations"), [(False, ["two-zones"]), (True, [])])
+def test_a_write_in_one_zone_is_a_violation_unless_the_other_zone_is_impaired(is_impaired, violations):
+    simulation, near, far = cluster_with_a_far_owner()
     coverage = Counter()
     observer = ZoneObserver(FaultSchedule(simulation, Random(1), {}, losses=1), coverage)
     if is_impaired:
@@ -30,6 +38,32 @@ def test_a_write_in_one_zone_is_a_violation_unless_the_other_zone_is_impaired(is
 
     assert [each.promise for each in observer.violations] == violations
     assert coverage == {"writes acknowledged in one zone": 1}
+
+
+def test_a_write_in_one_zone_is_excused_only_in_the_aftermath_of_a_fault():
+    simulation, near, _ = cluster_with_a_far_owner()
+    faults = FaultSchedule(simulation, Random(1), {}, losses=1)
+    observer = ZoneObserver(faults, Counter())
+    long_ago_ms = simulation.time_ms - 2 * AFTERMATH_MS
+    reported = []
+
+    for begin_ms, end_ms in ((long_ago_ms, simulation.time_ms), (simulation.time_ms, -1), (long_ago_ms, long_ago_ms)):
+        faults.log[:] = [FaultRecord("pause", "a", begin_ms, end_ms)]
+        put(simulation, near, b"key", b"value")
+        reported.append(len(observer.violations))
+
+    assert reported == [0, 0, 1]
+
+
+def test_a_write_that_another_zone_has_stored_is_no_violation():
+    simulation = cluster(partitions=4)
+    simulation.zones = {"a": "x", "b": "y", "c": "z"}
+    coverage = Counter()
+    observer = ZoneObserver(FaultSchedule(simulation, Random(1), {}, losses=1), coverage)
+
+    put(simulation, "a", b"key", b"value")
+
+    assert (observer.violations, coverage) == ([], {"writes acknowledged in two zones": 1})
 
 
 @pytest.mark.slow
