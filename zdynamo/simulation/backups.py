@@ -55,7 +55,7 @@ class SimulatedBackup:
 
     def begin_after(self, ms: int) -> None:
         """Schedule a backup of the current cluster to start in `ms` milliseconds."""
-        self._cluster_id = next(node.view.cluster for node in self._simulation.nodes.values() if node.view)
+        self._cluster_id = self._simulation.views[0].cluster
         self._simulation.at(self._simulation.time_ms + ms, self._begin)
 
     def _begin(self) -> None:

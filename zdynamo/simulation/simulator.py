@@ -19,6 +19,7 @@ from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
 from zdynamo.protocol.cluster import Addresses, Layout, NodeId, PlacementMode
 from zdynamo.protocol.gossip import Gossip
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.levels import NEWEST, level_of
 from zdynamo.protocol.peer import Forward, PeerMessage
 from zdynamo.simulation.connections import OrderedConnections
@@ -90,6 +91,16 @@ class Simulation:
     @property
     def time_ms(self) -> int:
         return self._events.time_ms
+
+    @property
+    def views(self) -> list[View]:
+        """The views of the running nodes that have joined a cluster."""
+        return [node.view for node in self.nodes.values() if node.view]
+
+    @property
+    def newest_view(self) -> View | None:
+        """The view with the newest layout among the running nodes."""
+        return max(self.views, key=lambda view: view.layout.number, default=None)
 
     @property
     def newest_layout(self) -> Layout | None:

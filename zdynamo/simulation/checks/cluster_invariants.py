@@ -277,13 +277,11 @@ def _upper_bounds(limits: NodeLimits) -> dict[str, int]:
 
 def owners_by_partition(simulation: Simulation) -> tuple[tuple[str, ...], ...]:
     """Return the names of each partition's owners under the newest layout."""
-    views = [node.view for node in simulation.nodes.values() if node.view is not None]
-    layouts = [(view.layout, view.members) for view in views]
-    if not layouts:
+    view = simulation.newest_view
+    if view is None:
         return ((),) * simulation.partitions
-    layout, members = max(layouts, key=lambda known: known[0].number)
-    names = {member.record.id: member.record.name for member in members}
-    return tuple(tuple(names.get(id, id) for id in owning) for owning in ring_of(layout).owners)
+    names = {member.record.id: member.record.name for member in view.members}
+    return tuple(tuple(names.get(id, id) for id in owning) for owning in ring_of(view.layout).owners)
 
 
 def records(simulation: Simulation, name: str) -> Iterator[tuple[bytes, bytes]]:

@@ -217,7 +217,7 @@ class ConvergentRun(Run):
 
     def _connect(self) -> None:
         simulation = self.simulation
-        self._cluster = next(node.view.cluster for node in simulation.nodes.values() if node.view)
+        self._cluster = simulation.views[0].cluster
         self._driver = connect(simulation, self._fork(), self._cluster)
         self._writers = [connect(simulation, self._fork(), self._cluster, is_faulty=True) for _ in range(CLIENTS)]
 

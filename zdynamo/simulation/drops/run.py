@@ -92,9 +92,8 @@ class DropRun(Run):
 
     def exercise(self) -> bool:
         workload, for_ms = self.workload, int(self.plan.seconds * 1_000 * PACE)
-        view = next(iter(self.simulation.nodes.values())).view
-        assert view is not None
-        client = partial(connect, self.simulation, self._fork(), view.cluster)
+        cluster = self.simulation.views[0].cluster
+        client = partial(connect, self.simulation, self._fork(), cluster)
         self._raise_terms()
         if self._random.random() < 0.5:  # Otherwise a drop often removes the last linearizable bucket.
             self._scripts.start(workload.create(KEPT_EXACT, LINEARIZABLE), client())

@@ -144,7 +144,7 @@ class RandomRun(Run):
         simulation.run(2 * POLL_MS)
         before = Counter(simulation.messages)
         simulation.run(QUIET_MS)
-        leave_waits = any(node.view and node.view.me.status == "leaving" for node in simulation.nodes.values())
+        leave_waits = any(view.me.status == "leaving" for view in simulation.views)
         expected = IDLE_MESSAGES | {LayoutStatusRequest, LayoutStatusResponse} if leave_waits else IDLE_MESSAGES
         unexpected = {kind: number for kind, number in (simulation.messages - before).items() if kind not in expected}
         for kind, number in unexpected.items():

@@ -97,11 +97,10 @@ class Reachability:
 
     def _sample(self, until_ms: int) -> None:
         simulation = self._simulation
-        nodes = simulation.nodes.values()
-        healthy = set(filter(self._is_healthy, nodes))
+        healthy = set(filter(self._is_healthy, simulation.nodes.values()))
         impaired = simulation.network.impaired_links(simulation.disks, since_ms=simulation.time_ms - SAMPLE_MS)
-        layouts = {node.view.layout.digest: node.view.layout for node in nodes if node.view}
-        level = min((node.view.level.active for node in nodes if node.view), default=0)
+        layouts = {view.layout.digest: view.layout for view in simulation.views}
+        level = min((view.level.active for view in simulation.views), default=0)
         self._samples.append(Sample(simulation.time_ms, healthy, impaired, layouts, level))
         if simulation.time_ms < until_ms:
             simulation.at(simulation.time_ms + SAMPLE_MS, self._sample, until_ms)

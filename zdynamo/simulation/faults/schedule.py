@@ -132,7 +132,7 @@ class FaultSchedule:
         self.simulation.start(name, *([name] if first else []), *others)
 
     def _has_left(self, name: str) -> bool:
-        views = [node.view for node in self.simulation.nodes.values() if node.view is not None]
+        views = self.simulation.views
         return bool(views) and not any(member.record.name == name for view in views for member in view.members)
 
     def lose(self, name: str) -> None:
@@ -190,16 +190,16 @@ class FaultSchedule:
         """Return how many more replicas may be lost without losing a write that W replicas acknowledged."""
         nodes, names = self.simulation.nodes, self.simulation.disks
         if not any(all_own(self.simulation)):
-            known = {member.id for node in nodes.values() if node.view for member in node.view.layout.members}
+            known = {member.id for view in self.simulation.views for member in view.layout.members}
             self.gone = {name: node for name, node in self.gone.items() if node in known}
-        if len({node.view.cluster for node in nodes.values() if node.view}) > 1:
+        if len({view.cluster for view in self.simulation.views}) > 1:
             return 0  # A node in a second cluster appears intact, but has none of the data.
         lost = {name for name in names if name not in nodes or name in self.losing or not _is_recovered(nodes[name])}
         lost |= self.gone.keys()
-        layouts = [node.view.layout for node in nodes.values() if node.view]
-        layout = max(layouts, key=lambda each: each.number, default=None)
-        if layout is None or not layout.has_linearizable("creating", "active"):
+        view = self.simulation.newest_view
+        if view is None or not view.layout.has_linearizable("creating", "active"):
             return max(0, self.losses - len(lost))
+        layout = view.layout
         owners = min(map(len, (*ring_of(layout).owners, *ring_of(layout).changing.values())))
         return max(0, min(self.losses, (owners - 1) // 2) - len(lost | self._awaiting_readmission(layout)))
 

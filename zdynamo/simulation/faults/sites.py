@@ -86,7 +86,7 @@ def _may_destroy(faults: FaultSchedule, zone: str, names: list[str]) -> bool:
     return all(
         2 * len(ids & layout.voters) < len(layout.voters)
         and all(len(ids.intersection(owners)) <= copies_max for owners in ring_of(layout).writers)
-        for layout in {node.view.layout for node in simulation.nodes.values() if node.view}
+        for layout in {view.layout for view in simulation.views}
     )
 
 

@@ -60,8 +60,7 @@ class Administrator:
 
     def violations(self) -> Iterator[Violation]:
         """Check the bucket settings of a converged cluster."""
-        view = next(iter(self._simulation.nodes.values())).view
-        assert view is not None
+        view = self._simulation.views[0]
         buckets = {each.settings.name: each for each in view.layout.buckets if each.state == "active"}
         if self._has_raced_put and RACED in buckets:
             yield Violation("bucket-settings", f"{RACED} became linearizable despite an acknowledged ordinary put")

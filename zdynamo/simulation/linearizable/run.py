@@ -145,8 +145,8 @@ class LinearizableRun(Run):
                 self._run_for(DETECTED_WITHIN_MS)
         if not self._until([self.workload.scripts.finished], CONVERGENCE_MS):
             return False
-        nodes = self.simulation.nodes  # All may be starting after an early outage, but the backup needs a view.
-        self.simulation.run_until(lambda: any(node.view for node in nodes.values()))
+        # All nodes may be starting after an early outage, but the backup needs a view.
+        self.simulation.run_until(lambda: bool(self.simulation.views))
         for disk in self.simulation.disks.values() if self.is_bundled else ():
             disk.slow_ms = BUNDLED_COMMIT_MS
         workload.begin(for_ms, cluster)
@@ -233,11 +233,10 @@ class LinearizableRun(Run):
 
     def _observe(self) -> str:
         """Start checking the proposals and answers of the running cluster, and return its ID."""
-        view = next(iter(self.simulation.nodes.values())).view
-        assert view is not None
-        self.observer = RegisterObserver(self.simulation, view.cluster)
+        cluster = self.simulation.views[0].cluster
+        self.observer = RegisterObserver(self.simulation, cluster)
         self.simulation.on_answer, self.simulation.on_message = self.observer.on_answer, self.observer.on_message
-        return view.cluster
+        return cluster
 
     @property
     def _has_lost_majority(self) -> bool:
