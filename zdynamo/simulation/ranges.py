@@ -11,11 +11,11 @@ from typing import Any
 
 from zdynamo.client.api.ranges import EncodedRange, fetch_range, make_range
 from zdynamo.client.api.update import StepsTo
-from zdynamo.client.engine.calls import Call
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import GROUP_END, group_of
 from zdynamo.protocol.client import Found, ListKeys
 from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.scripts import with_results
 
 LIMITS = (1, 2, 3, 1_000)
 BOUND_RATIO = 0.3  # The probability of each of `start`, `end` and `after`.
@@ -37,7 +37,7 @@ class RangeReader:
             return {}
         request = _random_request(bucket, grouped, random)
         try:
-            result = yield from _fetch(request, deadline_ms)
+            result: EncodedRange = yield from with_results(fetch_range(request, deadline_ms))
         except RequestError:
             return {}
         spanned = spanned_keys(request, result, keys)
@@ -83,17 +83,3 @@ def _random_request(bucket: str, keys: list[bytes], random: Random) -> ListKeys:
     options: dict[str, Any] = {name: key for name, key in bounds.items() if random.random() < BOUND_RATIO}
     prefix = chosen[: len(group) + random.choice((0, 0, 1))]
     return make_range(prefix, bucket, limit=random.choice(LIMITS), reverse=random.random() < 0.5, **options)
-
-
-def _fetch(request: ListKeys, deadline_ms: int) -> StepsTo[EncodedRange]:
-    """Run `fetch_range`, which expects decoded responses, whereas a script receives raw outcomes."""
-    steps = fetch_range(request, deadline_ms)
-    page = None
-    while True:
-        try:
-            call = steps.send(page)
-        except StopIteration as stop:
-            result: EncodedRange = stop.value
-            return result
-        assert isinstance(call, Call)
-        page = call.read((yield call))

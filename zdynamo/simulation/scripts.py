@@ -11,6 +11,7 @@ from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.simulator import Simulation
 
 RETRY_MS = 100
+DEFAULT_DEADLINE_MS = 5_000  # The default of a client.
 
 Observer = Callable[[ClientRequest], Callable[[Outcome], None]]  # Receives a request, and then its outcome.
 
@@ -76,6 +77,11 @@ class Scripts:
 
 def call(request: ClientRequest, deadline_ms: int) -> Call[Any]:
     return Call(request, read=raw_outcome, deadline_ms=deadline_ms)
+
+
+def ask(request: ClientRequest, read: Callable[[Outcome], Any]) -> Steps:
+    """Make one call with the default deadline, and return the result of `read` for its outcome."""
+    return read((yield call(request, DEFAULT_DEADLINE_MS)))
 
 
 def with_results(steps: Steps) -> Steps:

@@ -19,7 +19,6 @@ from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import BucketChanged, ChangeBucket
 from zdynamo.simulation.availability.probes import (
     BUCKET_CREATIONS,
-    DEADLINE_MS,
     EXACT,
     PLAIN,
     STORED_KEYS,
@@ -39,7 +38,7 @@ from zdynamo.simulation.convergent.consumer import Consumer
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS, POWER_CUT_ALL, POWER_RETURNS_MS, SLOW_SYNC
 from zdynamo.simulation.faults.schedule import End, FaultSchedule, FaultSkipped
-from zdynamo.simulation.scripts import RETRY_MS, Scripts, call, until_answered
+from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS, RETRY_MS, Scripts, call, until_answered
 from zdynamo.simulation.simulator import Simulation
 
 NOTICED_MS = 10_000  # The nodes have noticed a fault by this time.
@@ -78,7 +77,9 @@ class AvailabilityPhase:
         if self._prepare():
             watcher = self._random.choice(list(self._clients))
             history = WatchHistory(name="probe", bucket=EXACT, key=WATCHED, is_prefix=self._random.random() < 0.5)
-            consumer = Consumer(self._simulation, self._random, lambda: self._clients[watcher], history, (DEADLINE_MS,))
+            consumer = Consumer(
+                self._simulation, self._random, lambda: self._clients[watcher], history, (DEFAULT_DEADLINE_MS,)
+            )
             for _ in range(1 + (self._random.random() < REPEAT_RATIO)):
                 if not self._is_healthy() or not self._endure(kinds, watcher, history):
                     break

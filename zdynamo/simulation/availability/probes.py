@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from zdynamo.client.api.convergent import make_counter_add
 from zdynamo.client.api.linearizable import make_increment
@@ -32,7 +32,7 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.simulation.availability.quorums import Quorum
 from zdynamo.simulation.checks.watch_invariants import WatchHistory
-from zdynamo.simulation.scripts import call
+from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS, ask, call
 from zdynamo.simulation.simulator import CLIENT, Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver, name_of
 
@@ -45,8 +45,7 @@ STORED = b"stored-"  # The prefix of the keys that are written before the faults
 STORED_KEYS = tuple(STORED + b"%d" % number for number in range(6))
 WATCHED = b"watched"
 VALUE = "value"
-DEADLINE_MS = 5_000  # The default of the real clients.
-WATCH_DEADLINE_MS = DEGRADED_RESYNC_MS + DEADLINE_MS  # A watch that reaches no owner must poll.
+WATCH_DEADLINE_MS = DEGRADED_RESYNC_MS + DEFAULT_DEADLINE_MS  # A watch that reaches no owner must poll.
 DISTANCES_MS = (0, 0, 20, 75)  # One-way delays between a client and a node: the same site, or another one.
 POLL_MS = 100  # Interval between connection checks.
 
@@ -102,16 +101,16 @@ class Probes:
 
     def _get(self, bucket: str, quorum: Quorum) -> Probe:
         key = self._random.choice(STORED_KEYS)
-        return Probe(bucket, key, quorum, _ask(make_get(key, bucket), lambda found: value_of(found).value == VALUE))
+        return Probe(bucket, key, quorum, ask(make_get(key, bucket), lambda found: value_of(found).value == VALUE))
 
     def _get_absent(self) -> Probe:
         key = self._new_key()
-        return Probe(PLAIN, key, "absence", _ask(make_get(key, PLAIN), lambda found: not value_of(found).exists))
+        return Probe(PLAIN, key, "absence", ask(make_get(key, PLAIN), lambda found: not value_of(found).exists))
 
     def _put(self) -> Probe:
         key = self._new_key()
         put = make_put(key, encode_value(VALUE), PLAIN)
-        return Probe(PLAIN, key, "write", _ask(put, lambda done: answer_of(done, Done) is done))
+        return Probe(PLAIN, key, "write", ask(put, lambda done: answer_of(done, Done) is done))
 
     def _update(self) -> Probe:
         key = self._new_key()
@@ -125,7 +124,7 @@ class Probes:
                 merges=lambda: True,
                 chance=self._random.random,
                 now_ms=lambda: self._simulation.time_ms,
-                deadline_ms=DEADLINE_MS,
+                deadline_ms=DEFAULT_DEADLINE_MS,
             )
             return (yield from update.steps()) == VALUE
 
@@ -135,24 +134,24 @@ class Probes:
         key = self._random.choice(STORED_KEYS)
         number = partition_of(bucket.encode(), key, self._simulation.partitions)
         request = ListKeys(UNSENT, "", 0, bucket, number, STORED)
-        return Probe(bucket, key, quorum, _ask(request, lambda page: key in answer_of(page, KeysListed).keys))
+        return Probe(bucket, key, quorum, ask(request, lambda page: key in answer_of(page, KeysListed).keys))
 
     def _count(self) -> Probe:
         """Increment with an ID. Without one, the client must not repeat a request that a node may have received."""
         key = self._new_key()
         request = make_counter_add(key, COUNTED, amount=1, id="once")
-        return Probe(COUNTED, key, "write", _ask(request, lambda done: answer_of(done, Modified).total == 1))
+        return Probe(COUNTED, key, "write", ask(request, lambda done: answer_of(done, Modified).total == 1))
 
     def _increment(self) -> Probe:
         key = self._new_key()
         request = make_increment(key, EXACT)
-        return Probe(EXACT, key, "majority", _ask(request, lambda done: answer_of(done, Mutated).result == 1))
+        return Probe(EXACT, key, "majority", ask(request, lambda done: answer_of(done, Mutated).result == 1))
 
     def watch(self, history: WatchHistory) -> Probe:
         """Change a watched key, and wait for the watch to deliver the change."""
 
         def steps() -> Steps:
-            done = answer_of((yield call(make_increment(WATCHED, EXACT), DEADLINE_MS)), Mutated)
+            done = answer_of((yield call(make_increment(WATCHED, EXACT), DEFAULT_DEADLINE_MS)), Mutated)
             for _ in range(WATCH_DEADLINE_MS // POLL_MS):
                 if any(each.found and each.found.version == done.version for each in history.deliveries):
                     return True
@@ -163,7 +162,3 @@ class Probes:
 
     def _new_key(self) -> bytes:
         return b"new-%d" % next(self._numbers)
-
-
-def _ask(request: ClientRequest, is_right: Callable[[Any], bool]) -> Steps:
-    return is_right((yield call(request, DEADLINE_MS)))

@@ -19,12 +19,12 @@ from zdynamo.simulation.checks.zones import is_impaired
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.network import OneWayLink, between
 from zdynamo.simulation.node import SimulatedNode
+from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 SAMPLE_MS = 50  # A shorter fault causes no timeout. A restart is noticed however short it is.
 NOTICED_MS = 3_000  # Nodes and clients may take this long to notice that a fault has ended.
 LEARNED_MS = 10_000  # Two topology refreshes, by which a client knows of a new layout or feature level.
-DEFAULT_DEADLINE_MS = 5_000  # Half of this is enough to find the majority, wherever the first attempts go.
 
 
 class Sample(Struct):
@@ -65,6 +65,7 @@ class Reachability:
         assert isinstance(request, DataRequest)
         begin_ms = call.due_ms - call.deadline_ms
         can_fail_over = not call.only_at and (not isinstance(request, Modify) or request.is_repeatable)
+        # Half of the default deadline is enough to find the majority, wherever the first attempts go.
         had_time = call.deadline_ms >= DEFAULT_DEADLINE_MS or 3 * (end_ms - begin_ms) < call.deadline_ms
         if not can_fail_over or not had_time or end_ms > self._samples[-1].at_ms:
             return False

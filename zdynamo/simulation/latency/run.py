@@ -11,7 +11,6 @@ from random import Random
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.protocol.client import DataRequest
 from zdynamo.protocol.request_types import SUCCESS_RESPONSES
-from zdynamo.simulation.availability.probes import DEADLINE_MS
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
@@ -21,6 +20,7 @@ from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.latency.faults import IMPAIRMENTS
 from zdynamo.simulation.latency.workload import BUCKETS, CALL_KINDS, KEYS, CallKind
 from zdynamo.simulation.run_base import FORMING_MS, RunPlan, RunResult, describe_error, time_fsyncs
+from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
@@ -90,7 +90,7 @@ class LatencyRun:
         for at_ms in starts_ms:
             client = self._random.choice(clients if at_ms >= last_client_at_ms else clients[:-1])
             simulation.at(at_ms, self._call, client, self._random.choice(CALL_KINDS))
-        at_most_ms = HEALTHY_MS + fault_ms + 2 * DEADLINE_MS
+        at_most_ms = HEALTHY_MS + fault_ms + 2 * DEFAULT_DEADLINE_MS
         simulation.run_until(lambda: self._result.operations.total() == len(starts_ms), at_most_ms)
 
     def _connect(self) -> VirtualDriver:
@@ -107,7 +107,9 @@ class LatencyRun:
     def _call(self, client: VirtualDriver, kind: CallKind) -> None:
         now_ms = self.simulation.time_ms
         request = kind.make(f"key{self._random.randrange(KEYS)}", f"new{now_ms}")
-        client.ask(request, DEADLINE_MS, partial(self._judge, client.host, kind, (request.bucket, request.key), now_ms))
+        client.ask(
+            request, DEFAULT_DEADLINE_MS, partial(self._judge, client.host, kind, (request.bucket, request.key), now_ms)
+        )
 
     def _judge(self, host: str, kind: CallKind, key: Key, began_ms: int, outcome: Outcome) -> None:
         result = self._result
@@ -125,7 +127,7 @@ class LatencyRun:
     def _bound_ms(self, kind: CallKind) -> float:
         if kind.is_hedged:
             return HEDGED_MS_MAX
-        return DEADLINE_MS if self.simulation.network.slow else CONDITIONAL_MS_MAX  # [exemption: first-owner]
+        return DEFAULT_DEADLINE_MS if self.simulation.network.slow else CONDITIONAL_MS_MAX  # [exemption: first-owner]
 
     def _on_send(self, host: str, node: str, request: object) -> None:
         if isinstance(request, DataRequest) and (request.bucket, request.key) == self._traced_key:

@@ -10,12 +10,11 @@ from zdynamo.client.api.validation import UNSENT, make_put
 from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, Done, Topology
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.linearizable.workload import BUCKET
-from zdynamo.simulation.scripts import call
+from zdynamo.simulation.scripts import RETRY_MS, call
 from zdynamo.simulation.simulator import Simulation
 
 RACED, TUNED = "raced", "tuned"
 DEADLINE_MS = 1_000
-RETRY_MS = 100
 
 
 class Administrator:

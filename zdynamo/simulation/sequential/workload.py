@@ -20,14 +20,14 @@ from zdynamo.client.api.ranges import fetch_range, make_range
 from zdynamo.client.api.update import Function, Pause, Steps, Update
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.calls import Submission
-from zdynamo.client.engine.outcomes import Outcome, answer_of, changed_by, context_of
+from zdynamo.client.engine.outcomes import answer_of, changed_by, context_of
 from zdynamo.client.values import encode_value, no_resolver, value_of
 from zdynamo.errors import RequestError, SiblingsFound
 from zdynamo.keyspace import group_of
-from zdynamo.protocol.client import ClientRequest, DescribeCluster, Modified, Topology
+from zdynamo.protocol.client import DescribeCluster, Modified, Topology
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
-from zdynamo.simulation.scripts import call, with_results
+from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS, ask, with_results
 from zdynamo.simulation.sequential.delays import SKEW_MS_MAX, until_burst_ms
 from zdynamo.simulation.sequential.oracle import (
     COUNTERS,
@@ -46,7 +46,6 @@ from zdynamo.simulation.sequential.recorder import Recorder
 from zdynamo.simulation.simulator import START_WALL_MS
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
-DEADLINE_MS = 5_000  # The default of a client.
 BUCKETS = (DEFAULT, DEFAULT, DEFAULT, GROUPS, LWW, LWW, SETS, MAPS, COUNTERS)
 WRITES_PER_KEY = (2, 2, 2, 3, 3, 4, 6)  # Most keys have few writes, because each write hides the loss of earlier ones.
 HOT_RATIO = 0.03
@@ -171,7 +170,7 @@ class KeyUser:
         return [self._put, *self._random.sample(others, self._random.choice((0, 1, 1, 2, 3, len(others))))]
 
     def _get(self, r: int | None = None) -> Steps:
-        found = yield from self._call("get", _request(make_get(self._name, self._bucket, r=r), value_of))
+        found = yield from self._call("get", ask(make_get(self._name, self._bucket, r=r), value_of))
         self._recorder.coverage["gets judged"] += 1
         if violation := self._oracle.judge(self._key, found):
             raise WrongRead(violation)
@@ -180,7 +179,7 @@ class KeyUser:
     def _range(self) -> Steps:
         """Read the key's group, which also has earlier keys of the session."""
         group = group_of(self._name)
-        steps = fetch_range(make_range(group, self._bucket, limit=RANGE_KEYS), DEADLINE_MS)
+        steps = fetch_range(make_range(group, self._bucket, limit=RANGE_KEYS), DEFAULT_DEADLINE_MS)
         page = yield from self._call("range", with_results(steps))
         self._recorder.coverage["ranges judged"] += 1
         values = {name: value_of(found) for name, found in page.found.items()}
@@ -196,7 +195,7 @@ class KeyUser:
         value = f"v{self._call_count}"
         ttl_ms = None if keep_ttl else self._random.choice(self._ttls_ms) or None
         put = make_put(self._name, encode_value(value), self._bucket, ttl_ms=ttl_ms, keep_ttl=keep_ttl, **options)
-        self._context = yield from self._call(kind, _request(put, context_of), value=value, ttl_ms=ttl_ms)
+        self._context = yield from self._call(kind, ask(put, context_of), value=value, ttl_ms=ttl_ms)
         self._oracle.put(self._key, value, self._oracle.expiry(self._key) if keep_ttl else self._expiry(ttl_ms))
 
     def _put_with_context(self) -> Steps:
@@ -211,7 +210,7 @@ class KeyUser:
             yield from self._put("put if unchanged", if_context=context)
 
     def _delete(self, kind: str = "delete", context: bytes | None = None) -> Steps:
-        yield from self._call(kind, _request(make_delete(self._name, self._bucket, context=context), changed_by))
+        yield from self._call(kind, ask(make_delete(self._name, self._bucket, context=context), changed_by))
         self._oracle.delete(self._key)
         self._context = b""
 
@@ -221,8 +220,8 @@ class KeyUser:
 
     def _begin_deletion(self) -> Steps:
         """Fix the cutoff of a bulk deletion, and return the steps that delete the key."""
-        deletion = BulkDelete(lambda: self._simulation.time_ms, DEADLINE_MS)
-        topology = yield from _request(DescribeCluster(UNSENT, ""), partial(answer_of, expected=Topology))
+        deletion = BulkDelete(lambda: self._simulation.time_ms, DEFAULT_DEADLINE_MS)
+        topology = yield from ask(DescribeCluster(UNSENT, ""), partial(answer_of, expected=Topology))
         yield from with_results(deletion.begin(topology))
         return with_results(deletion.delete_prefix(self._bucket, self._name, progress=None))
 
@@ -244,7 +243,7 @@ class KeyUser:
         amount = 1 + self._call_count
         id = self._random.choice((None, str(amount)))
         modify = make_counter_add(self._name, COUNTERS, amount=amount, id=id)
-        steps = _request(modify, partial(answer_of, expected=Modified))
+        steps = ask(modify, partial(answer_of, expected=Modified))
         yield from self._call("increment" if id else UNREPEATABLE, steps, amount=amount)
         self._oracle.put(self._key, (self._oracle.value(self._key) or 0) + amount, NEVER)
 
@@ -263,7 +262,7 @@ class KeyUser:
     def _touch(self) -> Steps:
         ttl_ms = self._random.choice(TTLS_MS)
         touch = make_touch(self._name, self._bucket, ttl_ms=ttl_ms)
-        yield from self._call("touch", _request(touch, changed_by), ttl_ms=ttl_ms)
+        yield from self._call("touch", ask(touch, changed_by), ttl_ms=ttl_ms)
         self._oracle.touch(self._key, self._expiry(ttl_ms))
 
     def _expire(self, ttl_ms: int | None = None) -> Steps:
@@ -283,7 +282,7 @@ class KeyUser:
             modify = make_set_update(self._name, SETS, add=list(written), remove=removed, ttl_ms=ttl_ms)
         else:
             modify = make_map_update(self._name, MAPS, fields=written, remove=removed, ttl_ms=ttl_ms)
-        steps = _request(modify, partial(answer_of, expected=Modified))
+        steps = ask(modify, partial(answer_of, expected=Modified))
         yield from self._call(f"{modify.kind} update", steps, write=written, remove=removed, ttl_ms=ttl_ms)
         self._oracle.modify(self._key, written, removed, self._expiry(ttl_ms))
 
@@ -321,7 +320,7 @@ class KeyUser:
             merges=lambda: False,
             chance=self._random.random,
             now_ms=lambda: self._simulation.time_ms,
-            deadline_ms=DEADLINE_MS,
+            deadline_ms=DEFAULT_DEADLINE_MS,
             ttl_ms=ttl_ms,
         ).steps()
 
@@ -373,7 +372,3 @@ class Session:
         while self._users:
             yield from self._users[-1].read_finally()
             self._users.pop()
-
-
-def _request(request: ClientRequest, read: Callable[[Outcome], Any]) -> Steps:
-    return read((yield call(request, DEADLINE_MS)))
