@@ -16,9 +16,9 @@ Line = tuple[int, str]  # Time in milliseconds, and text.
 
 
 class Versions:
-    """Records every version of one key that any node commits."""
+    """Records every version of one key that any node commits. If `place` is None, it records nothing."""
 
-    def __init__(self, place: Key) -> None:
+    def __init__(self, place: Key | None) -> None:
         self.lines: list[Line] = []
         self._place = place
 

@@ -116,7 +116,7 @@ class ConvergentRun(Run):
         self.recorder = TypeRecorder(simulation)
         self.consumers: list[Consumer] = []
         self._scripts, self._dots, self._commits = Scripts(simulation), DotRegistry(), CommitLog()
-        self._versions = Versions(versions_of) if versions_of else None
+        self._versions = Versions(versions_of)
         self._values: dict[Key, Value] = {}  # The results of the last final reads.
         self._cluster = ""
         self._short_counters_end_ms = 0
@@ -213,7 +213,7 @@ class ConvergentRun(Run):
 
     def trace(self, key: Key | None) -> list[str]:
         lines = [*self.recorder.trace(key), *(line for each in self.consumers for line in each.trace(key))]
-        return list(format_trace([], self.faults.log, lines + (self._versions.lines if self._versions else [])))
+        return list(format_trace([], self.faults.log, lines + self._versions.lines))
 
     def _connect(self) -> None:
         simulation = self.simulation
@@ -411,8 +411,7 @@ class ConvergentRun(Run):
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         typed = {key: stored for key, stored in staged.items() if self.recorder.is_typed(key)}
         self._dots.watch(typed)
-        if self._versions is not None:
-            self._versions.stored(name, self.simulation.time_ms, staged)
+        self._versions.stored(name, self.simulation.time_ms, staged)
 
 
 def _buckets_created(simulation: Simulation) -> Iterator[Violation]:

@@ -82,7 +82,7 @@ class RandomRun(Run):
         self._reachability = Reachability(faults)
         if random.random() < BOUNDED_MONITORING:
             simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
-        self.versions = Versions(versions_of) if versions_of else None
+        self.versions = Versions(versions_of)
 
     def form(self) -> bool:
         """Start all nodes. In a run with groups, they create every bucket except the default one as grouped."""
@@ -112,7 +112,7 @@ class RandomRun(Run):
 
     def trace(self, key: Key | None) -> list[str]:
         operations = [operation for operation in self.workload.operations if operation.place == key]
-        return list(format_trace(operations, self.faults.log, self.versions.lines if self.versions else []))
+        return list(format_trace(operations, self.faults.log, self.versions.lines))
 
     def work(self) -> bool:
         """Run the workload under faults, then heal them. Return True if all sessions finish without a violation."""
@@ -232,8 +232,7 @@ class RandomRun(Run):
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         self.dots.watch(staged)
         self._commits.on_commit(name, staged)
-        if self.versions is not None:
-            self.versions.stored(name, self.simulation.time_ms, staged)
+        self.versions.stored(name, self.simulation.time_ms, staged)
 
 
 CONVERGED: list[Audit] = [
