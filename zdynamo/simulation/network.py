@@ -85,10 +85,7 @@ class Network:
                 int(end_ms) + DEFAULT_DELAY_MS[0] + self.distance_ms(*link), self._deliver_piece, link, deliver
             )
         else:
-            self._events.at(int(end_ms), self._carry_transmitted, link, deliver)
-
-    def _carry_transmitted(self, link: OneWayLink, deliver: Callable[[], None]) -> None:
-        self.carry(*link, deliver)
+            self._events.at(int(end_ms), self.carry, *link, deliver)
 
     def _deliver_piece(self, link: OneWayLink, deliver: Callable[[], None]) -> None:
         if link in self._held:

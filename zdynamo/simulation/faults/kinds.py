@@ -28,8 +28,7 @@ DETECTED_WITHIN_MS = 1_000  # The detection limit without those disturbances. It
 
 def _kill(faults: FaultSchedule) -> ActiveFault:
     name = faults.victim()
-    faults.down.add(name)
-    faults.simulation.kill(name)
+    faults.kill(name)
     return ActiveFault(name, faults.span(50, 6_000), partial(faults.up, name))
 
 
@@ -98,12 +97,8 @@ def _outage(faults: FaultSchedule) -> ActiveFault:
         simulation.disks[name] = simulation.make_disk(name)
     if len(lost) == 1 and faults.random.random() < 0.5:
         faults.up(lost[0], first=True)
-
-    def end() -> None:
-        for name in names:
-            faults.up(name)
-
-    return ActiveFault(f"all nodes; lost: {', '.join(lost) or 'nothing'}", faults.span(50, 8_000), end)
+    description = f"all nodes; lost: {', '.join(lost) or 'nothing'}"
+    return ActiveFault(description, faults.span(50, 8_000), partial(faults.up_all, names))
 
 
 def _restart(faults: FaultSchedule) -> ActiveFault:
@@ -120,8 +115,7 @@ def _slow_start(faults: FaultSchedule) -> ActiveFault:
     simulation, name = faults.simulation, faults.victim()
     if name in faults.leaving or simulation.disks[name].store.disk_space != "enough":
         raise FaultSkipped
-    faults.down.add(name)
-    simulation.kill(name)
+    faults.kill(name)
     node = simulation.build(name, *sorted(simulation.disks.keys() - {name}))
     delay_ms = faults.random.randint(1, faults.random.choice(START_DELAYS_MS))
 
@@ -131,7 +125,7 @@ def _slow_start(faults: FaultSchedule) -> ActiveFault:
             simulation.launch(node)
 
     simulation.at(simulation.time_ms + delay_ms, launch)
-    return ActiveFault(f"{name}, {delay_ms} ms", delay_ms, lambda: None)
+    return ActiveFault(f"{name}, {delay_ms} ms", delay_ms)
 
 
 def _join(faults: FaultSchedule) -> ActiveFault:
@@ -144,7 +138,7 @@ def _join(faults: FaultSchedule) -> ActiveFault:
     if faults.simulation.network.round_trips_ms:
         faults.simulation.inherit_site(name, faults.random.choice(names))
     faults.simulation.start(name, *names)
-    return ActiveFault(name, 1_000, lambda: None)
+    return ActiveFault(name, 1_000)
 
 
 def _leave(faults: FaultSchedule) -> ActiveFault:
@@ -156,7 +150,7 @@ def _leave(faults: FaultSchedule) -> ActiveFault:
     if name in faults.leaving or not _request_change(faults, name, "leave"):
         raise FaultSkipped
     faults.leaving.add(name)
-    return ActiveFault(name, 1_000, lambda: None)
+    return ActiveFault(name, 1_000)
 
 
 def _remove(faults: FaultSchedule) -> ActiveFault:
@@ -166,9 +160,8 @@ def _remove(faults: FaultSchedule) -> ActiveFault:
         raise FaultSkipped
     name = faults.victim(losing=True)
     node = _id_of(faults, name)
-    faults.lose(name)
+    faults.kill(name, losing=True)
     faults.gone[name] = node
-    simulation.kill(name)
 
     def end() -> None:
         simulation.lose_disk(name)
@@ -185,8 +178,7 @@ def _replace(faults: FaultSchedule) -> ActiveFault:
     if name in faults.leaving:
         raise FaultSkipped
     node = _id_of(faults, name)
-    faults.lose(name)
-    simulation.kill(name)
+    faults.kill(name, losing=True)
 
     def end() -> None:
         others = sorted(other for other in simulation.disks if other != name)
@@ -405,8 +397,7 @@ def _truncate_log(faults: FaultSchedule) -> ActiveFault:
 def _unreadable_range(faults: FaultSchedule) -> ActiveFault:
     """Stop a node, which restarts with a salvaged store that lacks a range of records or metadata."""
     name = faults.victim(losing=True)
-    faults.lose(name)
-    faults.simulation.kill(name)
+    faults.kill(name, losing=True)
     store = faults.simulation.disks[name].store
     limit = KEYS_END if faults.random.random() < METADATA_RATIO else OWN_KEYS
     bounds = [b"", *(key for key, _ in store.scan(b"", limit)), limit]
@@ -418,9 +409,8 @@ def _unreadable_range(faults: FaultSchedule) -> ActiveFault:
 
 def _lost_disk(faults: FaultSchedule) -> ActiveFault:
     name = faults.victim(losing=True)
-    faults.lose(name)
+    faults.kill(name, losing=True)
     simulation = faults.simulation
-    simulation.kill(name)
     simulation.disks[name] = simulation.make_disk(name)
     full = faults.random.random() < 0.3
 

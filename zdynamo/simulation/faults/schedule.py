@@ -5,7 +5,7 @@ or a power cut, therefore starts only while fewer than W-1 nodes are down, losin
 [exemption: lost-copies]
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 
 from msgspec import Struct
@@ -45,7 +45,7 @@ class ActiveFault(Struct):
 
     what: str
     for_ms: int
-    end: End
+    end: End = lambda: None
 
 
 class FaultSkipped(Exception):
@@ -131,9 +131,21 @@ class FaultSchedule:
         others = (other for other in sorted(self.simulation.disks) if other != name)
         self.simulation.start(name, *([name] if first else []), *others)
 
+    def up_all(self, names: Iterable[str]) -> None:
+        """Restart several nodes, in this order."""
+        for name in names:
+            self.up(name)
+
     def _has_left(self, name: str) -> bool:
         views = self.simulation.views
         return bool(views) and not any(member.record.name == name for view in views for member in view.members)
+
+    def kill(self, name: str, *, losing: bool = False) -> None:
+        """Kill a node, and keep it down until `up`. Pass `losing` if the fault destroys its data."""
+        self.down.add(name)
+        if losing:
+            self.losing.add(name)
+        self.simulation.kill(name)
 
     def lose(self, name: str) -> None:
         """Mark a node as down and as losing its data."""

@@ -44,15 +44,10 @@ def _take_down(faults: FaultSchedule, names: list[str]) -> None:
         simulation.cut_power(name, kept=simulation.disks[name].store.unsynced)
 
 
-def _bring_up(faults: FaultSchedule, names: list[str]) -> None:
-    for name in names:
-        faults.up(name)
-
-
 def _outage(faults: FaultSchedule) -> ActiveFault:
     zone, names = _choose_site(faults)
     _take_down(faults, names)
-    return ActiveFault(f"{zone}: {', '.join(names)}", faults.span(500, 8_000), partial(_bring_up, faults, names))
+    return ActiveFault(f"{zone}: {', '.join(names)}", faults.span(500, 8_000), partial(faults.up_all, names))
 
 
 def _isolate(faults: FaultSchedule) -> ActiveFault:
@@ -70,7 +65,7 @@ def _destroy(faults: FaultSchedule) -> ActiveFault:
     for name in names:
         faults.lose(name)
         faults.simulation.disks[name] = faults.simulation.make_disk(name)
-    return ActiveFault(f"{zone}: {', '.join(names)}", faults.span(500, 8_000), partial(_bring_up, faults, names))
+    return ActiveFault(f"{zone}: {', '.join(names)}", faults.span(500, 8_000), partial(faults.up_all, names))
 
 
 def _may_destroy(faults: FaultSchedule, zone: str, names: list[str]) -> bool:
@@ -94,8 +89,7 @@ def _reprioritize(faults: FaultSchedule) -> ActiveFault:
     """Restart a node with a random priority."""
     name = faults.victim()
     priority = faults.simulation.priorities[name] = faults.random.choice(PRIORITIES)
-    faults.down.add(name)
-    faults.simulation.kill(name)
+    faults.kill(name)
     return ActiveFault(f"{name}, priority {priority}", faults.span(10, 1_000), partial(faults.up, name))
 
 

@@ -56,7 +56,7 @@ def _blackout(faults: FaultSchedule) -> ActiveFault:
     for name in names:
         faults.down.add(name)
         simulation.cut_power(name, kept=faults.random.choice((0, simulation.disks[name].store.unsynced // 2)))
-    return ActiveFault(", ".join(sorted(names)), faults.span(100, 3_000), partial(_restart, faults, names))
+    return ActiveFault(", ".join(sorted(names)), faults.span(100, 3_000), partial(faults.up_all, names))
 
 
 def _lose_majority(faults: FaultSchedule) -> ActiveFault:
@@ -69,19 +69,13 @@ def _lose_majority(faults: FaultSchedule) -> ActiveFault:
         raise FaultSkipped  # The others have yet to rejoin, so all copies would be lost. [exemption: lost-copies]
     faults.claim(*names)
     for name in names:
-        faults.lose(name)
-        simulation.kill(name)
+        faults.kill(name, losing=True)
         simulation.disks[name] = simulation.make_disk(name)
-    return ActiveFault(", ".join(sorted(names)), faults.span(100, 2_000), partial(_restart, faults, names))
+    return ActiveFault(", ".join(sorted(names)), faults.span(100, 2_000), partial(faults.up_all, names))
 
 
 def _has_accept(messages: list[PeerMessage]) -> bool:
     return any(type(ballot) is Accept for message in messages for ballot in ballots_in(message))
-
-
-def _restart(faults: FaultSchedule, names: list[str]) -> None:
-    for name in names:
-        faults.up(name)
 
 
 def _filter_frames(faults: FaultSchedule, delay_ms: FrameFilter) -> Callable[[], None]:
