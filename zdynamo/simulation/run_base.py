@@ -4,7 +4,7 @@ import math
 import traceback
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from random import Random
@@ -31,7 +31,7 @@ from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS, minority_clocks
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
-from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
+from zdynamo.simulation.faults.schedule import FaultKind, FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.sites import LASTING_SITE_KINDS, SITE_KINDS, place_in_sites
 from zdynamo.simulation.faults.votes import VOTE_KINDS
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
@@ -40,6 +40,7 @@ from zdynamo.simulation.upgrades import SimulatedUpgrade
 SHORT_KINDS = KINDS | VOTE_KINDS  # The faults during the workload.
 ALL_KINDS = SHORT_KINDS | SITE_KINDS | {MINORITY_CLOCKS: minority_clocks} | LASTING_KINDS
 SITE_FAULTS = {*SITE_KINDS, *LASTING_SITE_KINDS}
+KINDS_RATIO = 0.35  # The probability of each fault, in the runs that use only a subset.
 SITES_RATIO = 0.35  # The share of runs with sites, if the plan has both site faults and others.
 MACHINES_RATIO = 0.5  # The share of runs in which each site is one machine, among those with N sites and more nodes.
 SHORT_CONTEXTS_RATIO = 0.2  # The share of runs whose nodes shorten every context, as they do for very old keys.
@@ -107,7 +108,7 @@ class Run(ABC):
         simulation.make_disk = self._make_disk
         simulation.limits = _with_small_pages(simulation.limits, Random(f"pages {plan.seed}"))
         shorten_contexts(simulation, plan, self.coverage)
-        time_fsyncs(simulation, plan, self.coverage)
+        _time_fsyncs(simulation, plan, self.coverage)
         self._zones = self._place_in_sites()
 
     def _has_groups(self) -> bool:
@@ -157,11 +158,8 @@ class Run(ABC):
 
     def form(self) -> bool:
         """Start all nodes. Return True if they form one cluster in time."""
-        first, *others = self.names
-        self.simulation.start(first)
-        self.simulation.at(BOOTSTRAPPED_MS, self._save_early_snapshot, first)
-        for name in others:
-            self.simulation.start(name, first)
+        _start_cluster(self.simulation, self.names)
+        self.simulation.at(BOOTSTRAPPED_MS, self._save_early_snapshot, self.names[0])
         return self._until([cluster_invariants.one_view, cluster_invariants.all_own], FORMING_MS)
 
     @abstractmethod
@@ -193,7 +191,7 @@ class Run(ABC):
         try:
             yield
         except Exception as error:
-            self.violations.append(Violation("no-crash", describe_error(error)))
+            self.violations.append(Violation("no-crash", _describe_error(error)))
 
     def _begin_faults(self, for_ms: int) -> None:
         """Inject faults for a period, and start the upgrade and the backup during it."""
@@ -331,6 +329,58 @@ class Run(ABC):
             self.faults.early[name] = (self.simulation.time_ms, disk.copy(snapshot=True))
 
 
+class ProductionRun(ABC):
+    """A cluster at the newest feature level with production settings. A subclass adds a workload and its faults."""
+
+    def __init__(self, plan: RunPlan, sizes: Sequence[int]) -> None:
+        """Create a cluster of one of the `sizes`, unless the plan sets the number of nodes."""
+        self.plan = plan
+        self._random = Random(plan.seed)
+        count = plan.nodes or self._random.choice(sizes)
+        self._names = tuple(chr(ord("a") + number) for number in range(count))
+        self.simulation = Simulation(self._random.getrandbits(64), min_members=count)
+        self._result = RunResult(
+            plan=plan, violations=[], operations=Counter(), faults=[], virtual_ms=0, coverage=Counter(runs=1)
+        )
+        _time_fsyncs(self.simulation, plan, self._result.coverage)
+
+    def result(self) -> RunResult:
+        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
+        result = self._result
+        try:
+            _start_cluster(self.simulation, self._names)
+            self._exercise()
+        except Exception as error:
+            result.violations.append(Violation("no-crash", _describe_error(error)))
+        result.violations += cluster_invariants.no_crash(self.simulation)
+        result.violations += cluster_invariants.answered_once(self.simulation)
+        result.virtual_ms = self.simulation.time_ms
+        return result
+
+    @abstractmethod
+    def trace(self, key: Key | None) -> list[str]:
+        """Return the faults, and the events of the key that the run was created to trace, in chronological order."""
+
+    @abstractmethod
+    def _exercise(self) -> None:
+        """Wait for the nodes to form a cluster, apply the workload under faults, and record the violations."""
+
+
+def _start_cluster(simulation: Simulation, names: Sequence[str]) -> None:
+    """Start the nodes of a new cluster. The first one bootstraps it, and is the seed of the others."""
+    first, *others = names
+    simulation.start(first)
+    for name in others:
+        simulation.start(name, first)
+
+
+def choose_fault_kinds(plan: RunPlan, random: Random, excluded: Container[str] = ()) -> dict[str, FaultKind]:
+    """Return a random subset of a plan's short faults, so that some runs repeat a rare combination."""
+    allowed = [name for name in plan.faults if name in SHORT_KINDS and name not in excluded]
+    chosen = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
+    return {name: SHORT_KINDS[name] for name in chosen}
+
+
 def _with_small_pages(limits: NodeLimits, random: Random) -> NodeLimits:
     """Shrink the pages and ranges of transfers, so that the few keys of a partition span several of each."""
     page_records, range_records = random.choice((1, 2, 4, 16)), random.choice((1, 2, 3))
@@ -344,7 +394,7 @@ def shorten_contexts(simulation: Simulation, plan: RunPlan, coverage: Counter[st
         coverage["runs with short contexts"] += 1
 
 
-def time_fsyncs(simulation: Simulation, plan: RunPlan, coverage: Counter[str]) -> None:
+def _time_fsyncs(simulation: Simulation, plan: RunPlan, coverage: Counter[str]) -> None:
     """Give each fsync a random duration, up to a limit that the seed chooses.
 
     Call this before any node starts. Durations are rounded at random to whole milliseconds, which preserves their mean.
@@ -363,7 +413,7 @@ def enough_partitions(wanted: int, nodes: int, n: int = 3) -> int:
     return partitions
 
 
-def describe_error(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     """Format an exception and its source location as one line."""
     place = traceback.extract_tb(error.__traceback__)[-1]
     return (

@@ -9,12 +9,12 @@ from zdynamo.simulation.drops.run import DropRun
 from zdynamo.simulation.eventual.run import RandomRun
 from zdynamo.simulation.latency.run import LatencyRun
 from zdynamo.simulation.linearizable.run import LinearizableRun
-from zdynamo.simulation.run_base import Run, RunKind, RunPlan, RunResult
+from zdynamo.simulation.run_base import ProductionRun, Run, RunKind, RunPlan, RunResult
 from zdynamo.simulation.sequential.run import SequentialRun
 
 __all__ = ["RandomRun", "RunPlan", "RunResult", "run", "story"]
 
-RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run | SequentialRun | LatencyRun]] = {
+RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run | ProductionRun]] = {
     "eventual": RandomRun,
     "linearizable": LinearizableRun,
     "convergent": ConvergentRun,

@@ -49,9 +49,9 @@ from zdynamo.simulation.run_base import (
     CONVERGENCE_MS,
     FORMING_MS,
     REAPED_MS,
-    SHORT_KINDS,
     Run,
     RunPlan,
+    choose_fault_kinds,
     enough_partitions,
 )
 from zdynamo.simulation.scripts import Scripts
@@ -62,7 +62,6 @@ CLUSTERS = (  # N, R, W and the number of nodes. R + W > N.
     *[(3, 2, 2, 3)] * 6, *[(3, 2, 2, 4)] * 7, *[(3, 2, 2, 5)] * 3, (3, 1, 3, 4), (3, 3, 1, 4), (5, 3, 3, 5),
 )  # fmt: skip
 LANES = 3
-KINDS_RATIO = 0.35  # Each run uses a random subset of the faults, so that some runs repeat a rare combination.
 SLOW_GOSSIP_RATIO = 0.7  # These runs are cheaper, and their faults usually end before a node is marked down.
 STRICT_RATIO = 0.25  # The share of runs whose typed buckets require strict quorums.
 CLIENTS, SESSIONS = 3, 2  # The sessions are those of each client.
@@ -106,9 +105,7 @@ class ConvergentRun(Run):
         self.durability = random.choice(("always", "interval"))
         # These faults would destroy more replicas than the durability guarantee tolerates.
         excessive = {LOST_MAJORITY} if self.durability == "always" else {LOST_MAJORITY, "blackout"}
-        allowed = [name for name in plan.faults if name in SHORT_KINDS and name not in excessive]
-        kinds = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
-        chosen = {name: SHORT_KINDS[name] for name in kinds}
+        chosen = choose_fault_kinds(plan, random, excluded=excessive)
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=w - 1, lanes=LANES, pace=FAULT_PACE)
         super().__init__(plan, random, simulation, faults, count)
         self._participants = Participants(faults)

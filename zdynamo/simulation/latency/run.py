@@ -4,9 +4,7 @@ The cluster is on a LAN, with production settings and routing. Calls start at a 
 have returned. One client makes its first call after the fault has begun.
 """
 
-from collections import Counter
 from functools import partial
-from random import Random
 
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.protocol.client import DataRequest
@@ -19,68 +17,39 @@ from zdynamo.simulation.checks.trace import format_trace
 from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.latency.faults import IMPAIRMENTS
 from zdynamo.simulation.latency.workload import BUCKETS, CALL_KINDS, KEYS, CallKind
-from zdynamo.simulation.run_base import FORMING_MS, RunPlan, RunResult, describe_error, time_fsyncs
+from zdynamo.simulation.run_base import FORMING_MS, ProductionRun, RunPlan
 from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS
-from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 HEDGED_MS_MAX = 150
 CONDITIONAL_MS_MAX = 1_500  # The client's timeout, and then the next owner's wait for the first.
 PACE = 0.2  # The fault lasts this share of the time of an eventually consistent run.
 NODES = (3, 3, 5)
-PARTITIONS = 16
 CLIENTS = 3
 MESSAGE_DELAY_MS = (1, 2)
 CALL_INTERVAL_MS = 5
 HEALTHY_MS = 500  # The calls begin this long before the fault.
 
 
-class LatencyRun:
+class LatencyRun(ProductionRun):
     """A cluster at the newest feature level under a steady load. Consecutive seeds take the impairments in turn."""
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
-        self.plan = plan
-        self._random = Random(plan.seed)
-        count = plan.nodes or self._random.choice(NODES)
-        self._names = tuple(chr(ord("a") + number) for number in range(count))
-        self.simulation = Simulation(self._random.getrandbits(64), partitions=PARTITIONS, min_members=count)
+        super().__init__(plan, NODES)
         self.simulation.buckets = BUCKETS
         self.simulation.network.delay_ms = MESSAGE_DELAY_MS
         self.simulation.order_connections()
-        self._result = RunResult(plan=plan, violations=[], operations=Counter(), faults=[], virtual_ms=0)
-        time_fsyncs(self.simulation, plan, self._result.coverage)
         self._traced_key = versions_of
         self._lines: list[tuple[int, str]] = []
-
-    def result(self) -> RunResult:
-        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
-        result = self._result
-        try:
-            self._form()
-            self._exercise()
-        except Exception as error:
-            result.violations.append(Violation("no-crash", describe_error(error)))
-        result.violations += cluster_invariants.no_crash(self.simulation)
-        result.violations += cluster_invariants.answered_once(self.simulation)
-        result.virtual_ms = self.simulation.time_ms
-        result.coverage["runs"] += 1
-        return result
 
     def trace(self, key: Key | None) -> list[str]:
         """Return the fault, and the attempts on the key that the run was created to trace, in chronological order."""
         return list(format_trace([], self._result.faults, self._lines))
 
-    def _form(self) -> None:
-        simulation = self.simulation
-        first, *others = self._names
-        simulation.start(first)
-        for name in others:
-            simulation.start(name, first)
-        audits = (cluster_invariants.ready, all_vote)
-        simulation.run_until(lambda: not any(any(audit(simulation)) for audit in audits), FORMING_MS)
-
     def _exercise(self) -> None:
         simulation = self.simulation
+        audits = (cluster_invariants.ready, all_vote)
+        simulation.run_until(lambda: not any(any(audit(simulation)) for audit in audits), FORMING_MS)
         clients = [self._connect() for _ in range(CLIENTS)]
         fault_at_ms = simulation.time_ms + HEALTHY_MS
         fault_ms = int(self.plan.seconds * 1_000 * PACE)

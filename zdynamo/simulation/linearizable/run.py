@@ -42,10 +42,10 @@ from zdynamo.simulation.linearizable.workload import BUCKET, BUNDLED, Linearizab
 from zdynamo.simulation.run_base import (
     CONVERGENCE_MS,
     REAPED_MS,
-    SHORT_KINDS,
     Run,
     RunPlan,
     RunResult,
+    choose_fault_kinds,
     enough_partitions,
 )
 from zdynamo.simulation.scripts import until_answered
@@ -54,7 +54,6 @@ from zdynamo.simulation.simulator import Simulation
 PACE = 0.25  # The workload and each fault last this share of their time in an eventually consistent run.
 CLUSTERS = ((3, 3),) * 4 + ((3, 4),) * 3 + ((3, 5), (5, 5), (5, 5), (5, 6))  # N and the number of nodes
 LANES = 3
-KINDS_RATIO = 0.35  # Each run uses a random subset of the faults, so that some runs repeat a rare combination.
 EARLY_FAULTS_RATIO = 0.15  # The share of runs whose faults begin before the bucket is created.
 SLOW_GOSSIP_RATIO = 0.6  # These runs are cheaper, and their faults usually end before a node is marked down.
 SETTINGS_RATIO = 0.25
@@ -96,9 +95,7 @@ class LinearizableRun(Run):
         simulation = Simulation(seed, n=n, partitions=partitions, min_members=count, limits=limits)
         if random.random() < SLOW_GOSSIP_RATIO:
             simulation.timing = replace(simulation.timing, heartbeat_ms=600, ping_ms=1_500)
-        allowed = [name for name in plan.faults if name in SHORT_KINDS]
-        kinds = [name for name in allowed if random.random() < KINDS_RATIO] or allowed
-        chosen = {name: SHORT_KINDS[name] for name in kinds}
+        chosen = choose_fault_kinds(plan, random)
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=n // 2, lanes=LANES, pace=PACE)
         self.is_bundled = plan.seed % BUNDLED_EVERY == BUNDLED_EVERY - 1
         if self.is_bundled:

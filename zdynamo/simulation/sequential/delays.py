@@ -51,7 +51,7 @@ class Delays:
         self._stalled_until_ms: dict[tuple[str, bool], int] = {}  # By client, or "" between nodes, and `is_retry`.
         self.log: list[FaultRecord] = []
 
-    def skew_clocks(self, names: list[str]) -> None:
+    def skew_clocks(self, names: Collection[str]) -> None:
         """In some runs, give each node a constant clock error."""
         if SKEW in self._allowed and self._random.random() < SKEW_RATIO:
             errors_ms = {name: self._random.randint(-SKEW_MS_MAX, SKEW_MS_MAX) for name in names}

@@ -1,6 +1,6 @@
 """Records the calls of a sequential run, and for one key also its attempts, peer messages and stored versions."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 
 from msgspec.structs import replace
 
@@ -11,6 +11,7 @@ from zdynamo.protocol.client import DataRequest, Get
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.trace import Line, format_record
+from zdynamo.simulation.run_base import RunResult
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
 SHOWN_CALLS = 8  # A violation lists this many of its key's latest calls. The event trace has all of them.
@@ -18,18 +19,17 @@ SHOWN_RECEIPTS = 6  # The event trace lists this many receipts of a sibling.
 
 
 class Recorder:
-    """The counts, latencies and violations of a run, and the event trace of the key `traced`."""
+    """Adds the counts, latencies and violations of a run to `result`, and traces the events of the key `traced`."""
 
-    def __init__(self, simulation: Simulation, traced: Key | None) -> None:
+    def __init__(self, simulation: Simulation, result: RunResult, traced: Key | None) -> None:
         self._simulation = simulation
         self._traced = traced
         self._traced_requests: set[bytes] = set()
         self._calls: defaultdict[Key, list[str]] = defaultdict(list)
         self.lines: list[Line] = []
-        self.violations: list[Violation] = []
-        self.operations: Counter[tuple[str, str]] = Counter()  # By kind and outcome.
-        self.latencies_ms: Counter[int] = Counter()
-        self.coverage: Counter[str] = Counter({"runs": 1, "keys retired": 0, "write retries": 0})
+        self._result = result
+        self.coverage = result.coverage
+        self.coverage.update({"keys retired": 0, "write retries": 0})
 
     def on_call_started(self, key: Key, host: str, description: str) -> None:
         self._calls[key].append(f"{description} by {host} at {self._simulation.time_ms}")
@@ -38,9 +38,9 @@ class Recorder:
 
     def on_call_ended(self, key: Key, kind: str, begin_ms: int, outcome: str) -> None:
         """Count a call whose outcome is "ok" or the name of an exception."""
-        self.operations[f"sequential {kind}", outcome] += 1
+        self._result.operations[f"sequential {kind}", outcome] += 1
         self.coverage["writes"] += kind not in ("get", "range") and outcome == "ok"
-        self.latencies_ms[self._simulation.time_ms - begin_ms] += 1
+        self._result.latencies_ms[self._simulation.time_ms - begin_ms] += 1
         if key == self._traced:
             self._trace(f"< {kind} ends: {outcome}")
 
@@ -50,7 +50,7 @@ class Recorder:
         bucket, name = violation.key
         calls = "; ".join(self._calls[violation.key][-SHOWN_CALLS:])
         what = f"{name.decode()} in bucket {bucket}: {violation.what}. Latest calls: {calls}"
-        self.violations.append(replace(violation, what=what))
+        self._result.violations.append(replace(violation, what=what))
         if violation.key == self._traced:
             self._trace(f"* {violation}")
 

@@ -29,16 +29,14 @@ from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import Audit
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.trace import format_trace
-from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.network import between
 from zdynamo.simulation.run_base import (
     FORMING_MS,
+    ProductionRun,
     RunPlan,
     RunResult,
-    describe_error,
     enough_partitions,
     shorten_contexts,
-    time_fsyncs,
 )
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.sequential.delays import DELAY_FAULTS, SKEW, Delays
@@ -47,7 +45,7 @@ from zdynamo.simulation.sequential.outages import OUTAGE_FAULTS, Outages
 from zdynamo.simulation.sequential.reach import Reach
 from zdynamo.simulation.sequential.recorder import Recorder
 from zdynamo.simulation.sequential.workload import Checker, Session
-from zdynamo.simulation.simulator import CLIENT, Simulation
+from zdynamo.simulation.simulator import CLIENT
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 SEQUENTIAL_FAULTS = (*DELAY_FAULTS, *OUTAGE_FAULTS)
@@ -69,16 +67,13 @@ FINISHING_MS = 600_000  # Time allowed for the last calls, and for the final rea
 RETIRED_RATIO_MAX = 0.1  # A run fails if calls that reached a majority failed on a larger share of its keys.
 
 
-class SequentialRun:
+class SequentialRun(ProductionRun):
     """A cluster at the newest feature level, whose busy clients take turns on each key during faults."""
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
-        self.plan = plan
-        self._random = Random(plan.seed)
-        count = plan.nodes or self._random.choice(NODES)
-        self._names = [chr(ord("a") + number) for number in range(count)]
-        partitions = enough_partitions(1, count, n=1)  # Each node can be a first owner.
-        self.simulation = Simulation(self._random.getrandbits(64), partitions=partitions, min_members=count)
+        super().__init__(plan, NODES)
+        count = len(self._names)
+        self.simulation.partitions = enough_partitions(1, count, n=1)  # Each node can be a first owner.
         faults = _choose_faults(plan, self._random)
         self._has_outages = not faults.isdisjoint(OUTAGE_FAULTS)
         self._is_strict = count > self.simulation.n and not self._has_outages and self._random.random() < STRICT_RATIO
@@ -88,51 +83,27 @@ class SequentialRun:
         self._reach = Reach(self.simulation)
         self._delays = Delays(self.simulation, self._reach, self._fork(), faults)
         self._outages = Outages(self.simulation, self._reach, self._fork(), faults)
-        self._recorder = Recorder(self.simulation, versions_of)
+        self._recorder = Recorder(self.simulation, self._result, versions_of)
         self._scripts = Scripts(self.simulation)
-        shorten_contexts(self.simulation, plan, self._recorder.coverage)
-        time_fsyncs(self.simulation, plan, self._recorder.coverage)
+        shorten_contexts(self.simulation, plan, self._result.coverage)
+        self._delays.skew_clocks(self._names)
 
     def result(self) -> RunResult:
-        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
-        recorder = self._recorder
-        try:
-            if self._form():
-                self._exercise()
-        except Exception as error:
-            recorder.violations.append(Violation("no-crash", describe_error(error)))
-        recorder.violations += cluster_invariants.no_crash(self.simulation)
-        recorder.violations += cluster_invariants.answered_once(self.simulation)
-        return RunResult(
-            plan=self.plan,
-            violations=recorder.violations or list(_judged_enough(recorder.coverage)),
-            operations=recorder.operations,
-            faults=self._faults(),
-            virtual_ms=self.simulation.time_ms,
-            coverage=recorder.coverage,
-            latencies_ms=recorder.latencies_ms,
-        )
+        result = super().result()
+        result.violations = result.violations or list(_judged_enough(result.coverage))
+        result.faults = sorted([*self._delays.log, *self._outages.log], key=lambda fault: fault.begin_ms)
+        return result
 
     def trace(self, key: Key | None) -> list[str]:
-        """Return the faults, and the events of the key that the run was created to trace, in chronological order."""
-        return list(format_trace([], self._faults(), self._recorder.lines if key else []))
-
-    def _faults(self) -> list[FaultRecord]:
-        return sorted([*self._delays.log, *self._outages.log], key=lambda fault: fault.begin_ms)
-
-    def _form(self) -> bool:
-        self._delays.skew_clocks(self._names)
-        first, *others = self._names
-        self.simulation.start(first)
-        for name in others:
-            self.simulation.start(name, first)
-        for name, disk in self.simulation.disks.items():
-            disk.store.watch = partial(self._recorder.on_commit, name)
-        return self._until(cluster_invariants.ready, FORMING_MS)
+        return list(format_trace([], self._result.faults, self._recorder.lines if key else []))
 
     def _exercise(self) -> None:
         """Apply the workload under faults, wait for every delayed message, and read all keys again."""
         simulation = self.simulation
+        for name, disk in simulation.disks.items():
+            disk.store.watch = partial(self._recorder.on_commit, name)
+        if not self._until(cluster_invariants.ready, FORMING_MS):
+            return
         until_ms = simulation.time_ms + int(self.plan.seconds * 1_000 * (OUTAGE_PACE if self._has_outages else PACE))
         has_fallbacks = len(self._names) + self._outages.has_join > simulation.n
         checker = Checker(Oracle(), self._recorder, self._reach, may_be_sloppy=has_fallbacks and not self._is_strict)
@@ -195,7 +166,7 @@ class SequentialRun:
         end_ms = self.simulation.time_ms + at_most_ms
         while any(audit(self.simulation)):
             if self.simulation.time_ms >= end_ms:
-                self._recorder.violations += audit(self.simulation)
+                self._result.violations += audit(self.simulation)
                 return False
             self.simulation.run(POLL_MS)
         return True
