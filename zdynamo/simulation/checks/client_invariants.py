@@ -97,11 +97,8 @@ def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
 
 def no_expired_value(history: KeyHistory) -> Iterator[Violation]:
     """Check that no read returns a value after its expiry, and that no replica would return it at the end."""
-    reads = [(name(read), read.siblings, (read.begin_ms, read.end_ms)) for read in history.reads]
-    final = [
-        (f"the final state of {replica}", values, (history.ended_ms,) * 2) for replica, values in history.final.items()
-    ]
-    for reader, values, (begin_ms, end_ms) in reads + final:
+    for reader, values, read in _observations(history):
+        begin_ms, end_ms = (read.begin_ms, read.end_ms) if read else (history.ended_ms, history.ended_ms)
         for put in history.puts_in(history.bits(values)):
             if history.has_certainly_expired(put, begin_ms, end_ms):
                 yield Violation("no-resurrection", f"{reader} shows {text(put.value)}, which has expired", history.key)

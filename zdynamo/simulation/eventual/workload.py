@@ -195,12 +195,12 @@ class Session:
 
     def _put_many(self) -> Steps:
         """Put a batch like `Client.put_many`. Some puts carry the context of the session's previous write."""
-        keys = {self._register() for _ in range(MANY)} | {(OPEN, b"many-%d" % number) for number in range(MANY)}
-        yield [self._put(key, self._written.get(key) if self._random.random() < 0.5 else None) for key in sorted(keys)]
+        keys = self._batch_keys()
+        yield [self._put(key, self._written.get(key) if self._random.random() < 0.5 else None) for key in keys]
 
     def _read_many(self) -> Steps:
-        keys = {self._register() for _ in range(MANY)} | {(OPEN, b"many-%d" % number) for number in range(MANY)}
-        yield [self._read_call(key) for key in sorted(keys)]
+        keys = self._batch_keys()
+        yield [self._read_call(key) for key in keys]
 
     def _burst(self) -> Steps:
         """Write and then read many keys with the same options, so that most requests take the plain lane."""
@@ -357,6 +357,10 @@ class Session:
     def _register(self) -> Key:
         bucket = self._random.choice((OPEN, OPEN, STRICT, STRICT, LATEST, SHORT))
         return bucket, self._key(b"register", self._random.randrange(self._workload.plan.keys))
+
+    def _batch_keys(self) -> list[Key]:
+        registers = {self._register() for _ in range(MANY)}
+        return sorted(registers | {(OPEN, b"many-%d" % number) for number in range(MANY)})
 
     def _new_key(self, name: bytes) -> bytes:
         return self._key(name, len(self._workload.operations))
