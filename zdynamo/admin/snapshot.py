@@ -83,15 +83,20 @@ def expand_hosts(names: Sequence[str], topology: Topology) -> list[str]:
     members = by_name(topology)
     expanded = []
     for name in names:
-        is_member = any(matches_name(each, name) for each in members)
         on_host = [each.record.id for each in members if host_of(each.record) == name.lower()]
-        expanded += on_host if on_host and not is_member else [name]
+        expanded += on_host if on_host and not members_named(name, topology) else [name]
     return expanded
 
 
-def matches_name(member: MemberView, name: str) -> bool:
-    """Return True if `name` is the member's name, ID or address."""
-    return name in (member.record.name, member.record.id, member.record.addresses.client)
+def members_named(name: str, topology: Topology) -> list[MemberView]:
+    """Return the members with this name, ID or address."""
+    members = by_name(topology)
+    return [each for each in members if name in (each.record.name, each.record.id, each.record.addresses.client)]
+
+
+def responder_address(topology: Topology) -> str:
+    """Return the client address of the node that reported the topology."""
+    return next(each.record.addresses.client for each in topology.members if each.record.id == topology.answered_by)
 
 
 def take_snapshot(client: "Client", deadline_ms: int, describe_ms: int = 0) -> ClusterSnapshot:

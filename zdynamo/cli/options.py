@@ -160,16 +160,21 @@ def check_addresses(nodes: Sequence[str], timeout_ms: int) -> tuple[str, ...]:
 
 def find_member(name: str, topology: "Topology") -> "MemberView":
     """Return the one member with this name, ID or address, or raise typer.BadParameter."""
-    from zdynamo.admin.snapshot import by_name, matches_name
-
-    members = by_name(topology)
-    matches = [member for member in members if matches_name(member, name)]
-    if len(matches) == 1:
-        return matches[0]
-    if matches:
+    member, *others = find_all_named(name, topology)
+    if others:
         raise typer.BadParameter(f"several nodes are named {name}: use an ID from zdynamo members", param_hint="NODE")
-    names = ", ".join(member.record.name for member in members)
-    raise typer.BadParameter(f"there is no node {name!r}: use one of {names}", param_hint="NODE")
+    return member
+
+
+def find_all_named(name: str, topology: "Topology") -> list["MemberView"]:
+    """Return the members with this name, ID or address, or raise typer.BadParameter if there is none."""
+    from zdynamo.admin.snapshot import by_name, members_named
+
+    matches = members_named(name, topology)
+    if not matches:
+        names = ", ".join(member.record.name for member in by_name(topology))
+        raise typer.BadParameter(f"there is no node {name!r}: use one of {names}", param_hint="NODE")
+    return matches
 
 
 def node_arguments(first: str, context: typer.Context) -> list[str]:

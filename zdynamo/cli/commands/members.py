@@ -14,7 +14,7 @@ from zdynamo.admin.documents import member_document
 from zdynamo.admin.ownership import needs_rebalance, partitions_owned, target_owners
 from zdynamo.admin.plans import plan_rebalance
 from zdynamo.admin.safety import check_requests, removal_violations, surviving_replicas
-from zdynamo.admin.snapshot import CONCURRENCY, ClusterSnapshot, take_snapshot
+from zdynamo.admin.snapshot import CONCURRENCY, ClusterSnapshot, responder_address, take_snapshot
 from zdynamo.cli.commands.safe import member_names, summarize_violations, with_verb
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -237,10 +237,10 @@ def _send_concurrently(requests: Sequence[ChangeMember], topology: Topology, tim
     """Send the requests to the node that reported the topology. Raises: Refused, Unreachable."""
     from zdynamo.admin.rpc import send_request
 
-    contact = next(each.record for each in topology.members if each.record.id == topology.answered_by)
+    address = responder_address(topology)
 
     def send(request: ChangeMember) -> None:
-        response = send_request(contact.addresses.client, lambda id: replace(request, request=id), timeout_ms)
+        response = send_request(address, lambda id: replace(request, request=id), timeout_ms)
         if not isinstance(response, MemberChanged):
             raise Refused(getattr(response, "reason", str(response)))
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from zdynamo.admin.plans import plan_conversion
-from zdynamo.admin.snapshot import take_snapshot
+from zdynamo.admin.snapshot import responder_address, take_snapshot
 from zdynamo.cli.commands.plan import show
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -109,8 +109,8 @@ def _request_conversion(client: "Client", timeout_ms: int) -> None:
     while (topology := client.topology(deadline_ms=timeout_ms)).layout.placement == "scattered":
         if time.monotonic() > deadline_s:
             raise Unreachable(f"the conversion was not confirmed within {timeout_ms} ms: see zdynamo placement")
-        contact = next(each.record for each in topology.members if each.record.id == topology.answered_by)
-        ask(contact.addresses.client, lambda id: ConvertPlacement(id, topology.cluster), ConversionStarted, timeout_ms)
+        address = responder_address(topology)
+        ask(address, lambda id: ConvertPlacement(id, topology.cluster), ConversionStarted, timeout_ms)
         time.sleep(PROGRESS_POLL_SECONDS)
 
 

@@ -7,7 +7,7 @@ from msgspec import to_builtins
 
 from zdynamo.admin.ownership import fewest_owners, target_owners
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
-from zdynamo.admin.snapshot import matches_name, take_snapshot
+from zdynamo.admin.snapshot import members_named, take_snapshot
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -71,7 +71,7 @@ def plan(
         snapshot = take_snapshot(client, timeout_ms)
     if zones and not change:
         raise typer.BadParameter("specify the change to preview, as in plan leave --zone NAME", param_hint="--zone")
-    if zones and change == "join" and name.isdecimal() and not _is_member(name, snapshot.topology):
+    if zones and change == "join" and name.isdecimal() and not members_named(name, snapshot.topology):
         raise typer.BadParameter(
             "it selects members, not new nodes: start the nodes with cluster.auto_join = false, and omit the number",
             param_hint="--zone",
@@ -105,7 +105,7 @@ def owners_after(change: str, names: list[str], topology: Topology) -> list[Layo
     if not names:
         raise typer.BadParameter(f"plan {change} requires at least one node", param_hint="NODE")
     targets = {member.id: member for member in target_owners(topology)}
-    if change == "join" and len(names) == 1 and names[0].isdecimal() and not _is_member(names[0], topology):
+    if change == "join" and len(names) == 1 and names[0].isdecimal() and not members_named(names[0], topology):
         return _add_nodes(list(targets.values()), names[0])
     for member in (find_member(name, topology) for name in names):
         if change == "join":
@@ -120,10 +120,6 @@ def owners_after(change: str, names: list[str], topology: Topology) -> list[Layo
             f"and only {len(targets)} would remain: add a node first"
         )
     return list(targets.values())
-
-
-def _is_member(name: str, topology: Topology) -> bool:
-    return any(matches_name(member, name) for member in topology.members)
 
 
 def _add_nodes(members: list[LayoutMember], count: str) -> list[LayoutMember]:

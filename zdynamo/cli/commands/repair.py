@@ -11,8 +11,16 @@ import typer
 from msgspec import Struct
 
 from zdynamo.admin.documents import member_document
-from zdynamo.admin.snapshot import by_name, matches_name
-from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
+from zdynamo.admin.snapshot import by_name, members_named
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+    find_member,
+)
 from zdynamo.console import FAILED, counted, note, one_line, progress_bar, show_json, show_table
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.protocol.client import ClientRequest, RebuildProgress, RebuildTrees, Repair, RepairProgress, Topology
@@ -92,13 +100,11 @@ def repair(
 def targets(target: str, topology: Topology) -> tuple[list[MemberView], int]:
     """Return the members and the partition (or ALL) that `target` selects. Raise typer.BadParameter or Refused."""
     members = by_name(topology)
-    named = [member for member in members if matches_name(member, target)]
-    if len(named) > 1:
-        raise typer.BadParameter(f"several nodes are named {target}: use an ID from zdynamo members", param_hint="NODE")
-    if named:
-        if named[0].state == "down":
+    if members_named(target, topology):
+        named = find_member(target, topology)
+        if named.state == "down":
             raise Refused(f"{target} is down: start it, or repair its partitions on another node")
-        return named, ALL
+        return [named], ALL
     if target.isdecimal():
         last = len(topology.owners) - 1
         if len(target) > DIGITS_MAX or int(target) > last:

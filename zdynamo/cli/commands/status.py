@@ -10,10 +10,18 @@ from zdynamo.admin.documents import member_document
 from zdynamo.admin.explanations import names_of
 from zdynamo.admin.rates import FAILED, PUT_KINDS, load_between
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
-from zdynamo.admin.snapshot import ClusterSnapshot, matches_name, take_snapshot
+from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
 from zdynamo.admin.transfers import throttle_of, transfers_document
 from zdynamo.admin.zones import Zone, summarize_zones, zone_warning
-from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+    find_all_named,
+)
 from zdynamo.cli.transfers import transfer_lines
 from zdynamo.compat.documents import with_former_status_fields
 from zdynamo.compat.names import without_former_counters
@@ -80,10 +88,7 @@ def status(
     """
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
-    members = [member for member in snapshot.members if not only or matches_name(member, only)]
-    if not members:
-        names = ", ".join(member.record.name for member in snapshot.members)
-        raise typer.BadParameter(f"there is no node {only!r}: use one of {names}", param_hint="NODE")
+    members = find_all_named(only, snapshot.topology) if only else snapshot.members
     if as_json:
         show_json([with_former_status_fields(document(member, snapshot)) for member in members])
         return

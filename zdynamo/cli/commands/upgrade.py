@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
+from zdynamo.admin.snapshot import ClusterSnapshot, responder_address, take_snapshot
 from zdynamo.admin.upgrades import find_obstacles, members_below_newest, upgrade_document
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
 from zdynamo.console import progress_bar, show_json, show_line, show_table
@@ -85,7 +85,7 @@ def _start(snapshot: ClusterSnapshot, timeout_ms: int) -> None:
     if obstacles := find_obstacles(snapshot):
         raise Refused(f"cannot finalize the upgrade: {'; '.join(obstacles)}")
     topology = snapshot.topology
-    address = next(each.record.addresses.client for each in topology.members if each.record.id == topology.answered_by)
+    address = responder_address(topology)
     ask(address, lambda request: FinalizeUpgrade(request, topology.cluster, NEWEST_LEVEL), FinalizeStarted, timeout_ms)
 
 
