@@ -15,7 +15,7 @@ import typer
 
 from zdynamo.compat.names import ADDRESS_VARIABLE
 from zdynamo.console import WrongUsage, as_usage
-from zdynamo.errors import ConfigError, Unreachable, ZdynamoError
+from zdynamo.errors import ConfigError, Refused, Unreachable, ZdynamoError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.values import parse_duration_ms, parse_path, parse_size
 from zdynamo.system.addresses import NODES_VARIABLE
@@ -200,6 +200,19 @@ def find_members(names: Sequence[str], zones: Sequence[str] | None, topology: "T
             raise typer.BadParameter(f"there is no zone {zone!r:.80}: {remedy}", param_hint="--zone")
         members += [member for member in by_name(topology) if member.record.zone == zone]
     return list({member.record.id: member for member in members}.values())
+
+
+def require_confirmation(question: str, *, without_terminal: str) -> None:
+    """Prompt for confirmation.
+
+    Raises:
+        Refused: The user declines.
+        WrongUsage: Standard input is not a terminal. The message is `without_terminal`.
+    """
+    if not sys.stdin.isatty():
+        raise WrongUsage(without_terminal)
+    if not typer.confirm(question, err=True):
+        raise Refused("cancelled: nothing was changed")
 
 
 def parse_json(text: str | bytes, option: str) -> Any:

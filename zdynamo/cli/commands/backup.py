@@ -1,10 +1,8 @@
 """The commands `backup` and `restore`."""
 
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
 from typer import Argument, Option
 
 from zdynamo.cli.options import (
@@ -16,6 +14,7 @@ from zdynamo.cli.options import (
     TimeoutOption,
     check_addresses,
     path_parser,
+    require_confirmation,
 )
 from zdynamo.console import (
     WrongUsage,
@@ -217,7 +216,7 @@ def _directories(parent: Path, nodes: "list[MemberRecord]") -> list[Path]:
 def _restore(
     path: Path, manifest: "Manifest", nodes: "dict[Path, MemberRecord]", cluster: str, min_token: int, *, force: bool
 ) -> None:
-    """Validate every target directory, then restore the nodes. Raise BackupError or WrongUsage on failure."""
+    """Validate every target directory, then restore the nodes. Raises: BackupError, Refused, WrongUsage."""
     from zdynamo.backup.restore import restore as restore_nodes
 
     for target in nodes:
@@ -230,7 +229,8 @@ def _confirm_overwrite(target: Path, *, force: bool) -> None:
     """Require confirmation before a node's existing data is overwritten.
 
     Raises:
-        BackupError: The directory is in use, or the user declines.
+        BackupError: The directory is in use.
+        Refused: The user declines.
         WrongUsage: Confirmation is required and standard input is not a terminal.
     """
     from zdynamo.server.data_directory import in_use
@@ -239,9 +239,8 @@ def _confirm_overwrite(target: Path, *, force: bool) -> None:
         return
     if in_use(target):
         raise BackupError(f"{target} is in use by a node: stop it first")
-    if force:
-        return
-    if not sys.stdin.isatty():
-        raise WrongUsage(f"{target} already contains a node's data: pass --force to overwrite it")
-    if not typer.confirm(f"{target} already contains a node's data. Overwrite it?", err=True):
-        raise BackupError("cancelled: nothing was changed")
+    if not force:
+        require_confirmation(
+            f"{target} already contains a node's data. Overwrite it?",
+            without_terminal=f"{target} already contains a node's data: pass --force to overwrite it",
+        )

@@ -17,6 +17,7 @@ from zdynamo.cli.options import (
     connect,
 )
 from zdynamo.cli.outcomes import exit_if_unknown
+from zdynamo.cli.rebalancing import note_on_interrupt
 from zdynamo.console import WrongUsage, note, one_line, progress_bar, show_json, show_line
 from zdynamo.errors import RequestError
 
@@ -103,8 +104,5 @@ def _progress() -> Iterator[Callable[["DropStatus"], None]]:
             description = one_line(f"dropping ({details})")
             update(description=description, total=status.partitions, completed=status.partitions_done)
 
-        try:
+        with note_on_interrupt(f"a drop that has started continues in the cluster: {RESUME}"):
             yield show
-        except KeyboardInterrupt:
-            note(f"a drop that has started continues in the cluster: {RESUME}")
-            raise

@@ -273,14 +273,8 @@ def touch(
     read_context = _parse_context(context, "--context", "omit --context to touch the current value")
     with connect(nodes, timeout_ms) as client, exit_if_unknown_in(client, bucket):
         touched = client.touch(os.fsencode(key), ttl_ms=ttl_ms, bucket=bucket, context=read_context, r=r, w=w)
-    if as_json:
-        show_json({"key": json_key(key), "touched": touched})
-    elif touched:
-        print("OK")
-    else:
-        note(f"{key} was not found in bucket {bucket}, or its value has changed")
-    if not touched:
-        raise typer.Exit(NOT_FOUND)
+    not_found = f"{key} was not found in bucket {bucket}, or its value has changed"
+    _report_ttl_change(key, "touched", not_found, was_found=touched, as_json=as_json)
 
 
 def expire(
@@ -311,13 +305,18 @@ def expire(
             exists = client.expire(os.fsencode(key), ttl_ms, bucket=bucket, r=r, w=w)
         except SiblingsFound:
             raise Refused(f"{key} has siblings: resolve them first, see `{_get_command(key, bucket)}`") from None
+    _report_ttl_change(key, "exists", f"{key} was not found in bucket {bucket}", was_found=exists, as_json=as_json)
+
+
+def _report_ttl_change(key: str, json_field: str, not_found: str, *, was_found: bool, as_json: bool) -> None:
+    """Print the result of `touch` or `expire`, and exit with NOT_FOUND unless the command has found a value."""
     if as_json:
-        show_json({"key": json_key(key), "exists": exists})
-    elif exists:
+        show_json({"key": json_key(key), json_field: was_found})
+    elif was_found:
         print("OK")
     else:
-        note(f"{key} was not found in bucket {bucket}")
-    if not exists:
+        note(not_found)
+    if not was_found:
         raise typer.Exit(NOT_FOUND)
 
 

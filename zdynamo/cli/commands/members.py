@@ -1,7 +1,6 @@
 """The commands `join`, `leave` and `remove`. They change a member's status, and the cluster then rebalances."""
 
 import shlex
-import sys
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -28,10 +27,11 @@ from zdynamo.cli.options import (
     connect,
     find_members,
     node_arguments,
+    require_confirmation,
     require_nodes,
 )
 from zdynamo.cli.rebalancing import STATUS_TIMEOUT_MS, note_on_interrupt, watch_rebalance
-from zdynamo.console import WrongUsage, note, one_line, show_json, show_line
+from zdynamo.console import note, one_line, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Topology
 from zdynamo.protocol.cluster import MemberView, NodeId
@@ -160,7 +160,11 @@ def remove(
                 )
             note(_data_loss_warning(members, snapshot))
         if not yes:
-            _confirm_removal(", ".join(f"{each.record.name} ({each.record.addresses.client})" for each in members))
+            listed = ", ".join(f"{each.record.name} ({each.record.addresses.client})" for each in members)
+            require_confirmation(
+                one_line(f"Remove {listed} permanently?"),
+                without_terminal=f"{listed} would be removed permanently: pass --yes to confirm",
+            )
         _request_change("remove", members, topology, client, timeout_ms, accept_data_loss=bool(violations))
         up = {each.record.id for each in topology.members if each.state != "down"}
         if violations and (dead := topology.layout.voters.difference(up, topology.removed, ids)):
@@ -186,14 +190,6 @@ def _data_loss_warning(members: Sequence[MemberView], snapshot: ClusterSnapshot)
         f"Make sure that {with_verb(members, 'is', 'are')} switched off: a node that is only disconnected splits the "
         "cluster in two"
     )
-
-
-def _confirm_removal(nodes: str) -> None:
-    """Prompt for confirmation. Raise Refused if the user declines, or WrongUsage if there is no terminal."""
-    if not sys.stdin.isatty():
-        raise WrongUsage(f"{nodes} would be removed permanently: pass --yes to confirm")
-    if not typer.confirm(one_line(f"Remove {nodes} permanently?"), err=True):
-        raise Refused("cancelled: nothing was changed")
 
 
 def _request_change(

@@ -1,6 +1,5 @@
 """The command `placement`, which shows how partitions are placed, and converts a cluster to neighbour placement."""
 
-import sys
 import time
 from typing import TYPE_CHECKING, Annotated
 
@@ -17,9 +16,10 @@ from zdynamo.cli.options import (
     TimeoutOption,
     YesOption,
     connect,
+    require_confirmation,
 )
 from zdynamo.cli.rebalancing import PROGRESS_POLL_SECONDS, note_on_interrupt, watch_rebalance
-from zdynamo.console import WrongUsage, counted, show_json, show_line
+from zdynamo.console import counted, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
 from zdynamo.protocol.client import ConversionStarted, ConvertPlacement, Topology
 from zdynamo.protocol.cluster import Layout
@@ -91,14 +91,12 @@ def _confirm(client: "Client", timeout_ms: int, *, yes: bool, as_json: bool) -> 
         show(plan)
     if full := [each.name for each in plan.members if not each.has_room]:
         raise Refused(f"nothing was changed: free disk space on {', '.join(full)}, or add nodes first")
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise WrongUsage(
-            f"the conversion would move {counted(plan.copies, 'partition replica')}: pass --yes to confirm"
+    if not yes:
+        moved = counted(plan.copies, "partition replica")
+        require_confirmation(
+            "Convert the cluster permanently?",
+            without_terminal=f"the conversion would move {moved}: pass --yes to confirm",
         )
-    if not typer.confirm("Convert the cluster permanently?", err=True):
-        raise Refused("cancelled: nothing was changed")
 
 
 def _request_conversion(client: "Client", timeout_ms: int) -> None:
