@@ -7,7 +7,7 @@ from harness.cluster import wait_until
 from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 
-from zdynamo.cli.commands.recover import format_ranges
+from zdynamo.cli.number_ranges import format_ranges
 
 
 @pytest.fixture

@@ -2,14 +2,14 @@
 
 import os
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from datetime import UTC, datetime
-from itertools import groupby
 
 from msgspec import to_builtins
 
 from zdynamo.admin.explanations import KeyExplanation, ReplicaSummary, SiblingSummary, explanation
 from zdynamo.cli.commands.kv import KeyArgument
+from zdynamo.cli.number_ranges import format_ranges
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -108,7 +108,7 @@ def _replica_row(replica: ReplicaSummary, numbers: dict[str, int]) -> tuple[obje
         replica.state + (f", hint for {_join(replica.hints)}" if replica.hints else ""),
         replica.round,
         replica.digest[:8] if replica.digest else "none",
-        _join(_abbreviate([numbers[dot] for dot in replica.siblings])),
+        format_ranges([numbers[dot] for dot in replica.siblings], listed_max=RUN_MAX) or "-",
         _join(replica.differs_from),
         " ".join(map(_short_dot, (*replica.clock, *replica.cloud))) or "-",
     )
@@ -123,13 +123,6 @@ def _sibling_row(sibling: SiblingSummary) -> tuple[object, ...]:
     identity = _short_dot(sibling.dot) if sibling.version is None else sibling.version
     written = _time(sibling.written_ms) if sibling.written_ms else "-"
     return (identity, kind, sibling.element or content, size, written, expires)
-
-
-def _abbreviate(numbers: list[int]) -> Iterator[str]:
-    """Yield ascending numbers as text, with long consecutive runs as ranges."""
-    for _, pairs in groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0]):
-        run = [str(number) for _, number in pairs]
-        yield from [f"{run[0]}-{run[-1]}"] if len(run) > RUN_MAX else run
 
 
 def _join(names: Iterable[str]) -> str:

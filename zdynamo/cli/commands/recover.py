@@ -1,13 +1,13 @@
 """The command `bucket recover`, which restores the voting majority of partitions after data loss."""
 
 import time
-from itertools import groupby
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
 from zdynamo.cli.commands.backup import MinTokenOption
+from zdynamo.cli.number_ranges import format_ranges
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
 from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show_line
 from zdynamo.errors import Refused
@@ -116,9 +116,3 @@ def _owners(snapshot: ClusterSnapshot) -> list[MemberRecord]:
 
 def _unavailable_owners(snapshot: ClusterSnapshot) -> str:
     return ", ".join(owner.name for owner in _owners(snapshot) if owner.id not in snapshot.descriptions)
-
-
-def format_ranges(numbers: list[int]) -> str:
-    """Format sorted numbers compactly, such as `0-3, 7`."""
-    runs = ([number for _, number in run] for _, run in groupby(enumerate(numbers), lambda each: each[1] - each[0]))
-    return ", ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
