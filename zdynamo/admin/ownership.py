@@ -28,6 +28,21 @@ def partitions_owned(table: Owners) -> Counter[NodeId]:
     return Counter(owner for owners in table for owner in owners)
 
 
+def owning_members(layout: Layout) -> tuple[LayoutMember, ...]:
+    """Return the members of a layout that own partitions."""
+    voters = layout.voters
+    return tuple(member for member in layout.members if member.id in voters)
+
+
+def partitions_below_quorum(table: Owners, available: set[NodeId], needed: int) -> list[int]:
+    """Return the partitions with fewer than `needed` owners in `available`. `needed` is capped at the owner count."""
+    return [
+        partition
+        for partition, owners in enumerate(table)
+        if len(available.intersection(owners)) < min(needed, len(owners))
+    ]
+
+
 def fewest_owners(topology: Topology) -> int:
     """Return the fewest owners that must remain after a leave, which is 0 without linearizable buckets."""
     return owners_min(topology.layout)
@@ -52,8 +67,7 @@ def needs_rebalance(topology: Topology) -> bool:
     """Return True if the owners or their settings have changed, or their replicas must be arranged differently."""
     layout = topology.layout
     current = layout.voters
-    owning = tuple(member for member in layout.members if member.id in current)
-    has_changed = with_effective_zones(target_owners(topology), layout) != owning
+    has_changed = with_effective_zones(target_owners(topology), layout) != owning_members(layout)
     are_alive = all(member.state == "alive" for member in topology.members if member.record.id in current)
     is_uneven = needs_spreading(layout, topology.level.active) or (layout.placement == "pending" and are_alive)
     return not topology.is_forming and (has_changed or is_uneven)

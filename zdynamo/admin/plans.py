@@ -7,7 +7,8 @@ from statistics import fmean
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, target_owners
+from zdynamo.admin.explanations import names_of
+from zdynamo.admin.ownership import owners_before_and_after, owning_members, partitions_owned, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.admin.zones import dominant_zone_warning, machine_warning
 from zdynamo.core.ring.layout import at_rest, needs_spreading, plan_change, with_reads_moved
@@ -71,8 +72,7 @@ def plan_rebalance(
         plan.warnings.append("the lost replicas are restored first: a second rebalance then moves them to neighbours")
     final = _final_layout(stages[-1])
     if topology.level.active < EVEN_SPREAD_LEVEL and needs_spreading(final, EVEN_SPREAD_LEVEL):
-        voters = final.voters
-        owning = [member for member in final.members if member.id in voters]
+        owning = list(owning_members(final))
         plan.finalizing = _estimate(snapshot, _stages(replace(topology, level=NEWEST), final, owning), removed)
     return plan
 
@@ -121,7 +121,7 @@ def _estimate(snapshot: ClusterSnapshot, stages: list[Layout], removed: Collecti
     initial = _per_node(partition_bytes, before)
     during = [_per_node(partition_bytes, ring_of(stage).writers) for stage in stages]
     growth = {node: max(each[node] for each in during) - initial[node] for node in owned_before | owned_after}
-    names = {member.record.id: member.record.name for member in topology.members}
+    names = names_of(topology)
     shares = [
         Share(
             names.get(node, node), owned_before[node], owned_after[node], received[node],
@@ -168,8 +168,7 @@ def _zone_warnings(topology: Topology, planned: Layout) -> Iterator[str]:
     final = _final_layout(planned)
     if warning := machine_warning(replace(topology, layout=final)):
         yield f"in this plan, {warning}"
-    voters = final.voters
-    if warning := dominant_zone_warning(member.zone for member in final.members if member.id in voters):
+    if warning := dominant_zone_warning(member.zone for member in owning_members(final)):
         yield f"in this plan, {warning}"
 
 

@@ -10,6 +10,7 @@ missing voting majority does not affect readiness: the node still serves other b
 A node that recovers from a power cut is ready once it reaches the other owners, because reads then merge all copies.
 """
 
+from zdynamo.admin.ownership import partitions_below_quorum
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import NodeId
 
@@ -68,8 +69,7 @@ def count_reachable(topology: Topology) -> int:
 
 def short_of_quorum(topology: Topology, needed: int) -> int:
     """Count the partitions with fewer than `needed` reachable owners, capping `needed` at the number of owners."""
-    reachable = _reachable(topology)
-    return sum(len(reachable.intersection(owners)) < min(needed, len(owners)) for owners in topology.owners)
+    return len(partitions_below_quorum(topology.owners, _reachable(topology), needed))
 
 
 def _reachable(topology: Topology) -> set[NodeId]:

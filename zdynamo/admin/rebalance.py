@@ -57,7 +57,7 @@ def _obstacle(node: NodeId, snapshot: ClusterSnapshot) -> str:
 def _required_voters(snapshot: ClusterSnapshot) -> set[NodeId]:
     """Return all owners if too few are alive to agree on the next partition assignment, or else an empty set."""
     layout = snapshot.topology.layout
-    return set() if layout.may_change(_alive(snapshot), snapshot.topology.removed) else layout.voters
+    return set() if layout.may_change(snapshot.alive, snapshot.topology.removed) else layout.voters
 
 
 def _required_receivers(snapshot: ClusterSnapshot) -> set[NodeId]:
@@ -69,7 +69,7 @@ def _required_receivers(snapshot: ClusterSnapshot) -> set[NodeId]:
     targets = {member.id for member in target_owners(topology)}
     if topology.layout.step != "rest" or topology.layout.voters <= targets:
         return set()
-    return targets if len(targets & _alive(snapshot)) < min(topology.constants.n, len(targets)) else set()
+    return targets if len(targets & snapshot.alive) < min(topology.constants.n, len(targets)) else set()
 
 
 def _required_sources(snapshot: ClusterSnapshot) -> set[NodeId]:
@@ -82,7 +82,7 @@ def _required_sources(snapshot: ClusterSnapshot) -> set[NodeId]:
         return set()
     quorum = min(each.w if layout.step == "taking" else each.r for each in reported)
     before, after = owners_before_and_after(layout)
-    alive, sources = _alive(snapshot), set[NodeId]()
+    alive, sources = snapshot.alive, set[NodeId]()
     for old, new in zip(before, after, strict=True):
         if new != old and len(set(old) - alive) >= min(quorum, len(old)):
             sources |= set(old)
@@ -95,10 +95,6 @@ def _pending_hint_targets(snapshot: ClusterSnapshot) -> set[NodeId]:
         snapshot.descriptions[node] for node in leaving_members(snapshot.topology) if node in snapshot.descriptions
     ]
     return {hints.target for node in reported for hints in node.hints}
-
-
-def _alive(snapshot: ClusterSnapshot) -> set[NodeId]:
-    return {member.record.id for member in snapshot.topology.members if member.state == "alive"}
 
 
 def _downtime_ms(node: NodeId, snapshot: ClusterSnapshot) -> int | None:

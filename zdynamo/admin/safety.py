@@ -1,16 +1,17 @@
 """Checks whether every partition keeps enough owners if some nodes are stopped or removed together."""
 
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Sequence, Set
 from typing import Literal
 
 from msgspec import Struct
 
+from zdynamo.admin.ownership import partitions_below_quorum
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.core.admin.member_changes import refusal_reason
 from zdynamo.core.ring.machines import hosts_of
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import ChangeMember, Topology
-from zdynamo.protocol.cluster import NodeId, Owners
+from zdynamo.protocol.cluster import NodeId
 
 Action = Literal["stop", "remove"]
 NO_VOTING_MAJORITY = "linearizable buckets need a majority of owners that are up and have complete data"
@@ -35,11 +36,11 @@ def find_violations(action: Action, nodes: Set[NodeId], snapshot: ClusterSnapsho
     found = [
         (
             f"writes{for_writes} need {w} owners that are up",
-            {*_below_quorum(readers, up, w), *_below_quorum(others, up, w)},
+            {*partitions_below_quorum(readers, up, w), *partitions_below_quorum(others, up, w)},
         ),
         (
             f"reads{for_reads} need {r} owners that are up and have all their data",
-            {*_below_quorum(readers, up_to_date, r)},
+            {*partitions_below_quorum(readers, up_to_date, r)},
         ),
         (NO_VOTING_MAJORITY, {*snapshot.missing_majorities(without=snapshot.descriptions.keys() - up).partitions}),
     ]
@@ -54,7 +55,7 @@ def removal_violations(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> list[Sa
     """Return the violations that block removal: possible data loss, or no majority to reassign partitions."""
     layout, up = snapshot.topology.layout, _up_without(nodes, snapshot)
     readers, found = layout.owners, []
-    without_replica = _below_quorum(readers, up - _stale_nodes(snapshot), 1)
+    without_replica = partitions_below_quorum(readers, up - _stale_nodes(snapshot), 1)
     if last := [partition for partition in without_replica if not nodes.isdisjoint(readers[partition])]:
         found.append(SafetyViolation("no other owner is up and has all its data", last))
     lost = set(snapshot.missing_majorities(removed=nodes).incomplete) - set(snapshot.missing_majorities().incomplete)
@@ -89,15 +90,7 @@ def partitions_left_on_one_machine(nodes: Set[NodeId], snapshot: ClusterSnapshot
 
 def _up_without(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> set[NodeId]:
     """Return the members other than `nodes` that are alive and responded."""
-    alive = {each.record.id for each in snapshot.topology.members if each.state == "alive"}
-    return alive.intersection(snapshot.descriptions).difference(nodes)
-
-
-def _below_quorum(table: Owners, available: set[NodeId], needed: int) -> Iterable[int]:
-    """Yield the partitions with fewer than `needed` owners in `available`. `needed` is capped at the owner count."""
-    for partition, owners in enumerate(table):
-        if len(available.intersection(owners)) < min(needed, len(owners)):
-            yield partition
+    return snapshot.alive.intersection(snapshot.descriptions).difference(nodes)
 
 
 def _stale_nodes(snapshot: ClusterSnapshot) -> set[NodeId]:

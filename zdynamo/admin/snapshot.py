@@ -29,6 +29,11 @@ class ClusterSnapshot(NamedTuple):
     def members(self) -> list[MemberView]:
         return by_name(self.topology)
 
+    @property
+    def alive(self) -> set[NodeId]:
+        """The members that the queried node sees as alive."""
+        return {member.record.id for member in self.topology.members if member.state == "alive"}
+
     def missing_majorities(
         self, *, without: Collection[NodeId] = (), removed: Collection[NodeId] = (), added: Collection[NodeId] = ()
     ) -> MissingMajorities:
