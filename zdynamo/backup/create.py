@@ -30,6 +30,7 @@ from zdynamo.backup.manifest import (
     manifest_format,
     new_digest,
 )
+from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.core.membership.restored import (
@@ -55,7 +56,6 @@ from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.storage.verify import verify_checkpoint
 from zdynamo.system.durable import create_directory, rename, rename_durably, sync_tree
 
-UNSENT = bytes(16)
 FLUSH_SECONDS = 0.3  # Time for nodes to flush their memtables, so that creating the checkpoints is fast.
 CHECKPOINT_MS = 60_000  # Time for a node to create its checkpoint, which takes several fsyncs.
 PROGRESS = ".copied.json"  # Suffix of the per-node list of files copied so far.

@@ -29,7 +29,6 @@ from zdynamo.storage.verify import verify_checkpoint
 MANIFEST_NAME = "manifest.json"
 UNFINISHED = ".unfinished"  # Suffix of a backup directory that is being written or deleted.
 NAME_FORMAT = "%Y-%m-%dT%H-%M-%S-%f"  # The directory of a backup is named after its start time, in UTC.
-READ_BYTES = 2**20
 
 
 class BackedUpFile(Struct, frozen=True):
@@ -55,6 +54,11 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
         return sorted(
             (each for each in self.cluster.members if each.id in self.files), key=lambda each: (each.name, each.id)
         )
+
+    @property
+    def missing_names(self) -> list[str]:
+        """The names of the members that were not backed up."""
+        return [member.name for member in self.cluster.members if member not in self.nodes]
 
     def member(self, name: str) -> MemberRecord:
         """Return the one backed-up member with this name, ID or address, or raise BackupError."""
@@ -196,11 +200,8 @@ def check(path: Path, file: BackedUpFile) -> None:
 
 def digest_of(file: Path) -> str:
     """Return the hex digest of a file's contents, or raise OSError."""
-    digest = new_digest()
     with file.open("rb") as opened:
-        while data := opened.read(READ_BYTES):
-            digest.update(data)
-    return digest.hexdigest()
+        return hashlib.file_digest(opened, new_digest).hexdigest()
 
 
 def new_digest() -> "hashlib.blake2b":

@@ -117,7 +117,7 @@ def backup(
         result = run_on_selector_loop(run())
     manifest = result.manifest
     size = manifest.size_of(manifest.nodes)
-    missing = [member.name for member in manifest.cluster.members if member not in manifest.nodes]
+    missing = manifest.missing_names
     if manifest.partial:
         note(PARTIAL_WARNING)
     if as_json:
@@ -184,7 +184,7 @@ def restore(
         document["folders"] = [str(target) for target in targets]
         summary = "\n".join(f"restored {node.name} to {target}" for node, target in zip(nodes, targets, strict=True))
         summary = f"from the backup of {manifest.made_at[:19].replace('T', ' ')} UTC:\n{summary}"
-        missing = [member.name for member in manifest.cluster.members if member not in manifest.nodes]
+        missing = manifest.missing_names
         if missing and not name:
             summary += f"\nnot in the backup: {', '.join(missing)}; start an empty node for each with --replace NAME"
     if as_json:
