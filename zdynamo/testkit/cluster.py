@@ -113,12 +113,12 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
     def stop(self, name: str) -> None:
         """Stop a node gracefully, like SIGTERM. Use `wait_until_down` to wait until its peers notice."""
-        self._running(name)
+        self._require_running(name)
         self._servers.pop(name).stop()
 
     def kill(self, name: str) -> None:
         """Crash a node, like `kill -9`. Committed writes survive, and uncommitted work is lost."""
-        self._running(name)
+        self._require_running(name)
         self._disks[name].store.cut_off()
         server = self._servers.pop(name)
         with suppress(NodeFailed):  # The node fails on its next commit.
@@ -130,8 +130,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         """Restart a stopped node without waiting for it to be ready. If `empty` is True, erase its data first."""
         if name in self._servers:
             raise ValueError(f"the node {name} is running: stop it first")
-        if name not in self._disks:
-            raise ValueError(NO_NODE.format(name, ", ".join(self._disks)))
+        self._require_known(name)
         if empty:
             del self._disks[name]
         self._start(name)
@@ -153,7 +152,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
         Raises: Refused, for example if fewer than N members would remain and `fewer_copies` is False.
         """
-        self._running(name)
+        self._require_running(name)
         change_member(self.context, self.address(name), name, "leave", force=fewer_copies)
         self._leaving.add(name)
 
@@ -238,10 +237,13 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
                     raise
             time.sleep(POLL_S)
 
-    def _running(self, name: str) -> Server:
+    def _require_known(self, name: str) -> None:
+        if name not in self._disks:
+            raise ValueError(NO_NODE.format(name, ", ".join(self._disks)))
+
+    def _require_running(self, name: str) -> None:
         if name not in self._servers:
             raise ValueError(NO_NODE.format(name, f"{', '.join(self._servers) or 'none'} running"))
-        return self._servers[name]
 
     def _require_unused(self, name: str) -> None:
         if name in self._disks:
@@ -253,8 +255,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         """Wait until the running nodes mark `name` down, and return one of their names. Raises: NotReady."""
         if name in self._servers:
             raise ValueError(f"the node {name} is running: use leave(), or call kill() first")
-        if name not in self._disks:
-            raise ValueError(NO_NODE.format(name, ", ".join(self._disks)))
+        self._require_known(name)
         if not self._servers:
             raise ValueError("no node is running: start one first")
         self.wait_until_down(name)
@@ -275,8 +276,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
     def _addresses_of(self, names: tuple[str, ...]) -> tuple[str, ...]:
         for name in names:
-            if name not in self._disks:
-                raise ValueError(NO_NODE.format(name, ", ".join(self._disks)))
+            self._require_known(name)
         return tuple(self.address(name) for name in names or self._disks)
 
     def _wait(self, unmet_conditions: Callable[[], list[str]], within_s: float) -> None:

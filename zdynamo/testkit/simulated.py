@@ -18,6 +18,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.server.settings import limits_of, timing_of
 from zdynamo.simulation.checks.cluster_invariants import all_own
 from zdynamo.simulation.disk import Disk
+from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import CLIENT, Simulation
 from zdynamo.testkit import mechanisms
 from zdynamo.testkit.inspection import Inspector, Message, Ring, StoredCopy, Topic
@@ -146,17 +147,12 @@ class SimulatedCluster:
     def cut(self, one: str, other: str, *, one_way: bool = False) -> None:
         """Drop all messages between two nodes, or with `one_way` only those from `one` to `other`."""
         self._record_fault(f"cut {self._known(one)} {'to' if one_way else 'and'} {self._known(other)}")
-        self._cut(one, other)
-        if not one_way:
-            self._cut(other, one)
+        self.simulation.network.cut.update(_links(one, other, one_way=one_way))
 
     def isolate(self, name: str) -> None:
         """Cut off one node from all others."""
         self._record_fault(f"isolate {self._known(name)}")
-        for other in self.names:
-            if other != name:
-                self._cut(name, other)
-                self._cut(other, name)
+        self.simulation.network.isolate(name, set(self.names) - {name})
 
     def split(self, *sides: Iterable[str]) -> None:
         """Partition the network, as in `split("ab", "c")`. Each node must be on exactly one side."""
@@ -165,9 +161,8 @@ class SimulatedCluster:
         if named != sorted(self.names):
             raise ValueError(f"the sides contain {', '.join(named)}: name each of {', '.join(self.names)} once")
         self._record_fault(f"split {' | '.join(' '.join(group) for group in groups)}")
-        for side, beyond in itertools.permutations(groups, 2):
-            for one, other in itertools.product(side, beyond):
-                self._cut(one, other)
+        for side, beyond in itertools.combinations(groups, 2):
+            self.simulation.network.cut |= between(side, beyond)
 
     def disturb(self, *, loss: float = 0.0, duplication: float = 0.0, delay_ms: tuple[int, int] = (1, 5)) -> None:
         """Set the loss probability, duplication probability and delay range of messages between nodes."""
@@ -188,7 +183,7 @@ class SimulatedCluster:
         if self._known(one) == self._known(other):
             raise ValueError(f"both ends of the link are {one}: name two different nodes")
         self._record_fault(f"delay {one} {'to' if one_way else 'and'} {other} by {ms} ms")
-        links = [(one, other)] if one_way else [(one, other), (other, one)]
+        links = _links(one, other, one_way=one_way)
         self.simulation.network.slow.update(dict.fromkeys(links, (ms, ms)))
 
     def reconnect(self, one: str, other: str) -> None:
@@ -385,9 +380,6 @@ class SimulatedCluster:
             self.simulation.disks[name] = Disk(kept=SavedMembership(node=random_id(Random(name))))
         self.simulation.start(name, *seeds)
 
-    def _cut(self, one: str, other: str) -> None:
-        self.simulation.network.cut.add((one, other))
-
     def _record_fault(self, what: str) -> None:
         self._faults.append((self.time_ms, what))
 
@@ -478,6 +470,10 @@ def _simulation(seed: int, shape: Shape) -> Simulation:
     simulation.priorities, simulation.network.round_trips_ms = dict(shape.priorities), dict(shape.round_trips_ms)
     simulation.buckets = tuple(rules.to_section(name) for name, rules in config.buckets.items())
     return simulation
+
+
+def _links(one: str, other: str, *, one_way: bool) -> list[tuple[str, str]]:
+    return [(one, other)] if one_way else [(one, other), (other, one)]
 
 
 def _is_voting(node: Node) -> bool:
