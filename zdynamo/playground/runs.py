@@ -48,7 +48,7 @@ class Setup(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Action(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One thing that the reader does. `node` is the affected node, or the node beside a request's client."""
+    """One thing that the reader does. `node` is the affected node, or the one whose links a request's client shares."""
 
     at_ms: Time
     kind: ActionKind

@@ -50,7 +50,7 @@ def get_lines(client: "Client", *, exact: bool, **options: Any) -> None:
 
 
 def print_result(key: bytes, found: Value | ZdynamoError, *, exact: bool) -> dict[str, object]:
-    """Print a key with the result or error of its get as one line of JSON, and return the line's fields."""
+    """Print a key with the result or error of its get as one JSON line, and return the line's fields."""
     line: dict[str, object] = {"key": json_value(key)}
     try:
         line |= result_document(found, exact=exact)

@@ -112,7 +112,7 @@ class AvailabilityPhase:
         return self._until([cluster_invariants.one_view, cluster_invariants.settled, all_vote], PREPARED_MS)
 
     def _connect(self) -> None:
-        """Place two clients outside the cluster's network, which reach all nodes or only some, and two beside nodes."""
+        """Create two external clients, which reach all nodes or only some, and two that are colocated with nodes."""
         random, names = self._random, sorted(self._simulation.disks)
         some = sorted(random.sample(names, random.randint(1, len(names) - 1)))
         places = {"a client of all nodes": ("", names), f"a client of only {', '.join(some)}": ("", some)}
