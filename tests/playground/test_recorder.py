@@ -169,3 +169,49 @@ def test_random_actions_are_refused_or_replayed_and_exported(bucket, failover):
     assert len(actions) > 5
     assert record(recording.run).frames[-1] == recording.frames[-1]
     run_test(recording.test)
+
+
+@pytest.mark.parametrize(
+    ("actions", "setup", "sentences"),
+    [
+        (
+            [action(0, "split", side="b"), action(0, "heal"), action(0, "put", "a", "k", "1")],
+            {},
+            ["The network splits, with b on one side and a on the other.", "The put through a succeeds after 20 ms"],
+        ),
+        (
+            [
+                action(0, "cut", "a", other="b"),
+                action(0, "reconnect", "b", other="a"),
+                action(0, "put", "a", "k", "1"),
+                action(50, "delete", "a", "k"),
+            ],
+            {},
+            ["The link between a and b is cut", "b stores a tombstone under 'k'.", "succeeds after 20 ms"],
+        ),
+        (
+            [action(0, "slow", "a", other="b"), action(0, "put", "a", "k", "1")],
+            {},
+            ["The put through a succeeds after 210 ms"],
+        ),
+        (
+            [action(0, "kill", "b"), action(0, "put", "a", "k", "1"), action(0, "get", "b", "k")],
+            {"w": 1},
+            ["a sends the write to b, but b is down.", "The get through b fails after 1,000 ms"],
+        ),
+        (
+            [action(0, "put", "a", "k", "1"), action(0, "put", "b", "k", "2")],
+            {},
+            ["no writer saw the other's value, so they are siblings."],
+        ),
+        (
+            [action(0, "add", "a", "k", "-3"), action(50, "get", "b", "k")],
+            {"bucket": "counter", "r": 1},
+            ["returns -3 after 10 ms, read from R=1 of the replicas."],
+        ),
+    ],
+)
+def test_faults_and_requests_are_described_with_their_effects(actions, setup, sentences):
+    story = "\n".join("".join(step.parts) for step in replay(*actions, **setup).steps)
+
+    assert [sentence for sentence in sentences if sentence not in story] == [], story
