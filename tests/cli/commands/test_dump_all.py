@@ -11,8 +11,6 @@ from support.secured import secured_node, token
 
 from zdynamo.client.api.fairness import RESERVATION_PREFIX
 
-pytestmark = pytest.mark.slow
-
 HOUR_MS = 3_600_000
 PATIENT = ("--full-speed", f"--timeout-ms={SETUP_MS}")
 BUCKETS = {
@@ -120,6 +118,7 @@ def test_a_misspelt_bucket_gets_a_suggestion(source):
     assert unused.stderr.startswith("zdynamo: 0 keys dumped from bucket unused\n")
 
 
+@pytest.mark.slow
 def test_the_dump_of_one_bucket_names_the_command_that_recreates_its_settings(source):
     with ipc_cluster(1, partitions=4) as target:
         for name in BUCKETS:
@@ -138,6 +137,7 @@ def test_no_key_is_loaded_after_invalid_settings_that_precede_their_bucket_name(
     assert (done.returncode, done.stdout) == (1, "0 keys written, 1 failed\n")
 
 
+@pytest.mark.slow
 def test_a_file_that_ends_early_is_reported_as_incomplete(tmp_path):
     with ipc_cluster(1, partitions=4) as cluster:
         cluster.client(deadline_ms=SETUP_MS).put_many({"a": 1, "b": 2})
@@ -153,6 +153,7 @@ def test_a_file_that_ends_early_is_reported_as_incomplete(tmp_path):
         assert outcome(first, "--expect-complete") == outcome("", "--expect-complete") == (1, True)
 
 
+@pytest.mark.slow
 def test_a_token_that_can_read_no_bucket_fails(tmp_path):
     with secured_node(tmp_path) as address:
         done = as_text(zdynamo("dump", "--all", "--node", address, *PATIENT, ZDYNAMO_TOKEN=token(writes=("typo",))))
