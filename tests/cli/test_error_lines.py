@@ -1,8 +1,11 @@
 """Errors about addresses repeat no password."""
 
+import errno
+import re
+
 import pytest
 
-from zdynamo.cli.error_lines import without_secrets
+from zdynamo.cli.error_lines import describe_error, without_secrets
 from zdynamo.system.addresses import parse_addresses
 
 
@@ -37,3 +40,22 @@ def test_any_url_of_a_list_is_masked():
 @pytest.mark.parametrize("name", ["password", "token"])
 def test_a_secret_parameter_is_masked(name):
     assert without_secrets(f"redis://cache?{name}=hunter2", inputs=[]) == f"redis://cache?{name}=***"
+
+
+@pytest.mark.parametrize(
+    ("error", "pattern"),
+    [
+        (OSError(errno.EACCES, "Permission denied", "dump.json"), r"dump\.json: Permission denied"),
+        (OSError("two\nlines"), r"two.+lines"),
+        (ModuleNotFoundError(name="rocksdict"), r"storing data on disk needs the package rocksdict.*--memory"),
+        (ModuleNotFoundError("gone", name="other"), r"unexpected ModuleNotFoundError at .*\.py:\d+: gone; please .*"),
+    ],
+)
+def test_an_error_of_the_system_is_one_line_with_exit_code_1(error, pattern):
+    with pytest.raises(type(error)) as raised:
+        raise error
+
+    line, code = describe_error(raised.value, arguments=[])
+
+    assert code == 1
+    assert re.fullmatch(pattern, line)

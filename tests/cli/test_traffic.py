@@ -9,13 +9,16 @@ import pytest
 from support.cli import as_text, zdynamo
 from support.clusters import eventually
 from support.ipc_cluster import ipc_cluster
+from support.scripted_members import ANY_ID, at_level
 from support.secured import secured_node, token
+from support.snapshots import description, snapshot
 
 from zdynamo import Client
 from zdynamo.cli.traffic import TOP, Rates, busiest
 from zdynamo.errors import Refused
 from zdynamo.keyspace import hash_of
-from zdynamo.protocol.client import TrafficCount, TrafficSampled
+from zdynamo.protocol.client import SampleTraffic, TrafficCount, TrafficSampled
+from zdynamo.protocol.levels import TRAFFIC_LEVEL
 
 SAMPLE = ("top", "--keys", "--once", "--interval", "0.2", "--timeout-ms", "30s")
 
@@ -60,20 +63,6 @@ def test_rates_add_up_over_nodes_and_include_the_leaders_by_bytes():
 
     assert [row.name for row in rows[:TOP]] == [count.name for count in reversed(busy[TOP:])]
     assert rows[TOP:] == [Rates((b"large",), gets_per_s=3, puts_per_s=6, bytes_per_s=1_500, max_ms=7)]
-
-
-@pytest.mark.slow
-def test_top_escapes_and_shortens_keys_and_names_a_silent_node():
-    with ipc_cluster(3) as cluster:
-        cluster.kill("b")
-        cluster.wait_until_down("b")
-        db = cluster.client()
-
-        with repeating(lambda: db.get_many([b"\x1b[2J", b"\xff", b"k" * 4000 + b"end"])):
-            text = output_with(['{"key": "\\u001b[2J"}', '"base64"', "kend"], lambda: cluster.run(*SAMPLE))
-
-    assert "k...k" in text and max(map(len, text.splitlines())) < 120
-    assert text.splitlines()[-1] == "b is not included: down"
 
 
 @pytest.mark.slow
@@ -124,3 +113,39 @@ def test_wrong_usage_is_refused_in_one_line(arguments):
     done = zdynamo(*arguments)
 
     assert (done.returncode, len(done.stderr.splitlines())) == (2, 1)
+
+
+def sampled(scripted, *keys):
+    """Return a node that has counted the same requests for each key in two seconds, and a node that is down."""
+    cluster = scripted(at_level(TRAFFIC_LEVEL, snapshot(description("a"), "down", down="b")))
+    counts = tuple(TrafficCount((b"carts", key), 40, 60, 4_096, 12_000) for key in keys)
+    cluster.responses[SampleTraffic] = lambda *_: TrafficSampled(ANY_ID, 2_000, (), counts, ())
+    return cluster
+
+
+def test_top_escapes_and_shortens_keys_and_names_a_silent_node(scripted):
+    cluster = sampled(scripted, b"\x1b[2J", b"\xff", b"k" * 64, b"k" * 62 + b"end")
+
+    done = cluster.run("top --keys --once")
+
+    names = ['{"key": "\\u001b[2J"}', '{"key": {"base64": "/w=="}}', "k" * 64, f"{'k' * 30}...{'k' * 27}end"]
+    assert done.stdout.split("\n\n") == [
+        "BUCKET | GET/S | PUT/S | BYTES/S | MAX MS",
+        "BUCKET | KEY | GET/S | PUT/S | BYTES/S | MAX MS\n"
+        + "\n".join(f"carts | {name} | 20 | 30 | 2.0 KiB | 12" for name in names),
+        "ADDRESS | CLIENT | TOKEN | GET/S | PUT/S | BYTES/S | MAX MS",
+        "b is not included: down\n",
+    ]
+
+
+def test_top_samples_the_selected_bucket_for_one_interval(scripted):
+    cluster = sampled(scripted, b"ada")
+
+    document = json.loads(cluster.run("top --keys --once --json --bucket carts --interval 2").stdout)
+
+    rates = {"gets_per_s": 20, "puts_per_s": 30, "bytes_per_s": 2_048, "max_ms": 12}
+    assert document["keys"] == [{"bucket": "carts", "key": "ada", **rates}]
+    assert [(each["name"], each["error"]) for each in document["silent"]] == [("b", "down")]
+    assert [(id, each.duration_ms, each.only) for id, each in cluster.received(SampleTraffic)] == [
+        ("a", 2_000, ("carts",))
+    ]

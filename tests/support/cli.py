@@ -4,7 +4,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
-from io import BytesIO, TextIOWrapper
+from io import BytesIO, StringIO, TextIOWrapper
 from subprocess import CompletedProcess
 from typing import TextIO
 
@@ -43,3 +43,10 @@ def _process_inputs(stdin: bytes | TextIO, environment: dict[str, str]) -> Itera
 def _written(stream: TextIOWrapper) -> bytes:
     stream.flush()
     return stream.buffer.getvalue()  # type: ignore[attr-defined, no-any-return]
+
+
+class Typed(StringIO):
+    """Standard input that is a terminal, on which the user has typed this text."""
+
+    def isatty(self) -> bool:
+        return True

@@ -7,14 +7,17 @@ import shutil
 from pathlib import Path
 
 import pytest
+from filelock import FileLock
 from harness.sample_data import address, wait_until
 from msgspec.structs import replace
-from support.cli import as_text, zdynamo
+from support.cli import Typed, as_text, zdynamo
 from support.old_data import files_in, membership_in, open_node, unpack
+from support.snapshots import description, snapshot, voting_snapshot
 
 from zdynamo import Client
-from zdynamo.backup.manifest import digest_of
+from zdynamo.backup.manifest import UNFINISHED, digest_of
 from zdynamo.core.membership.restored import backed_up
+from zdynamo.protocol.client import Checkpoint
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 CONFIG = """
@@ -215,3 +218,78 @@ def test_checkpoints_that_overlap_finalizing_are_not_used(client):
 
     assert cluster.is_current(before)
     assert not cluster.is_current(replace(before, level=FeatureLevel(1, 2)))
+
+
+@pytest.mark.parametrize(
+    ("flags", "typed", "code", "message"),
+    [
+        ((), b"", 2, "a already contains a node's data: pass --force"),
+        ((), Typed("n\n"), 1, "cancelled: nothing was changed"),
+        (("--min-token=1",), b"", 2, "--min-token applies only to a new cluster"),
+    ],
+)
+def test_existing_data_is_not_overwritten_without_consent(backup, flags, typed, code, message):
+    before = files_in(Path("a"))
+
+    done = as_text(zdynamo("restore", "backups", "a", "--rejoin", "--data=a", *flags, stdin=typed))
+
+    assert (done.returncode, files_in(Path("a"))) == (code, before)
+    assert message in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["empty"], "empty is not a backup"),
+        (["interrupted"], "interrupted is an incomplete backup"),
+        (["backups", "z"], "the backup has no node"),
+    ],
+)
+def test_a_check_explains_what_is_missing(backup, arguments, message):
+    Path("empty").mkdir()
+    Path("interrupted", OLDER + UNFINISHED).mkdir(parents=True)
+
+    done = run("restore", *arguments, "--check")
+
+    assert done.returncode == 1
+    assert message in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("seen", "message"),
+    [
+        (snapshot(*map(description, "abc"), down="bc"), "could miss keys stored on b, c"),
+        (
+            snapshot(description("a"), description("b", partitions__recovering=1), "down", down="c"),
+            "could miss keys stored on b, c",
+        ),
+        (
+            voting_snapshot(description("a"), *(replace(description(id), not_voting=(1,)) for id in "bc")),
+            "some partitions have no voting majority",
+        ),
+    ],
+)
+def test_a_backup_that_could_miss_writes_is_refused_before_any_checkpoint(scripted, seen, message):
+    cluster = scripted(seen)
+
+    done = cluster.run("backup backups")
+
+    assert (done.returncode, cluster.received(Checkpoint)) == (1, [])
+    assert message in done.stderr
+
+
+def test_a_refused_checkpoint_is_dropped_and_attempted_three_times(scripted):
+    cluster = scripted(snapshot(description("a")))
+
+    done = cluster.run("backup backups")
+
+    assert [request.step for _, request in cluster.received(Checkpoint)] == ["hold", "drop"] * 3
+    assert (done.returncode, "cannot checkpoint all nodes at the same time" in done.stderr) == (1, True)
+
+
+def test_two_backups_cannot_write_to_one_directory(scripted):
+    Path("backups").mkdir()
+    with FileLock("backups/lock"):
+        done = scripted(snapshot(description("a"))).run("backup backups")
+
+    assert done.stderr == "zdynamo: another backup is in progress in backups: wait for it to finish\n"

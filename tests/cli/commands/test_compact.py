@@ -6,8 +6,10 @@ import pytest
 from msgspec.structs import replace
 from support.ipc_cluster import ipc_cluster
 from support.nodes import LoneNode, request_id, responses, view
+from support.scripted_members import ANY_ID, at_level
+from support.snapshots import description, snapshot
 
-from zdynamo.protocol.client import Compact
+from zdynamo.protocol.client import Compact, CompactionProgress, Refused
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 
@@ -40,3 +42,52 @@ def test_a_refused_request_starts_nothing(level, cluster, start, reason):
 
     assert reason in refused.reason
     assert node.store.compaction.manual == "never"
+
+
+def compacting(scripted, *, down="", error=""):
+    """Return three nodes whose stores shrink from 4 KiB to 1 KiB. `error` is the outcome on c."""
+    cluster = scripted(at_level(NEWEST.active, snapshot(*map(description, "abc"), down=down)))
+
+    def progress(id, request):
+        if request.start:
+            return CompactionProgress(ANY_ID, False, 0, 0, 4096, "")
+        return CompactionProgress(ANY_ID, True, 2, 2, 1024, error if id == "c" else "")
+
+    cluster.responses[Compact] = progress
+    return cluster
+
+
+def test_nodes_are_compacted_one_at_a_time_and_each_failure_is_reported(scripted):
+    cluster = compacting(scripted, down="b", error="no space")
+
+    done = cluster.run("compact")
+
+    steps = [(id, request.start) for id, request in cluster.received(Compact)]
+    assert (done.returncode, steps) == (1, [("a", True), ("a", False), ("c", True), ("c", False)])
+    assert done.stdout.splitlines() == [
+        "NAME | ADDRESS | BEFORE | AFTER",
+        "a | a:client | 4.0 KiB | 1.0 KiB",
+        "b | b:client | - | -",
+        "c | c:client | 4.0 KiB | 1.0 KiB",
+    ]
+    assert done.stderr.endswith("b: the node is down: start it and run zdynamo compact again\nzdynamo: c: no space\n")
+
+
+def test_only_the_named_node_is_compacted(scripted):
+    done = compacting(scripted, down="b").run("compact c --json")
+
+    node = {"name": "c", "id": "c", "address": "c:client", "state": "alive"}
+    assert done.returncode == 0
+    assert json.loads(done.stdout) == [node | {"error": None, "bytes_before": 4096, "bytes_after": 1024}]
+
+
+def test_a_node_that_refuses_does_not_stop_the_others(scripted):
+    cluster = compacting(scripted)
+    cluster.responses[Compact] = lambda *_: Refused(ANY_ID, "busy")
+
+    done = cluster.run("compact --json")
+
+    assert done.returncode == 1
+    assert [each["error"] for each in json.loads(done.stdout)] == [
+        f"{id}:client refused the request: busy" for id in "abc"
+    ]

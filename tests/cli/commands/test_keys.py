@@ -8,7 +8,7 @@ import pytest
 from support.cli import as_text, zdynamo
 from support.scripted_node import PARTITIONS, ScriptedCluster, ScriptedNode
 
-from zdynamo.keyspace import partition_of
+from zdynamo.keyspace import hash_of, partition_of
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, ListKeys, Put, QuorumNotMet
 
 BROKEN = 1  # the partition that cannot be listed
@@ -64,3 +64,19 @@ def test_an_immediate_failure_has_no_cursor(node: ScriptedNode) -> None:
     done = keys(node, "--json")
 
     assert (done.returncode, done.stdout) == (4, "")
+
+
+@pytest.mark.parametrize(
+    ("bucket", "flags", "code", "output"),
+    [
+        (b"default", (), 0, "key-7\n"),
+        (b"default", ("--json",), 0, '{"key": "key-7"}\n{"cursor": null}\n'),
+        (b"other", (), 3, ""),
+    ],
+)
+def test_a_hash_selects_one_key_of_its_bucket(node, bucket, flags, code, output):
+    node.script = node.cluster.answer
+
+    done = keys(node, "--hash", f"{hash_of(bucket, b'key-7'):016x}", *flags)
+
+    assert (done.returncode, done.stdout) == (code, output)

@@ -4,9 +4,14 @@ import json
 from typing import Any
 
 import pytest
-from support.cli import zdynamo
+from support.cli import Typed, zdynamo
 from support.clusters import eventually
 from support.ipc_cluster import IpcCluster, ipc_cluster
+from support.nodes import layout_changing, layout_of
+from support.scripted_members import ANY_ID, with_member, with_topology
+from support.snapshots import description, snapshot, zoned_snapshot
+
+from zdynamo.protocol.client import ChangeMember, DescribeNode, MemberChanged, Refused
 
 KEYS = {f"k{number}": number for number in range(50)}
 ZONES = {"a": "west", "b": "south", "c": "north", "d": "east", "e": "east"}
@@ -182,3 +187,148 @@ def test_a_command_without_a_node_or_zone_is_a_usage_error(command):
     done = zdynamo(*command)
 
     assert (done.returncode, done.stderr.count(b"--zone")) == (2, 1)
+
+
+def changing(scripted, before, during, after=None):
+    """Return members that are in the state `during` from the first change request until one is asked for its status."""
+    cluster = scripted(before)
+
+    def change(*_):
+        cluster.snapshot = during
+        return MemberChanged(ANY_ID)
+
+    def describe(id, request):
+        if cluster.snapshot is during:
+            cluster.snapshot = after or during
+        return cluster.description(id, request)
+
+    cluster.responses |= {ChangeMember: change, DescribeNode: describe}
+    return cluster
+
+
+def changes(cluster):
+    return {(each.member, each.wish, each.force, each.accept_data_loss) for _, each in cluster.received(ChangeMember)}
+
+
+def without(seen, id, **fields):
+    remaining = tuple(each for each in seen.topology.members if each.record.id != id)
+    return with_topology(seen, members=remaining, removed=(id,), **fields)
+
+
+def test_a_join_returns_once_the_rebalance_has_ended(scripted):
+    after = zoned_snapshot(east="abcd")
+    before = with_member(with_topology(after, layout=layout_of("abc", 16)), "d", status="waiting")
+    during = with_topology(after, layout=layout_changing("abc", "abcd"))
+    cluster = changing(scripted, before, during, after)
+
+    done = cluster.run("join d")
+
+    assert (done.returncode, done.stdout) == (0, "d owns 12 partitions\n")
+    assert changes(cluster) == {("d", "join", False, False)}
+
+
+@pytest.mark.parametrize(
+    ("ids", "line", "force"),
+    [("abcd", "leave c", False), ("abcd", "leave", False), ("abc", "leave --fewer-copies", True)],
+)
+def test_a_leave_returns_once_the_member_is_removed(scripted, ids, line, force):
+    before = zoned_snapshot(east=ids)
+    after = without(before, "c", layout=layout_of(ids.replace("c", ""), 16))
+    cluster = changing(scripted, before, with_member(before, "c", status="leaving"), after)
+
+    done = cluster.run(f"{line} --json", node="c")
+
+    assert done.returncode == 0
+    assert json.loads(done.stdout) == [{"name": "c", "id": "c", "address": "c:client", "state": None, "owns": 0}]
+    assert changes(cluster) == {("c", "leave", force, False)}
+
+
+@pytest.mark.parametrize(("flags", "typed"), [("--yes --force", b""), ("", Typed("y\n"))])
+def test_a_safe_removal_returns_after_the_rebalance_and_accepts_no_data_loss(scripted, flags, typed):
+    before = zoned_snapshot(down="d", east="abcd")
+    cluster = changing(scripted, before, without(before, "d"), without(before, "d", layout=layout_of("abc", 16)))
+
+    done = cluster.run(f"remove d --json {flags}", stdin=typed)
+
+    assert (done.returncode, json.loads(done.stdout)[0]["owns"]) == (0, 0)
+    assert "warning" not in done.stderr
+    assert changes(cluster) == {("d", "remove", False, False)}
+
+
+def test_a_forced_removal_warns_and_names_the_owners_that_are_still_down(scripted):
+    before = zoned_snapshot(down="bc", east="abc")
+    cluster = changing(scripted, before, without(before, "c"))
+
+    done = cluster.run("remove c --force --yes")
+
+    warning, remainder = done.stderr.splitlines()
+    assert (done.returncode, done.stdout) == (0, "c was removed\n")
+    assert "0 of 16 partitions have no surviving replica. Make sure that c is switched off" in warning
+    assert remainder == "zdynamo: still down: b; start or remove each to complete the recovery"
+    assert changes(cluster) == {("c", "remove", False, True)}
+
+
+@pytest.mark.parametrize(
+    ("down", "line", "typed", "code", "message"),
+    [
+        ("", "leave c", b"", 1, "--fewer-copies"),
+        ("", "leave --node {a},{b}", b"", 2, "specify the node to decommission"),
+        ("", "remove c --yes", b"", 1, "zdynamo leave c"),
+        ("c", "remove --zone east --yes", b"", 1, "b is up"),
+        ("c", "remove c", b"", 2, "c (c:client) would be removed permanently: pass --yes"),
+        ("c", "remove c", Typed("n\n"), 1, "cancelled: nothing was changed"),
+        ("bc", "remove --zone east --yes", b"", 1, "nothing was removed, because b and c are needed by 16 partitions"),
+        ("", "join --zone north", b"", 2, "there is no zone 'north': use one of east, west"),
+    ],
+)
+def test_a_refused_change_sends_no_request(scripted, down, line, typed, code, message):
+    cluster = scripted(zoned_snapshot(down=down, west="a", east="bc"))
+
+    done = cluster.run(line.format_map(cluster.addresses), stdin=typed)
+
+    assert (done.returncode, changes(cluster)) == (code, set())
+    assert message in done.stderr
+
+
+def test_a_refusal_by_the_node_is_the_error_of_the_command(scripted):
+    cluster = scripted(zoned_snapshot(east="abcd"))
+    cluster.responses[ChangeMember] = lambda *_: Refused(ANY_ID, "not allowed")
+
+    done = cluster.run("leave d")
+
+    assert (done.returncode, done.stderr) == (1, "zdynamo: not allowed\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "verdict"),
+    [
+        ("stop c", 0, "safe to stop c: every partition keeps at least 2 of 3 replicas\n"),
+        ("remove c --json", 0, '{"safe": true, "dangers": []}\n'),
+        (
+            "stop b c b",
+            1,
+            "zdynamo: b and c are needed by 16 partitions (0, 1, 2, 3, 4 and 11 others): writes need 2 owners that "
+            "are up; reads need 2 owners that are up and have all their data\n",
+        ),
+    ],
+)
+def test_safe_prints_one_verdict_for_all_selected_nodes(scripted, line, code, verdict):
+    done = scripted(snapshot(description("a"), description("b"), "down", down="c")).run(f"safe {line}")
+
+    assert (done.returncode, done.stdout + done.stderr) == (code, verdict)
+
+
+@pytest.mark.parametrize(
+    ("line", "after"),
+    [
+        ("join d", {"a": 12, "b": 12, "c": 12, "d": 12}),
+        ("join 1", {"a": 12, "b": 12, "c": 12, "new 1": 12}),
+        ("leave c", {"a": 16, "b": 16, "c": 0}),
+    ],
+)
+def test_a_plan_shows_the_shares_after_the_change(scripted, line, after):
+    seen = with_topology(zoned_snapshot(**{"": "abcd"}), layout=layout_of("abc", 16))
+
+    done = scripted(with_member(seen, "d", status="waiting")).run(f"plan {line} --json")
+
+    assert {each["name"]: each["after"] for each in json.loads(done.stdout)["members"]} == after

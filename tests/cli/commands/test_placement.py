@@ -4,10 +4,15 @@ import json
 
 import pytest
 from msgspec.structs import replace
+from support.cli import Typed
 from support.ipc_cluster import ipc_cluster
+from support.scripted_members import ANY_ID, at_level, with_topology
+from support.snapshots import description, snapshot
 
 from zdynamo.cli.commands.placement import show_placement
+from zdynamo.protocol.client import ConversionStarted, ConvertPlacement
 from zdynamo.protocol.cluster import Layout
+from zdynamo.protocol.levels import PLACEMENT_LEVEL
 from zdynamo.testkit.disk import LastingStore
 
 KEYS = {f"key{number}": number for number in range(100)}
@@ -86,3 +91,41 @@ def test_consent_does_not_start_a_conversion_that_would_fill_a_disk():
 
         assert refused.returncode and "nothing was changed: free disk space" in refused.stderr
         assert cluster.client().topology().layout.placement == "scattered"
+
+
+def placed(placement, down=""):
+    seen = at_level(PLACEMENT_LEVEL, snapshot(*map(description, "abc"), down=down))
+    return with_topology(seen, layout=replace(seen.topology.layout, placement=placement))
+
+
+@pytest.mark.parametrize(
+    ("line", "typed", "code", "is_converted", "ending"),
+    [
+        ("placement --yes", b"", 0, False, "scattered placement: 1 owner set on 3 nodes"),
+        ("placement convert", b"", 2, False, "pass --yes to confirm"),
+        ("placement convert", Typed("n\n"), 1, False, "cancelled: nothing was changed"),
+        ("placement convert", Typed("y\n"), 0, True, "neighbour placement: 1 owner set on 3 nodes"),
+        ("placement convert --yes --json", b"", 0, True, '"owners": 3, "owner_sets": 1, "rebalancing": false}'),
+    ],
+)
+def test_only_a_confirmed_conversion_is_requested(scripted, line, typed, code, is_converted, ending):
+    cluster = scripted(placed("scattered"))
+
+    def convert(*_):
+        cluster.snapshot = placed("neighbours")
+        return ConversionStarted(ANY_ID)
+
+    cluster.responses[ConvertPlacement] = convert
+
+    done = cluster.run(line, stdin=typed)
+
+    assert (done.returncode, bool(cluster.received(ConvertPlacement))) == (code, is_converted)
+    assert (done.stderr if code else done.stdout).endswith(f"{ending}\n")
+    assert ("PEAK" in done.stdout) == (line == "placement convert")
+
+
+def test_a_conversion_that_waits_for_an_owner_fails_instead_of_waiting(scripted):
+    done = scripted(placed("pending", down="c")).run("placement convert")
+
+    assert done.returncode == 1
+    assert done.stderr == "zdynamo: the conversion resumes when all owners are up: see zdynamo status\n"

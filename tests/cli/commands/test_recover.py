@@ -4,10 +4,14 @@ import json
 
 import pytest
 from harness.cluster import wait_until
+from msgspec.structs import replace
 from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
+from support.scripted_members import ANY_ID
+from support.snapshots import description, voting_snapshot
 
 from zdynamo.cli.number_ranges import format_ranges
+from zdynamo.protocol.client import RecoverPartitions, RecoveryProgress, Refused
 
 
 @pytest.fixture
@@ -71,3 +75,85 @@ def test_a_sole_survivor_serves_after_forced_removals_and_recovery(cluster):
 
 def test_consecutive_partitions_are_shown_as_ranges():
     assert format_ranges([0, 1, 2, 5, 7, 8]) == "0-2, 5, 7-8"
+
+
+def voters(*, b=(), c=(), down=""):
+    """Return a snapshot in which b and c cannot vote in the given partitions."""
+    layout = voting_snapshot(*map(description, "abc")).topology.layout
+    nodes = []
+    for id, partitions in {"a": (), "b": b, "c": c}.items():
+        node = description(id)
+        statistics = replace(node.statistics, digests=replace(node.statistics.digests, layout=layout.digest))
+        nodes.append("down" if id in down else replace(node, not_voting=partitions, statistics=statistics))
+    return voting_snapshot(*nodes, down=down)
+
+
+@pytest.mark.parametrize(
+    ("state", "flags", "code", "output", "error"),
+    [
+        ({"b": (1,)}, "--accept-data-loss", 0, "no partition needs recovery", ""),
+        (
+            {"b": (1, 2, 3), "c": (2, 3, 4)},
+            "",
+            1,
+            "too few owners have complete data in 2 partitions: 2-3",
+            "nothing was changed: pass --accept-data-loss to continue with the remaining data",
+        ),
+        (
+            {"b": (1,), "down": "c"},
+            "",
+            0,
+            "no partition is known to need recovery",
+            "owners are down in 1 partition: start c",
+        ),
+        (
+            {"b": (1,), "down": "c"},
+            "--json --accept-data-loss",
+            0,
+            '{"partitions": [], "recovered": false, "down": [1]}',
+            "owners are down in 1 partition: start c",
+        ),
+    ],
+)
+def test_nothing_is_recovered_without_need_and_consent(scripted, state, flags, code, output, error):
+    cluster = scripted(voters(**state))
+
+    done = cluster.run(f"bucket recover {flags}")
+
+    assert (done.returncode, done.stdout.strip()) == (code, output)
+    assert done.stderr.removeprefix("zdynamo: ").strip() == error
+    assert cluster.received(RecoverPartitions) == []
+
+
+def test_every_owner_is_asked_to_recover_until_the_partitions_have_a_majority(scripted):
+    cluster = scripted(voters(b=(1, 2), c=(2,)))
+
+    def recover(id, _):
+        if len(cluster.received(RecoverPartitions)) <= 3:
+            return Refused(ANY_ID, "another layout", retry=True) if id == "b" else RecoveryProgress(ANY_ID, (2,))
+        cluster.snapshot = voters()
+        return RecoveryProgress(ANY_ID, ())
+
+    cluster.responses[RecoverPartitions] = recover
+
+    done = cluster.run("bucket recover --accept-data-loss --min-token 99")
+
+    requests = [(id, each.layout, each.partitions, each.min_token) for id, each in cluster.received(RecoverPartitions)]
+    assert (done.returncode, done.stdout) == (0, "recovered 1 partition: 2\n")
+    assert requests == [(id, 1, (2,), 99) for id in "abcabc"]
+
+
+def test_a_final_refusal_ends_the_recovery(scripted):
+    cluster = scripted(voters(b=(2,), c=(2,)))
+    cluster.responses[RecoverPartitions] = lambda *_: Refused(ANY_ID, "not allowed")
+
+    done = cluster.run("bucket recover --accept-data-loss")
+
+    assert (done.returncode, done.stderr) == (1, "zdynamo: a refused the recovery: not allowed\n")
+
+
+def test_recovery_does_not_begin_while_an_owner_is_down(scripted):
+    done = scripted(voters(b=(2,), c=(2,), down="a")).run("bucket recover --accept-data-loss", node="b")
+
+    assert done.returncode == 1
+    assert done.stderr == "zdynamo: recovery needs every remaining owner: start, replace or remove a\n"

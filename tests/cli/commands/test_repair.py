@@ -6,10 +6,12 @@ import pytest
 import typer
 from support.ipc_cluster import ipc_cluster
 from support.nodes import PARTITIONS, LoneNode, request_id, responses, view
+from support.scripted_members import ANY_ID, at_level
+from support.snapshots import description, snapshot
 
 from zdynamo.cli.commands.repair import ALL, NodeRepair, progress_of, targets
 from zdynamo.errors import Refused
-from zdynamo.protocol.client import DescribeCluster, RepairProgress, Topology
+from zdynamo.protocol.client import DescribeCluster, RebuildProgress, RebuildTrees, Repair, RepairProgress, Topology
 from zdynamo.protocol.internal import View
 
 
@@ -77,3 +79,60 @@ def test_a_rebuild_precedes_the_comparison_and_reports_a_node_that_is_down():
     assert (rebuilt.returncode, partly.returncode) == (0, 1)
     assert all(node["compared"] == node["total"] > 0 for node in json.loads(rebuilt.stdout))
     assert [node["error"] for node in json.loads(partly.stdout)] == [None, "down"]
+
+
+def repairing(scripted, *, level=3, down="", failed=()):
+    """Return three nodes that finish a rebuild or a repair at the first poll. `failed` applies to c."""
+    cluster = scripted(at_level(level, snapshot(*map(description, "abc"), down=down)))
+    cluster.responses[RebuildTrees] = lambda _, request: RebuildProgress(ANY_ID, 0 if request.start else 4, 4)
+    cluster.responses[Repair] = lambda id, request: (
+        RepairProgress(ANY_ID, 7, True, 32, 27, 3, 2, 1, failed if id == "c" else ())
+        if request.run
+        else RepairProgress(ANY_ID, 7, False, 32, 0, 0, 0, 0, ())
+    )
+    return cluster
+
+
+def test_the_table_has_the_final_counts_of_each_node(scripted):
+    done = repairing(scripted, down="b", failed=(("b is down", 4), ("timeout", 1))).run("repair")
+
+    assert done.returncode == 1
+    assert done.stdout.splitlines() == [
+        "NAME | ADDRESS | COMPARED | DIFFERING | STORED HERE | STORED THERE | FAILED",
+        "a | a:client | 27 of 32 | 3 | 2 | 1 | 0",
+        "b | b:client | - | - | - | - | -",
+        "c | c:client | 27 of 32 | 3 | 2 | 1 | 5",
+    ]
+    assert done.stderr.splitlines() == [
+        "zdynamo: b: down",
+        "zdynamo: c: 4 partitions not compared: b is down",
+        "zdynamo: c: 1 partition not compared: timeout",
+    ]
+
+
+@pytest.mark.parametrize(("failed", "code"), [({}, 0), ({"timeout": 1}, 1)])
+def test_a_partition_that_was_not_compared_fails_the_command(scripted, failed, code):
+    done = repairing(scripted, failed=tuple(failed.items())).run("repair c --json")
+
+    node = {"name": "c", "id": "c", "address": "c:client", "state": "alive", "error": None, "done": True}
+    counts = {"total": 32, "compared": 27, "differing": 3, "stored_here": 2, "stored_there": 1, "failed": failed}
+    assert (done.returncode, json.loads(done.stdout)) == (code, [node | counts])
+
+
+def test_the_selected_partition_is_rebuilt_once_and_then_compared(scripted):
+    cluster = repairing(scripted)
+
+    done = cluster.run("repair 5 --rebuild")
+
+    requests = [request for id, request in cluster.received(RebuildTrees | Repair) if id == "b"]
+    assert (done.returncode, {request.partition for request in requests}) == (0, {5})
+    assert [request.start for request in requests[:2]] == [True, False]
+    assert [request.run for request in requests[2:]] == [0, 7]
+
+
+@pytest.mark.parametrize(("line", "level"), [("repair --rebuild", 2), ("compact", 1), ("top --keys --once", 3)])
+def test_a_command_above_the_feature_level_names_the_upgrade(scripted, line, level):
+    done = scripted(at_level(level, snapshot(description("a")))).run(line)
+
+    assert (done.returncode, done.stdout) == (1, "")
+    assert done.stderr.endswith("run zdynamo upgrade finalize\n")

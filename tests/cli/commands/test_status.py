@@ -1,9 +1,12 @@
 """The details that `zdynamo status NODE` shows."""
 
 import pytest
+from msgspec.structs import replace
+from support.scripted_members import with_member
 from support.snapshots import description, snapshot
 
 from zdynamo.cli.commands.status import _details
+from zdynamo.protocol.statistics import HintsHeld, RoundTrip
 
 
 @pytest.mark.parametrize(
@@ -19,3 +22,35 @@ def test_the_scrub_row_shows_age_and_progress(counters, row):
     cluster = snapshot(description("a", **counters))
 
     assert dict(_details(cluster.members[0], cluster)).get("scrub age") == row
+
+
+def test_the_status_of_one_node_has_its_details_and_only_its_notices(scripted):
+    held = (HintsHeld("a", 1_200, 2_048, 0), HintsHeld("gone", 1, 17))
+    b = description(
+        "b", puts_us=(700,) * 3, missed=1, held=held, notices=("slow",), free_bytes=0, throttle__bytes_per_s=2**20
+    )
+    seen = snapshot(description("a", notices=("hidden",)), replace(b, round_trips=(RoundTrip("a", 4, False),)))
+
+    done = scripted(with_member(with_member(seen, "a", name="first"), "b", zone="east", priority=2)).run("status b")
+
+    assert done.stdout.splitlines() == [
+        "b", "address | b:client", "id | b", "state | alive", "zone | east", "priority | 2", "engine | memory",
+        "durability | never", "uptime | 10 s", "keys (estimate) | 7", "on disk | 4.0 KiB", "free | 0 B",
+        "throttle | 1.0 MiB/s", "put: done | 3", "put: quorum_not_met | 1", "put: ms p50/p99 | 0.7/1.0",
+        "round trip to first | 4 ms", "hints for first | 1,200 records, 2.0 KiB, pending for 0 s",
+        "hints for gone | 1 records, 17 B", "throttle.bytes_per_s | 1048576", "b: slow",
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "first_cells"),
+    [
+        ("status", 0, ["NAME", "a", "b", "a: slow"]),
+        ("status b", 0, ["b", "address", "id", "state"]),
+        ("status z", 2, []),
+    ],
+)
+def test_the_argument_selects_the_cluster_or_one_node(scripted, line, code, first_cells):
+    done = scripted(snapshot(description("a", notices=("slow",)), "down", down="b")).run(line)
+
+    assert (done.returncode, [each.split(" | ")[0] for each in done.stdout.splitlines()]) == (code, first_cells)

@@ -1,5 +1,9 @@
 """The output of `zdynamo top` and `zdynamo status`."""
 
+import json
+import time
+
+import pytest
 from msgspec.structs import replace
 from support.snapshots import description, snapshot
 
@@ -166,3 +170,35 @@ def test_numbers_are_short() -> None:
     assert [short_latency(*took) for took in ((1.23, 15.4), (None, None))] == ["1.2/15", "-"]
     spans = (17_000, 185_000, 9_600_000, 1_047_600_000)
     assert [short_duration(ms) for ms in spans] == ["17 s", "3 min 5 s", "2 h 40 min", "12 d 3 h"]
+
+
+@pytest.mark.parametrize("flags", ["", "--json"])
+def test_each_report_has_the_rates_of_the_latest_interval(scripted, monkeypatch, flags):
+    cluster = scripted(snapshot(description("a", uptime_ms=1_000)))
+    later = [description("a", uptime_ms=ms, puts_us=(700,) * puts) for ms, puts in ((2_000, 40), (3_000, 50))]
+    sleep = time.sleep
+
+    def pass_interval(seconds):
+        if seconds != 7:
+            return sleep(seconds)
+        if not later:
+            raise KeyboardInterrupt
+        cluster.snapshot = snapshot(later.pop(0))
+        return None
+
+    monkeypatch.setattr(time, "sleep", pass_interval)
+
+    done = cluster.run(f"top --interval 7 {flags}")
+
+    lines = done.stdout.splitlines()
+    if flags:
+        rates = [json.loads(line)["nodes"][0]["load"]["requests_per_s"]["put"] for line in lines]
+    else:
+        rates = [int(line.split(" | ")[3]) for line in lines if line.startswith("a |")]
+    assert (done.returncode, rates) == (0, [40, 10])
+
+
+def test_once_prints_one_report(scripted):
+    done = scripted(snapshot(description("a"))).run("top --once")
+
+    assert (done.returncode, done.stdout.count("1 of 1 alive")) == (0, 1)

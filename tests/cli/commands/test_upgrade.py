@@ -1,0 +1,67 @@
+"""The commands `upgrade status` and `upgrade finalize`."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+from support.scripted_members import ANY_ID, at_level
+from support.snapshots import description, snapshot
+
+from zdynamo.protocol.client import DescribeNode, FinalizeStarted, FinalizeUpgrade
+from zdynamo.protocol.levels import NEWEST_LEVEL, RELEASES, FeatureLevel
+
+OLD, NEW = NEWEST_LEVEL - 1, NEWEST_LEVEL
+ROLLBACK = f"Rollback is possible, to zdynamo {RELEASES[OLD]} or later."
+READY = "Every node is upgraded. To finish, run zdynamo upgrade finalize."
+FINALIZED = f"The upgrade is finalized: feature level {NEW} is active."
+SILENT = f"b does not respond: start it with zdynamo {RELEASES[NEW]}, or remove it"
+
+
+def node(name, active=OLD, prepared=OLD, **statistics):
+    level = FeatureLevel(active, prepared)
+    return replace(description(name, **statistics), level=level, version="9.9", highest_level=NEW)
+
+
+@pytest.mark.parametrize(
+    ("b", "cells", "verdict"),
+    [
+        (node("b"), f"9.9 | {OLD}-{NEW} | {OLD}", [ROLLBACK, READY]),
+        (node("b", free_bytes=2**20), f"9.9 | {OLD}-{NEW} | {OLD}", [ROLLBACK, READY]),
+        (node("b", free_bytes=0), f"9.9 | {OLD}-{NEW} | {OLD}", [ROLLBACK, "b has a full disk: free some space"]),
+        ("silent", "- | - | -", [ROLLBACK, SILENT]),
+        (
+            node("b", prepared=NEW),
+            f"9.9 | {NEW}-{NEW} | {OLD} ({NEW} prepared)",
+            ["Finalizing has begun. Rollback is not possible.", READY],
+        ),
+        (node("b", NEW, NEW), f"9.9 | {NEW}-{NEW} | {NEW}", [FINALIZED]),
+    ],
+)
+def test_the_status_shows_each_member_and_the_next_step(scripted, b, cells, verdict):
+    done = scripted(at_level(OLD, snapshot(node("a"), b))).run("upgrade status")
+
+    header, _, *rest = done.stdout.splitlines()
+    assert (done.returncode, header) == (0, "NAME | ADDRESS | STATE | VERSION | SUPPORTS | LEVEL")
+    assert rest == [f"b | b:client | alive | {cells}", *verdict]
+
+
+def test_finalizing_does_not_begin_while_there_is_an_obstacle(scripted):
+    cluster = scripted(at_level(OLD, snapshot(node("a"), "down", down="b")))
+
+    done = cluster.run("upgrade finalize")
+
+    assert (done.returncode, done.stderr) == (1, f"zdynamo: cannot finalize the upgrade: {SILENT}\n")
+    assert cluster.received(FinalizeUpgrade) == []
+
+
+def test_finalizing_waits_for_every_member_and_is_safe_to_repeat(scripted):
+    cluster = scripted(at_level(OLD, snapshot(node("a"), node("b"))))
+    reports = {"a": [node("a")], "b": [node("b"), node("b", prepared=NEW)]}
+    cluster.responses[DescribeNode] = lambda id, _: reports[id].pop(0) if reports[id] else node(id, NEW, NEW)
+    cluster.responses[FinalizeUpgrade] = lambda *_: FinalizeStarted(ANY_ID)
+
+    first, second = cluster.run("upgrade finalize --json"), cluster.run("upgrade finalize")
+
+    assert [member["level"] for member in json.loads(first.stdout)["members"]] == [NEW, NEW]
+    assert (first.returncode, second.returncode, second.stdout) == (0, 0, f"{FINALIZED}\n")
+    assert [request.level for _, request in cluster.received(FinalizeUpgrade)] == [NEW]
