@@ -1,6 +1,7 @@
 """JSON over HTTP: encodings, conversion from and to MessagePack, and the limit on complexity."""
 
 import msgpack
+import msgspec
 import pytest
 from support.asgi import http_app
 
@@ -100,3 +101,15 @@ def test_a_document_that_is_too_complex_is_never_decoded_but_its_stored_bytes_ar
 
                 assert http.get(f"/kvstore/{kind}").status_and_code == (406, "too_complex")
                 assert http.get(f"{KEYS}/{kind}").body == document
+
+
+@pytest.mark.parametrize(
+    ("kind", "encode"), [(JSON, msgspec.json.encode), (MSGPACK, msgpack.packb)], ids=[JSON, MSGPACK]
+)
+def test_a_body_may_have_arrays_and_objects_up_to_the_limit(http, monkeypatch, kind, encode):
+    monkeypatch.setattr("zdynamo.http.framework.documents.CONTAINERS_MAX", 3)
+
+    full = http.put(f"{KEYS}/containers", encode([[], {}, "text"]), content_type=kind)
+    beyond = http.put(f"{KEYS}/containers", encode([[], {}, []]), content_type=kind)
+
+    assert (full.status, beyond.status_and_code) == (204, (413, "too_large"))

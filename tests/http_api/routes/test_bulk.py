@@ -163,3 +163,29 @@ def test_an_overloaded_gateway_refuses_a_whole_request_late_in_a_turn(http):
 
     assert refused.status_and_code == (429, "overloaded")
     assert many(http, {"op": "get", "key": "shed"}).json["answers"][0]["status"] == 404
+
+
+@pytest.mark.parametrize(
+    ("query", "pages"),
+    [("", [(2, False), (4, False), (5, True)]), ("?limit=3", [(2, False), (3, False)])],
+)
+def test_a_listing_has_a_cursor_after_each_page_and_ends_at_its_limit(http, monkeypatch, query, pages):
+    monkeypatch.setattr("zdynamo.http.routes.listing.PAGE_KEYS", 2)
+    path = "/v1/buckets/paged/keys"
+    http.ask("POST", path, {"operations": [{"op": "put", "key": key, "value": 1} for key in "abcde"]})
+
+    listed = lines(http.get(path + query))
+
+    ends = [(index, line["done"]) for index, line in enumerate(listed) if "cursor" in line]
+    assert [(index - page, is_done) for page, (index, is_done) in enumerate(ends)] == pages
+
+
+def test_reads_keep_their_order_across_batches_and_release_their_memory(http, monkeypatch):
+    monkeypatch.setattr("zdynamo.http.routes.bulk.BATCH_BYTES", 1)
+    values = {f"batch/{number}": "x" * size for number, size in enumerate([70_000, 1, 2, 3, 4, 5, 6])}
+    many(http, *({"op": "put", "key": key, "value": value} for key, value in values.items()))
+
+    answers = many(http, *({"op": "get", "key": key} for key in values)).json["answers"]
+
+    assert [(answer["key"], answer["value"]) for answer in answers] == list(values.items())
+    assert http.state.unsent_bytes == 0

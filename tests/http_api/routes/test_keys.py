@@ -329,3 +329,21 @@ def wait_for(http: Http, path: str, status: int) -> HttpResponse:
         if answer.status == status:
             return answer
     raise AssertionError(f"{path} did not come to be {status}")
+
+
+def test_expire_refuses_a_key_with_siblings(http):
+    path = "/v1/buckets/expiring/keys/k"
+    context = http.get(path).context
+    for value in (b"a", b"b"):
+        http.put(path, value, zdynamo_context=context)
+
+    assert http.ask("POST", "/v1/buckets/expiring/expire/k?ttl_ms=1h").status_and_code == (409, "siblings")
+
+
+def test_merged_siblings_of_python_clients_are_returned_as_data(http, cluster):
+    with cluster.client() as client:
+        context = client.get("packed", bucket="sets").context
+        for member in "ab":
+            client.put("packed", [member], bucket="sets", context=context)
+
+    assert http.get("/v1/buckets/sets/keys/packed", accept="application/json").json == ["a", "b"]

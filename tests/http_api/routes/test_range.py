@@ -1,8 +1,7 @@
 """The route that reads a range of a group."""
 
 import pytest
-
-pytestmark = pytest.mark.slow
+from support.deadlines import SETUP_MS
 
 RANGE = "/v1/buckets/orders/range?prefix=u/"
 
@@ -10,8 +9,8 @@ RANGE = "/v1/buckets/orders/range?prefix=u/"
 @pytest.fixture(scope="module", autouse=True)
 def orders(cluster):
     with cluster.client() as client:
-        client.create_bucket("orders", grouped=True)
-        client.create_bucket("tags", grouped=True, conflict="set")
+        client.create_bucket("orders", grouped=True, deadline_ms=SETUP_MS)
+        client.create_bucket("tags", grouped=True, conflict="set", deadline_ms=SETUP_MS)
         client.put_many({b"u/1": 1, b"u/2": {"a": 2}, b"u/\xff": 3}, bucket="orders")
         client.set_update("u/1", add=[b"x"], bucket="tags")
 
