@@ -215,3 +215,12 @@ def test_a_bucket_can_name_a_merge_function_by_its_module_of_0_1(zdynamo_simulat
         db.put("k", [item], bucket="sets", context=context)
 
     assert db.get("k", bucket="sets").value == ["a", "b"]
+
+
+@pytest.mark.parametrize(("compat", "first"), [("", "users"), ("0.1", "carts")])
+def test_a_listing_with_a_positional_argument_resumes_after_its_cursor(db, monkeypatch, compat, first):
+    monkeypatch.setenv("ZDYNAMO_COMPAT", compat)
+    keys = db.keys(first)
+    next(keys)
+
+    assert list(db.keys(first, after=keys.cursor)) == []
