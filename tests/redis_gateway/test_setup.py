@@ -6,7 +6,7 @@ import os
 import pytest
 from structlog.testing import capture_logs
 from support.clusters import running
-from support.redis_gateway import WITHIN_S
+from support.redis_gateway import WITHIN_S, loop_client
 from support.secured import secured_node, token
 
 from zdynamo.client.io.loop import LoopClient
@@ -60,3 +60,17 @@ def test_a_token_without_the_right_ends_the_setup_with_a_warning(tmp_path):
     assert has_ended
     assert (warning["event"], warning["retrying"]) == ("redis.buckets_missing", False)
     assert "write access to all buckets" in warning["reason"]
+
+
+def test_the_creation_of_the_buckets_ends_after_one_successful_attempt():
+    async def create(cluster):
+        async with loop_client(cluster) as client:
+            await create_when_possible(client, ProcessLog("a"), on_attempt=lambda: attempts.append(True))
+            return {bucket.name for bucket in await client.buckets() if bucket.state == "active"}
+
+    attempts = []
+    with running(1, partitions=2) as cluster, capture_logs() as logs:
+        created = asyncio.run(create(cluster))
+
+    assert (created, attempts) == (set(BUCKETS), [True])
+    assert [log["event"] for log in logs if log["event"].startswith("redis.")] == ["redis.buckets_ready"]

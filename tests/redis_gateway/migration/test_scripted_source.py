@@ -8,16 +8,23 @@ from support.cli import as_text, zdynamo
 from support.clusters import running
 from support.deadlines import SETUP_MS
 from support.redis_database import caller_of
+from support.redis_gateway import loop_client
 from support.scripted_redis import scripted_redis
 
-from zdynamo.redis.commands import Entry
-from zdynamo.redis.migration.check import unsupported_commands
+from zdynamo.errors import Refused
+from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
+from zdynamo.redis.commands import Entry, SortedSet
+from zdynamo.redis.commands.entry import COLLECTION_BYTES_MAX
+from zdynamo.redis.migration.check import SLOW_ELEMENTS, check_keys, find_warnings, unsupported_commands
+from zdynamo.redis.migration.connection import SourceError
 from zdynamo.redis.migration.copier import Copier
-from zdynamo.redis.migration.reader import Reader
+from zdynamo.redis.migration.reader import Reader, Skipped
+from zdynamo.redis.migration.sizes import PAGE_BYTES, measure
 from zdynamo.redis.migration.source import open_source
-from zdynamo.redis.migration.target import Writes
+from zdynamo.redis.migration.target import Writes, prepare_bucket
 from zdynamo.redis.migration.url import parse_url
-from zdynamo.redis.replies import Error
+from zdynamo.redis.migration.value_types import HASH, LIST, SET, ZSET
+from zdynamo.redis.replies import OK, Error
 
 SECRET = "hunter2"
 
@@ -186,3 +193,191 @@ def test_a_field_that_expires_after_it_was_read_is_not_copied(source, times, sta
             return [each async for group in Reader(opened.connection, lambda: 1).read([b"login"]) for each in group]
 
     assert asyncio.run(read()) == [(b"login", state)]
+
+
+def with_source(source, use, path="", **options):
+    """Open the source, and return the result of an asynchronous function of it."""
+
+    async def run():
+        async with open_source(parse_url(source.url + path), None, **options) as opened:
+            return await use(opened)
+
+    return asyncio.run(run())
+
+
+async def read_all(opened):
+    keys = [key async for page in opened.scan() for key in page]
+    return [group async for group in Reader(opened.connection, lambda: 1).read(keys)]
+
+
+@pytest.mark.parametrize(
+    ("value_type", "items", "size"),
+    [(SET, [b"abc"], 5), (HASH, [b"abc", b"de"], 9), (ZSET, [b"abc", b"1"], 14)],
+    ids=["set", "hash", "zset"],
+)
+def test_a_large_collection_is_measured_page_by_page_and_a_repeated_element_counts_once(
+    source, value_type, items, size
+):
+    pages = {b"0": [b"5", items], b"5": [b"9", []], b"9": [b"0", [*items, b"xyz", *items[1:]]]}
+    source.replies |= {
+        value_type.length.encode(): lambda _: 2,
+        value_type.scan.encode(): lambda _, cursor, *options: pages[cursor],
+        b"MEMORY": lambda *_: PAGE_BYTES + 1,
+    }
+
+    (measured,) = with_source(source, lambda opened: measure(opened.connection, {b"key": value_type}))
+
+    assert measured.size == 2 * size
+
+
+@pytest.mark.parametrize(("length", "measured_items"), [(5, 5), (50, 11)])
+def test_a_list_is_measured_only_until_it_exceeds_the_limit(source, length, measured_items):
+    items = [bytes(COLLECTION_BYTES_MAX // 10 - 2)] * length
+    source.replies |= {
+        b"LLEN": lambda _: length,
+        b"LRANGE": lambda key, first, last: items[int(first) : int(last) + 1],
+        b"MEMORY": lambda *_: length * len(items[0]),
+    }
+
+    (measured,) = with_source(source, lambda opened: measure(opened.connection, {b"key": LIST}))
+
+    assert measured.size == measured_items * (COLLECTION_BYTES_MAX // 10)
+
+
+def test_a_string_is_read_only_if_it_is_within_the_limit_and_large_ones_are_read_separately(source):
+    sizes = {b"over": VALUE_BYTES_MAX + 1, b"full": VALUE_BYTES_MAX, b"a": 1, b"b": 1}
+    source.strings |= dict.fromkeys(sizes, b"v")
+    source.replies[b"STRLEN"] = lambda key: sizes.get(key, 0)
+
+    groups = with_source(source, read_all)
+
+    assert [[(key, type(state)) for key, state in group] for group in groups] == [
+        [(b"over", Skipped), (b"full", Entry)],
+        [(b"a", Entry), (b"b", Entry)],
+    ]
+
+
+def test_a_sorted_set_is_read_with_its_scores(source):
+    source.strings[b"key"] = b""
+    source.replies |= {
+        b"TYPE": lambda _: b"zset",
+        b"ZCARD": lambda _: 2,
+        b"MEMORY": lambda *_: 100,
+        b"ZRANGE": lambda *_: [b"b", b"-inf", b"a", b"1.5"],
+    }
+
+    assert with_source(source, read_all) == [[(b"key", Entry(SortedSet.from_scores({b"a": 1.5, b"b": float("-inf")})))]]
+
+
+def test_a_key_whose_type_keeps_changing_is_skipped(source):
+    source.strings[b"key"] = b""
+    source.replies[b"STRLEN"] = lambda _: Error(b"WRONGTYPE")
+
+    assert with_source(source, read_all) == [[(b"key", Skipped("its type or expiry keeps changing"))]]
+
+
+@pytest.mark.parametrize(("length", "is_slow"), [(SLOW_ELEMENTS - 1, False), (SLOW_ELEMENTS, True)])
+def test_the_check_warns_about_a_long_collection(source, length, is_slow):
+    async def check(opened):
+        return [each async for each in check_keys(opened)]
+
+    source.strings[b"key"] = b""
+    source.replies |= {
+        b"TYPE": lambda _: b"list",
+        b"LLEN": lambda _: length,
+        b"MEMORY": lambda *_: 100,
+        b"LRANGE": lambda *_: [b""] * length,
+    }
+
+    (checked,) = with_source(source, check)
+
+    assert (checked.error, bool(checked.warning)) == ("", is_slow)
+
+
+@pytest.mark.parametrize(
+    ("section", "fields", "warnings"),
+    [
+        (b"stats", b"evicted_keys:0", []),
+        (b"stats", b"evicted_keys:3", ["Redis has evicted 3 keys"]),
+        (b"commandstats", b"cmdstat_client|tracking:calls=1,usec=0", ["CLIENT TRACKING was called"]),
+        (b"keyspace", b"db2:keys=1,subexpiry=1", []),
+        (b"keyspace", b"db0:keys=1\r\ndb2:keys=1\r\ndb11:keys=1", ["other databases have keys too (0, 11)"]),
+        (b"memory", b"number_of_libraries:1", ["function libraries are not copied"]),
+    ],
+)
+def test_the_check_warns_about_state_that_an_import_leaves_behind(source, section, fields, warnings):
+    source.replies[b"INFO"] = lambda name: {b"server": b"redis_version:7.0.15", section: fields}.get(name, b"")
+
+    *found, _ = with_source(source, lambda opened: find_warnings(opened, database=2))
+
+    assert [re.split("[:,] [a-z]", each)[0] for each in found] == warnings
+
+
+def test_the_database_in_the_url_is_selected(source):
+    selected = []
+    source.replies[b"SELECT"] = lambda number: selected.append(number) or OK
+
+    with_source(source, read_all, path="/2")
+
+    assert selected == [b"2"]
+
+
+@pytest.mark.parametrize(
+    ("section", "fields", "cause"),
+    [(b"commandstats", b"cmdstat_swapdb:calls=2", "SWAPDB"), (b"replication", b"role:slave", "is a replica")],
+)
+def test_a_change_that_sends_no_notification_is_detected(source, section, fields, cause):
+    async def check_twice(opened):
+        await opened.check_still_current()
+        sections[section] = fields
+        with pytest.raises(SourceError, match=cause):
+            await opened.check_still_current()
+
+    sections = {b"server": b"redis_version:7.0.15", b"commandstats": b"cmdstat_swapdb:calls=1"}
+    source.replies[b"INFO"] = lambda name: sections.get(name, b"")
+
+    with_source(source, check_twice)
+
+
+def test_a_flush_ends_the_following(source):
+    source.changed = None
+
+    with pytest.raises(SourceError, match="was flushed"):
+        with_source(source, read_all, follow=True)
+
+
+@pytest.mark.parametrize("code", [b"BUSY", b"LOADING"])
+def test_a_temporary_error_is_announced_once_and_the_command_is_repeated(source, monkeypatch, code):
+    monkeypatch.setattr("zdynamo.redis.migration.connection.RETRY_S", 0)
+    replies = [Error(code + b" wait")] * 4
+    source.replies[b"DBSIZE"] = lambda: replies.pop() if replies else 7
+    messages = []
+
+    count = with_source(source, lambda opened: opened.count_keys(), on_wait=messages.append)
+
+    assert (count, len(messages)) == (7, 1)
+
+
+@pytest.mark.parametrize(
+    ("reply", "message"), [(b"NOAUTH required", "requires a password"), (b"BUSY script", "has replied BUSY for 0 s")]
+)
+def test_a_lasting_error_is_reported_with_its_cause(source, monkeypatch, reply, message):
+    monkeypatch.setattr("zdynamo.redis.migration.connection.REFUSAL_S", 0)
+    source.replies[b"DBSIZE"] = lambda: Error(reply)
+
+    with pytest.raises(SourceError, match=message):
+        with_source(source, read_all)
+
+
+def test_an_import_needs_a_linearizable_bucket_and_creates_only_those_of_the_gateway():
+    async def prepare(cluster, name):
+        async with loop_client(cluster) as client:
+            await prepare_bucket(client, await client.topology(), name)
+            return {bucket.name: bucket.consistency for bucket in await client.buckets()}[name]
+
+    buckets = {"own": {"consistency": "linearizable"}, "redis1": {"conflict": "lww"}}
+    with running(1, partitions=2, buckets=buckets) as cluster:
+        assert [asyncio.run(prepare(cluster, name)) for name in ("own", "redis0")] == ["linearizable"] * 2
+        for name, reason in (("default", "not linearizable"), ("redis1", "not linearizable"), ("new", "no active")):
+            with pytest.raises(Refused, match=reason):
+                asyncio.run(prepare(cluster, name))

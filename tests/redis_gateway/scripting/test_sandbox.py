@@ -1,14 +1,17 @@
 """The environment of a script, and the cases in which the gateway differs from Redis."""
 
 import gc
+from itertools import pairwise
+from pathlib import Path
 
 import pytest
 from lupa.lua51 import LuaRuntime
+from support.redis_transcripts import notation_of
 
 from zdynamo.redis.commands import Entry
-from zdynamo.redis.replies import Error
+from zdynamo.redis.replies import CommandError, Error, SetReply, Status, Verbatim
 from zdynamo.redis.scripting.conversion import REPLY_DEPTH_MAX, REPLY_ELEMENTS_MAX, REPLY_TOO_LARGE
-from zdynamo.redis.scripting.messages import Call, Restriction
+from zdynamo.redis.scripting.messages import Call, Restriction, decode_reply, encode_reply
 from zdynamo.redis.scripting.sandbox import MEMORY_BYTES_MAX, OUT_OF_MEMORY, UNDECLARED_KEY, run_script
 from zdynamo.redis.scripting.source import parse_script
 
@@ -196,3 +199,28 @@ def test_an_error_without_a_text_gets_an_error_reply(value):
 
 def test_reporting_an_error_runs_no_metamethod():
     assert reply("getmetatable('').__tostring = error error('x', 0)").text.startswith(b"ERR x script: ")
+
+
+def test_scripts_give_the_replies_that_redis_has_given():
+    def line_for(source):
+        try:
+            script = parse_script(source.replace("¶", "\n").encode())
+        except CommandError as error:
+            return f"--> {notation_of(error.reply)}"
+        call = Call(script, (b"key",), (b"7", b"\xff\0"), time_us=NOW_MS * 1000)
+        _, result, _ = run_script(call, None, NOW_MS)
+        return f"--> {notation_of(decode_reply(encode_reply(result)))}"
+
+    lines = Path(__file__).with_name("scripts.txt").read_text(encoding="utf-8").splitlines()
+    recorded = {source: line for source, line in pairwise(lines) if line.startswith("-->")}
+
+    assert len(recorded) > 100
+    assert {source: line_for(source) for source in recorded} == recorded
+
+
+def test_the_types_of_resp3_reach_the_gateway():
+    source = "return {{set = {a = true}}, {map = {b = {ok = 'c'}}}, {verbatim_string = {format = 'txt', string = 'd'}}}"
+
+    received = decode_reply(encode_reply(reply(source)))
+
+    assert received == [SetReply([b"a"]), {b"b": Status(b"c")}, Verbatim(b"d")]

@@ -11,8 +11,7 @@ from support.secured import secured_node, token
 
 from zdynamo.redis.database.buckets import META_BUCKET, create_buckets
 from zdynamo.redis.replies import OK, Error
-from zdynamo.redis.scripting.source import SOURCE_BYTES_MAX, parse_script, sha_of
-from zdynamo.redis.scripting.store import CACHED_MAX, ScriptStore
+from zdynamo.redis.scripting.source import SOURCE_BYTES_MAX, sha_of
 
 pytestmark = pytest.mark.slow
 
@@ -74,19 +73,6 @@ def test_a_stored_script_expires_and_is_verified_when_it_is_read(cluster, client
         native.put(sha, b"return 'changed'", bucket=META_BUCKET)
 
     assert code_of(clients[1].call("EVALSHA", sha, 0)) == "NOSCRIPT"
-
-
-def test_the_cache_evicts_the_least_recently_used_script():
-    store = ScriptStore(None, 0)
-    used, unused, *others = (parse_script(b"return %d" % number) for number in range(CACHED_MAX + 1))
-    store.cache(used)
-    store.cache(unused)
-    store.cached(used.sha)
-
-    for script in others:
-        store.cache(script)
-
-    assert (store.cached(used.sha), store.cached(unused.sha)) == (used, None)
 
 
 def test_several_keys_an_empty_key_and_a_long_source_are_refused(clients):

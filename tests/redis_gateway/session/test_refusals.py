@@ -7,9 +7,12 @@ from support.redis_database import Relay
 from support.redis_gateway import redis_gateway, request
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.levels import FeatureLevel, level_required
 from zdynamo.redis.commands.entry import COLLECTION_BYTES_MAX
+from zdynamo.redis.refusals import Refusals
 from zdynamo.redis.replies import Error
 
 
@@ -69,3 +72,18 @@ def test_a_script_cannot_hide_a_refusal(cluster):
 
     assert refusals_in(logs) == [("xlen", ""), ("info", "ERR"), ("eval", "ERR")]
     assert gateway.metrics.refusals == 3
+
+
+@pytest.mark.parametrize(
+    ("constant", "value", "logged"),
+    [("LOGGED_MAX", 3, "abc"), ("LOGGED_MAX", 2, "abca"), ("LOG_REPEAT_S", 0, "aabca")],
+)
+def test_a_refusal_is_logged_again_after_the_interval_or_once_the_table_was_full(monkeypatch, constant, value, logged):
+    monkeypatch.setattr(f"zdynamo.redis.refusals.{constant}", value)
+    refusals = Refusals(ProcessLog("redis"), Metrics())
+
+    with capture_logs() as logs:
+        for size, name in enumerate("aabca"):
+            refusals.report(name.encode(), b"ERR the value has %d bytes" % size)
+
+    assert "".join(each["command"] for each in logs) == logged
