@@ -196,3 +196,10 @@ def test_a_token_with_an_expiry_is_retried_until_the_node_knows_the_time(until_s
     served, (refusal,) = Authorizer((KEY,), ()).authorize([expiring, permanent], NOW_S, is_time_known=False)
 
     assert (served, refusal.retry, refusal.denied) == ([permanent], True, "")
+
+
+def test_traffic_is_attributed_to_a_revoked_token_but_not_to_an_unsigned_one():
+    (credential,) = credentials_of(token("shop"))
+    authorizer = Authorizer((KEY,), revoked=["shop"])
+
+    assert [authorizer.token_name(each) for each in (credential.token, credential.token[:-1], b"")] == ["shop", "", ""]

@@ -1,14 +1,17 @@
 """Log formats and rate limits."""
 
+import io
 import json
 import subprocess
 import sys
-from typing import Any
+from contextlib import redirect_stderr
 
 import pytest
-from support.terminals import terminal_output
+import structlog
 
-from zdynamo.server.log import CHANGES_MAX, Log
+from zdynamo.config.options import LogSettings
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.server.log import CHANGES_MAX, Log, configure
 
 
 class RecordingLog(Log):
@@ -85,19 +88,6 @@ def test_a_flood_of_changes_is_limited_to_one_per_second(seconds: int) -> None:
     assert len(log.lines) == CHANGES_MAX + seconds
 
 
-def process_output(**how: Any) -> list[str]:
-    script = (
-        "from zdynamo.config.options import LogSettings\n"
-        "from zdynamo.server.log import Log, configure\n"
-        "configure(LogSettings())\n"
-        "Log('a').note('warning', 'member.down', {'member': 'b', 'phi': 9.5})\n"
-        "Log('a').note('debug', 'not.shown', {})\n"
-    )
-    if how.get("on_a_terminal"):
-        return terminal_output([sys.executable, "-c", script]).splitlines()
-    return script_output(script)
-
-
 def script_output(script: str) -> list[str]:
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout == ""
@@ -125,18 +115,59 @@ def test_dropped_lines_are_counted_in_the_next_written_line() -> None:
     assert [(each["number"], each.get("lost")) for each in logged] == [(0, 3), (1, None)]
 
 
-@pytest.mark.slow
-def test_without_a_terminal_lines_are_json_with_the_node_and_utc_time() -> None:
-    (line,) = process_output()
+class ErrorOutput(io.StringIO):
+    is_terminal = False
+    is_broken = False
 
-    logged = json.loads(line)
+    def isatty(self):
+        return self.is_terminal
+
+    def write(self, text):
+        if self.is_broken:
+            raise BrokenPipeError
+        return super().write(text)
+
+
+@pytest.fixture
+def output():
+    """Yield a replacement for standard error, and restore the logging configuration afterwards."""
+    before = structlog.get_config()
+    yield ErrorOutput()
+    structlog.configure(**before)
+
+
+def test_a_json_line_has_the_node_and_utc_time_and_lower_levels_are_omitted(output):
+    with redirect_stderr(output):
+        log = ProcessLog("a", LogSettings(level="warning"))
+        log.note("info", "not.shown", {})
+        log.note("warning", "member.down", {"member": "b", "phi": 9.5})
+
+    logged = json.loads(output.getvalue())
     assert logged.pop("timestamp").endswith("Z")
     assert logged == {"event": "member.down", "level": "warning", "node": "a", "member": "b", "phi": 9.5}
 
 
-@pytest.mark.slow
-def test_on_a_terminal_lines_are_human_readable() -> None:
-    (line,) = process_output(on_a_terminal=True)
+@pytest.mark.parametrize(
+    ("log_format", "is_terminal", "is_json"),
+    [("auto", False, True), ("auto", True, False), ("json", True, True), ("human", False, False)],
+)
+def test_the_format_depends_on_the_terminal_unless_it_is_set(output, log_format, is_terminal, is_json):
+    output.is_terminal = is_terminal
+    with redirect_stderr(output):
+        configure(LogSettings(format=log_format))
 
-    assert "member.down" in line
-    assert not line.startswith("{")
+    Log("a").note("info", "member.down", {})
+
+    assert "member.down" in output.getvalue()
+    assert output.getvalue().startswith("{") == is_json
+
+
+def test_the_count_of_lost_lines_appears_in_one_line(output):
+    with redirect_stderr(output):
+        configure(LogSettings())
+    log = Log("a")
+
+    for output.is_broken in (True, True, False, False):
+        log.note("info", "member.down", {})
+
+    assert [json.loads(line).get("lost") for line in output.getvalue().splitlines()] == [2, None]

@@ -9,8 +9,10 @@ from support.clusters import leak_checked_context
 from support.nodes import LoneNode, get, put
 
 from zdynamo.client.io.connection import Connection
+from zdynamo.protocol import codec
+from zdynamo.protocol.client import DescribeNode, Done, Found, Overloaded, SiblingValue
 from zdynamo.protocol.pieces import STALL_MS, WINDOW_BYTES, split
-from zdynamo.server.net.client_links import ClientLinks, charge_age
+from zdynamo.server.net.client_links import CONNECTION_BYTES_MAX, TRACKED_BYTES, ClientLinks, charge_age
 from zdynamo.server.net.intake import MESSAGE_BYTES, Intake
 from zdynamo.server.net.sockets import external_socket
 
@@ -124,3 +126,31 @@ def test_completed_and_dropped_uploads_free_their_memory():
                 links.receive(client, first, 0)
 
             assert [links.receive(client, last, 0)[0] for client in clients] == [None, bytes(200), bytes(200)]
+
+
+def test_a_request_without_a_deadline_is_never_late():
+    request = DescribeNode(bytes(16), "")
+
+    assert charge_age([request], age_ms=60_000, waited_ms=60_000) == ([request], [])
+
+
+@pytest.mark.parametrize(("spare_bytes", "response"), [(1, Found), (0, Overloaded)])
+def test_a_client_with_too_many_unsent_bytes_loses_reads_but_no_acknowledgements(spare_bytes, response):
+    node = LoneNode().node
+    node.congestion.clients.queued[b"slow"] = 2 * CONNECTION_BYTES_MAX - spare_bytes
+    found = Found(get(1).request, b"", (SiblingValue("", bytes(TRACKED_BYTES), 0),))
+    with (
+        leak_checked_context() as context,
+        external_socket(context, zmq.ROUTER) as socket,
+        external_socket(context, zmq.DEALER) as client,
+    ):
+        socket.bind("inproc://clients")
+        client.routing_id = b"slow"
+        client.connect("inproc://clients")
+        client.send(b"")
+        socket.recv_multipart()
+
+        ClientLinks(socket, node).send(b"slow", [found, Done(put(2).request, b"")])
+
+        assert list(map(type, codec.decode_answers(client.recv()))) == [response, Done]
+    assert node.counters["requests.overloaded"] == (response is Overloaded)

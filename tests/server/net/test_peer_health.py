@@ -1,0 +1,50 @@
+"""A node with a damaged store asks the other owners of its partitions whether they could replace its data."""
+
+from contextlib import ExitStack
+
+import pytest
+from msgspec.structs import replace
+from support.nodes import layout_owned_by
+from support.scripted_node import ScriptedCluster, ScriptedNode
+from support.snapshots import description
+
+from zdynamo.core.membership.events import SavedMembership
+from zdynamo.protocol.client import Refused
+from zdynamo.protocol.cluster import Addresses, MemberRecord
+from zdynamo.security.tokens import OPEN
+from zdynamo.server.net.peer_health import ask_peers, is_repairing
+
+RECOVERING = {"store__salvages": 1, "partitions__recovering": 1}
+
+
+@pytest.mark.parametrize(
+    ("counters", "expected"),
+    [
+        (RECOVERING, True),
+        ({"store__salvages": 1, "linearizable__copying": 1}, True),
+        ({"store__salvages": 1}, False),
+        ({"partitions__recovering": 1, "linearizable__copying": 1}, False),
+    ],
+)
+def test_only_the_recovery_from_a_salvage_counts_as_repairing(counters, expected):
+    assert is_repairing(description(**counters)) is expected
+
+
+def test_only_members_that_share_a_partition_are_asked():
+    responses = {"well": description(), "repairing": description(**RECOVERING), "refusing": Refused(b"", "no")}
+    with ExitStack() as stack:
+        addresses = {}
+        for name, response in responses.items():
+            node = ScriptedNode(ScriptedCluster(), lambda asked, sent=response: replace(sent, request=asked.request))
+            addresses[name] = stack.enter_context(node).address
+        addresses |= {name: f"inproc://{name}" for name in ("self", "removed", "unrelated")}
+        records = {
+            name: MemberRecord(name, 1, name, 1, "", 0, Addresses(address, "", "", ""), "", 1)
+            for name, address in addresses.items()
+        }
+        records["removed"] = replace(records["removed"], status="removed")
+        layout = layout_owned_by(("self", "well", "removed"), ("repairing", "refusing", "self"), ("well", "unrelated"))
+
+        health = ask_peers(SavedMembership("self", records=tuple(records.values()), layout=layout), (OPEN,))
+
+    assert health == {addresses["well"]: True, addresses["repairing"]: False, addresses["refusing"]: False}
