@@ -7,7 +7,7 @@ import pytest
 from support.secured import KEY, SECRET, key_file
 
 from zdynamo.errors import ConfigError
-from zdynamo.security.keys import ClusterKey, read_keys, write_key
+from zdynamo.security.keys import ClusterKey, read_keys, readable_by_all, write_key
 
 
 def test_a_new_key_file_is_private_and_never_overwritten(tmp_path: Path) -> None:
@@ -88,3 +88,12 @@ def test_a_key_given_in_place_of_its_file_is_not_shown() -> None:
             read_keys([path], "--key")
         assert str(caught.value).startswith("--key requires the path of the key file")
         assert SECRET.hex() not in str(caught.value)
+
+
+@pytest.mark.parametrize(("mode", "is_exposed"), [(0o600, False), (0o660, False), (0o604, True)])
+def test_a_key_file_is_exposed_only_if_every_user_can_read_it(tmp_path, mode, is_exposed):
+    path, _ = key_file(tmp_path)
+
+    Path(path).chmod(mode)
+
+    assert (readable_by_all(path), readable_by_all("none")) == (is_exposed, False)

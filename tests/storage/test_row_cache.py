@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zdynamo.storage.reads.row_cache import ENTRY_BYTES, VALUE_BYTES_MAX, RowCache
+from zdynamo.storage.reads.row_cache import ENTRY_BYTES, VALUE_BYTES_MAX, RowCache, row_cache_bytes
 from zdynamo.storage.rocksdb import RocksStore
 
 KEYS = [b"a", b"b", b"c", b"d"]
@@ -56,3 +56,29 @@ def test_the_cache_stays_current_and_within_its_capacity(steps: list[tuple[bytes
         assert cached.items() <= committed.items()
         assert cache.size_bytes == sum(len(key) + len(value) + ENTRY_BYTES for key, value in cached.items())
         assert cache.size_bytes <= capacity_bytes
+
+
+def test_a_full_cache_is_emptied_and_has_its_whole_capacity_again():
+    cache = RowCache(2 * (ENTRY_BYTES + 2))
+    cached = []
+
+    for key in KEYS:
+        cache.add(key, b"v")
+        cached.append(b"".join(filter(cache.get, KEYS)))
+
+    assert cached == [b"a", b"ab", b"c", b"cd"]
+
+
+def test_replaced_and_deleted_values_free_their_space():
+    cache = RowCache()
+    for key in KEYS:
+        cache.add(key, b"milk")
+
+    cache.update({b"a": b"tea", b"b": None, b"c": LARGE, b"d": b"eggs"})
+
+    assert cache.size_bytes == 2 * ENTRY_BYTES + len(b"a" + b"tea" + b"d" + b"eggs")
+
+
+@pytest.mark.parametrize(("budget_mib", "cache_mib"), [(32, 4), (128, 8), (1_024, 16)])
+def test_the_capacity_is_a_sixteenth_of_the_memory_budget_within_limits(budget_mib, cache_mib):
+    assert row_cache_bytes(budget_mib * 2**20) == cache_mib * 2**20

@@ -1,10 +1,13 @@
-"""Signal handling of processes."""
+"""The signals, limits and command lines of processes."""
 
+import resource
 import signal
+import sys
 from collections.abc import Iterator
 
 import pytest
 
+from zdynamo.system import processes
 from zdynamo.system.processes import end_as_interrupted, ending_signals
 
 
@@ -38,3 +41,36 @@ def test_a_repeated_sighup_interrupts_only_once() -> None:
     signal.raise_signal(signal.SIGHUP)
     with pytest.raises(KeyboardInterrupt):  # A further SIGTERM still interrupts.
         signal.raise_signal(signal.SIGTERM)
+
+
+@pytest.mark.parametrize(
+    ("soft", "hard", "allowed", "raised"),
+    [
+        (1_024, 4_096, 4_096, [(4_096, 4_096)]),
+        (1_024, 2**20, 2**20, [(65_536, 2**20)]),
+        (256, resource.RLIM_INFINITY, 10_240, [(8_192, resource.RLIM_INFINITY)]),
+        (2**17, 2**20, 2**20, []),
+    ],
+)
+def test_the_file_limit_is_raised_as_far_as_allowed_and_never_lowered(monkeypatch, soft, hard, allowed, raised):
+    def set_limits(_, limits):
+        if limits[0] > allowed:
+            raise ValueError("not allowed")
+        accepted.append(limits)
+
+    accepted = []
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (soft, hard))
+    monkeypatch.setattr(resource, "setrlimit", set_limits)
+
+    processes.raise_file_limit()
+
+    assert accepted == raised
+    assert processes.files_max() == soft
+
+
+def test_a_child_interpreter_ignores_modules_in_the_working_directory():
+    assert processes.command("module", "argument") == [sys.executable, "-P", "-m", "module", "argument"]
+
+
+def test_a_signal_without_a_name_is_shown_by_its_number():
+    assert [processes.signal_name(number) for number in (9, 40)] == ["SIGKILL", "signal 40"]

@@ -1,5 +1,7 @@
 """Trace context encoding and exporter configuration."""
 
+import json
+import logging
 import sys
 
 import pytest
@@ -102,3 +104,37 @@ def test_an_endpoint_is_a_url(endpoint: str) -> None:
 def test_a_ratio_is_between_0_and_1(ratio: str) -> None:
     with pytest.raises(ConfigError, match="ZDYNAMO_TRACING_SAMPLE_RATIO"):
         load(None, {"ZDYNAMO_TRACING_SAMPLE_RATIO": ratio}, {})
+
+
+def test_closing_flushes_the_spans_to_the_console_with_one_line_each(capsys, monkeypatch):
+    monkeypatch.setattr("zdynamo.tracing.export.FLUSH_S", 60)
+    export = open_export(TracingSettings(exporter="console"), instance="a", on_error=unsaid)
+    for name in ("get", "put"):
+        export.provider.get_tracer("test").start_span(name).end()
+
+    export.close()
+
+    assert [json.loads(line)["name"] for line in capsys.readouterr().err.splitlines()] == ["get", "put"]
+
+
+@pytest.mark.parametrize(("interval_s", "expected"), [(600, ["first"]), (0, ["first", "second"])])
+def test_export_errors_are_reported_once_per_interval_until_the_export_is_closed(monkeypatch, interval_s, expected):
+    monkeypatch.setattr("zdynamo.tracing.export.REPORT_INTERVAL_S", interval_s)
+    reported = []
+    logger = logging.getLogger("opentelemetry.exporter")
+    export = open_export(TracingSettings(exporter="console"), instance="a", on_error=reported.append)
+
+    logger.warning("first")
+    logger.warning("second")
+    export.close()
+    logger.warning("after closing")
+
+    assert reported == expected
+
+
+def test_an_invalid_variable_is_a_configuration_error(monkeypatch):
+    monkeypatch.setenv("OTEL_BSP_MAX_QUEUE_SIZE", "-1")
+    monkeypatch.setattr(logging.getLogger("opentelemetry"), "handlers", [])
+
+    with pytest.raises(ConfigError, match="tracing: OpenTelemetry cannot be set up"):
+        open_export(TracingSettings(exporter="console"), instance="a", on_error=unsaid)
