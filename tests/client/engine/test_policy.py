@@ -3,13 +3,15 @@
 import pytest
 from client.engine.test_core import GET, PUT, A, B, topology
 from msgspec.structs import replace
+from support.nodes import delete, touch
 
 from zdynamo.client.api.convergent import make_counter_add
 from zdynamo.client.engine.policy import retry_policy
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Routes
-from zdynamo.protocol.client import ListKeys
+from zdynamo.protocol.client import ListKeys, Mutate
 
 CONDITIONAL_PUT = replace(PUT, condition="absent")
+LISTING = ListKeys(bytes(16), "", 0, "default", 0)
 
 
 def permissions(request, *, value_bytes=0, is_bound=False, has_receipts=True):
@@ -35,7 +37,11 @@ def permissions(request, *, value_bytes=0, is_bound=False, has_receipts=True):
         pytest.param(replace(CONDITIONAL_PUT, bucket="exact"), {}, "hedge resend", id="linearizable put"),
         pytest.param(make_counter_add("k", "c", amount=1, id="once"), {}, "hedge resend confirm", id="increment"),
         pytest.param(make_counter_add("k", "c", amount=1, id=None), {}, "confirm", id="increment without an ID"),
-        pytest.param(ListKeys(bytes(16), "", 0, "default", 0), {}, "resend", id="listing"),
+        pytest.param(delete(), {}, "hedge resend confirm", id="delete"),
+        pytest.param(touch(), {}, "hedge resend confirm", id="touch"),
+        pytest.param(Mutate(bytes(16), "", 0, "new", b"k", "put", 0), {}, "hedge resend", id="linearizable command"),
+        pytest.param(LISTING, {}, "resend", id="listing"),
+        pytest.param(replace(LISTING, with_values=True), {}, "hedge resend", id="range"),
     ],
 )
 def test_the_policy_of_a_request(message, state, expected):

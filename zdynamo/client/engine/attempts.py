@@ -10,6 +10,7 @@ Until its deadline, a call is sent again in these cases:
     Too few owners responded          On another owner, and then with fallbacks  `_retry_or_finish` (`owners_first.py`)
     `QuorumNotMet`, `OutcomeUnknown`  On a node that has not had the call        `_retry_or_finish` (`failover.py`)
     `Stale`                           As a new write, with a corrected time      `_retry_or_finish`
+    A direct read is undecided        As an ordinary get                         `advance_direct` (`direct_reads.py`)
 
 Any other failure, such as `ConditionFailed`, ends the call. Unless its `RetryPolicy` has `may_resend`, a call is sent
 again only if every earlier attempt is known to have stored nothing (`Call.can_resend`). A write with an unanswered
@@ -224,7 +225,7 @@ class Attempts:
             if call.link:  # With short deadlines, only a probe can find that the node is unresponsive or far.
                 self._health.ping(call.link, now_ms)
             return self._finish(call)
-        if call.missed_at and call.can_resend:
+        if call.missed_at and call.can_resend:  # After a missed quorum, `OwnersFirst` decides in every state.
             return self._ask_owners(call, now_ms)
         match call.state:
             case "parked":

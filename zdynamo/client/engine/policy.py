@@ -40,11 +40,11 @@ def retry_policy(request: ClientRequest, routes: Routes, value_bytes: int, *, is
             first_node = "first_near_unless_pipelining"
     elif type(request) is Modify:
         may_resend = request.is_repeatable  # An increment without an ID would count twice.
-        may_hedge &= may_resend and is_comparable and _has_few_names(request)
+        may_hedge &= is_comparable and _has_few_names(request)
         needs_confirmation = True
         if may_resend and not is_linearizable:  # Avoids merging large records. Increments gain more from batching.
             first_node = "first_near"
-    may_hedge &= is_comparable
+    may_hedge &= may_resend and is_comparable
     return RetryPolicy(first_node, is_linearizable, is_comparable, may_hedge, may_resend, needs_confirmation)
 
 

@@ -121,7 +121,7 @@ class Reads(Service):
             self._counters["reads.sloppy"] += len(read.entries)
         timeout_ms = self._selection.timeout_ms(read, replicas)
         effects += self._query(read, replicas, now.monotonic_ms + timeout_ms, now)
-        if read.quorum.agreed and read.quorum.needed > 1:
+        if read.quorum.agreed and read.quorum.needed > 1:  # Only the local copy counts so far, so the read must wait.
             return effects
         return effects + self._advance(read, placement, now)
 
@@ -276,7 +276,8 @@ class Reads(Service):
         whole_bytes = self._limits.whole_context_bytes
         for entry in read.entries.values():
             response = response_for(entry.request, entry.key, entry.record, entry.bucket_type, wall_ms, whole_bytes)
-            effects += answer(entry.origin, response, after=self._store.syncs.unsynced.get(entry.key, 0))
+            fsync = self._store.syncs.unsynced.get(entry.key, 0)  # Under `always`, a get returns only synced values.
+            effects += answer(entry.origin, response, after=fsync)
         has_capacity = self._pending.bytes_in_flight <= self._limits.in_flight_bytes_max // 2
         if read.waiting and has_capacity and self._lingering <= LINGERING_MAX:
             self._pending.reschedule(read, now.monotonic_ms + self._linger_ms)
