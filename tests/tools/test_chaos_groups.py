@@ -11,6 +11,7 @@ from fault_tests.experiment.verdict import judge
 from fault_tests.workloads.group_workers import group_load, read_groups
 from fault_tests.workloads.old_client import OldClient
 from harness.cluster import wait_until
+from msgspec.structs import replace
 
 from zdynamo import Client
 
@@ -99,6 +100,38 @@ def test_storm_must_coincide_with_retries_and_ranges(storm_ms, is_retried, range
     calls = [put("a", "1", at_ms=10, is_retried=is_retried)] * 10 + [page("a1", at_ms=20, is_final=False)] * ranges
 
     assert broken(header, storm, *calls, page("a1")) == expected
+
+
+@pytest.mark.parametrize(
+    ("bucket", "action", "expected"),
+    [
+        ("grouped-sloppy", "delete", set()),
+        ("grouped-sloppy", "range", {"progress"}),
+        ("grouped", "delete", {"progress"}),
+    ],
+)
+def test_partition_must_coincide_with_calls_at_default_quorums(bucket, action, expected):
+    header = Header("", 0, 5, required=["grouped-sloppy call during split"])
+    split = FaultRecord(kind="split", what="", at_ms=0, ended_ms=100)
+    calls = [call(action, at_ms=10, key="a")] * 10 + [page("")]
+
+    assert broken(header, split, *(replace(each, bucket=bucket) for each in calls)) == expected
+
+
+def test_closed_gate_limits_only_the_bucket_with_default_quorums_to_ranges(tmp_path):
+    recorder = Recorder()
+    plan = GroupPlan(workers=5, rate=200, sloppy=True)
+
+    with cluster_of(Plan(memory=True), 1, tmp_path) as cluster:
+        cluster.start_and_open()
+        with group_load(plan, cluster, old_client=None, recorder=recorder, deadline_ms=30_000, seed=1):
+            cluster.sloppy_gate.close()
+            before = len(recorder.lines)
+            wait_until(lambda: len(recorder.lines) > before + 300, within_seconds=120)
+
+    calls = recorder.lines[before:]
+    assert {line.action for line in calls if line.bucket == "grouped-sloppy"} == {"range"}
+    assert {line.action for line in calls if line.bucket == "grouped"} == {"put", "delete", "get", "range"}
 
 
 def test_real_nodes_pass_with_a_client_in_another_process(tmp_path):

@@ -16,6 +16,7 @@ from fault_tests.experiment.history import (
     COUNTER,
     GROUPED,
     GROUPED_LINEARIZABLE,
+    GROUPED_SLOPPY,
     LINEARIZABLE,
     LWW,
     MAP,
@@ -41,7 +42,7 @@ from fault_tests.experiment.history import (
     WatchCheck,
     split_at_restore,
 )
-from fault_tests.experiment.plan import Plan
+from fault_tests.experiment.plan import KEEP_MAJORITY, Plan
 from fault_tests.verdicts import drop_verdict
 from fault_tests.verdicts.linearizable_verdict import SUCCESSES_MIN, kind_of
 from fault_tests.verdicts.type_verdict import certain_removals
@@ -52,6 +53,7 @@ ARCHIVED, UPGRADING = "archive put", "write during the upgrade"
 OLD = "old client"
 DURING = " during "  # A kind with this word occurs only in some periods, so it may have gaps.
 STORM = "retried write during retry-storm"
+SLOPPY_CALL = f"{GROUPED_SLOPPY} call"  # A put, delete or get.
 WATCHED, DROPS = "watch comparison", "bucket drop"
 TYPE_KINDS = (
     f"{COUNTER} increment", f"{COUNTER} increment with ID", f"{COUNTER} get", f"{MERGE} increment", f"{MERGE} get",
@@ -102,9 +104,11 @@ def required_kinds(plan: Plan) -> list[str]:
 
 
 def _group_kinds(plan: Plan) -> Iterator[str]:
-    for bucket in (GROUPED, GROUPED_LINEARIZABLE):
+    for bucket in (GROUPED, GROUPED_LINEARIZABLE, *([GROUPED_SLOPPY] if plan.has_sloppy_groups else [])):
         yield from (f"{bucket} {action}" for action in ("put", "delete", "get", "range"))
     yield from (f"range{DURING}{fault}" for fault in plan.faults)
+    if plan.has_sloppy_groups:
+        yield from (f"{SLOPPY_CALL}{DURING}{fault}" for fault in plan.faults if fault in KEEP_MAJORITY)
     if "retry-storm" in plan.faults:
         yield STORM
     if plan.old_clients:
@@ -197,3 +201,5 @@ def _kinds_of_group_call(call: GroupCall, faults: Sequence[FaultRecord]) -> Iter
     yield f"{OLD} {GROUPED} {call.action}" if call.is_old_client else f"{call.bucket} {call.action}"
     for fault in (fault for fault in faults if fault.at_ms < call.begin_ms and call.end_ms < fault.ended_ms):
         yield f"{'retried write' if call.is_retried else call.action}{DURING}{fault.kind}"
+        if call.bucket == GROUPED_SLOPPY and call.action != "range":
+            yield f"{SLOPPY_CALL}{DURING}{fault.kind}"

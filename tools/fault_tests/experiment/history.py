@@ -23,6 +23,7 @@ STRICT, SLOPPY = "strict", "sloppy"  # buckets: with pr=2 and pw=2, and with the
 LWW, MERGE, LINEARIZABLE = "lww", "merge", "checked"  # More buckets.
 COUNTER, SET, MAP = "counter", "set", "map"  # Buckets that are named after their types.
 GROUPED = "grouped"  # With pr=2 and pw=2.
+GROUPED_SLOPPY = "grouped-sloppy"  # With the default quorums.
 GROUPED_LINEARIZABLE = "grouped-checked"
 DROPPED = "dropped"  # The bucket that is repeatedly dropped.
 ARCHIVE = "archive"  # Prefix of keys that are written once, before the upgrade and the faults.
@@ -469,12 +470,13 @@ def _add_conditions(history: History, lines: Sequence[Line]) -> None:
     losses = (fault for fault in faults if header.memory or fault.kind in DATA_LOSSES)
     intact_until_ms = min((fault.at_ms for fault in losses), default=math.inf)
     upgraded_ms = max((line.ended_ms + LEVEL_LEARNED_MS for line in lines if isinstance(line, UpgradeSpan)), default=-1)
+    began_at_level_4 = any(isinstance(line, UpgradeSpan) and line.release == "0.5" for line in lines)
     clock_faults = (fault for fault in faults if fault.kind == "clock")
     history.clock_steps_ms = [at_ms for fault in clock_faults for at_ms in (fault.at_ms, fault.ended_ms)]
     for operation in history.operations:
         operation.degraded = operation.decided_ms >= intact_until_ms
         operation.strict |= header.owners_only and not operation.degraded
-        operation.legacy |= operation.begin_ms <= upgraded_ms
+        operation.legacy = not began_at_level_4 and (operation.legacy or operation.begin_ms <= upgraded_ms)
 
 
 def restored_history_of(lines: Sequence[Line]) -> History | None:

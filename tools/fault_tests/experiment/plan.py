@@ -40,6 +40,8 @@ KINDS: dict[str, type[Fault]] = {
     "damaged-block": disks.DamagedBlock,
     "power-cut": disks.PowerCut,
 }
+# During one of these faults, clients reach a connected majority of each key's owners, and no owner loses data.
+KEEP_MAJORITY = ("kill", "restart", "pause", "isolate", "split", "lossy")
 UNKNOWN = "Object contains unknown field `"  # Prefix of msgspec's error message.
 
 Seconds = Annotated[float, Meta(ge=0, le=86_400)]
@@ -150,9 +152,10 @@ class WatchPlan(Struct, forbid_unknown_fields=True):
 class GroupPlan(Struct, forbid_unknown_fields=True):
     """Writes, gets and ranges in an ordinary and a linearizable grouped bucket, with the deadline of `LoadPlan`."""
 
-    workers: Annotated[int, Meta(ge=4, le=200)] = 8  # Each has its own client and group. Every fourth is linearizable.
+    workers: Annotated[int, Meta(ge=4, le=200)] = 8  # Each has its own client and group.
     rate: Positive = 8  # Target steps per second, over all workers. A step is a write, a range and a get.
     keys: Annotated[int, Meta(ge=1, le=900)] = 12  # Keys of each group that are overwritten and deleted.
+    sloppy: bool = False  # Add a bucket with the default quorums. The other ordinary bucket has pr=2 and pw=2.
 
 
 class DropPlan(Struct, forbid_unknown_fields=True):
@@ -217,6 +220,10 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     @property
     def has_sentinels(self) -> bool:
         return bool(self.linearizable and self.linearizable.sentinel_workers)
+
+    @property
+    def has_sloppy_groups(self) -> bool:
+        return bool(self.groups and self.groups.sloppy)
 
     @property
     def wants_hosts(self) -> bool:
@@ -316,6 +323,11 @@ def _check_prerequisites(plan: Plan) -> None:
         raise PlanError("faults.damaged-block requires RocksDB: set memory = false")
     if "retry-storm" in plan.faults and not plan.groups:
         raise PlanError("faults.retry-storm requires the workload that retries: add the table [groups]")
+    if plan.has_sloppy_groups and (plan.at_once > 1 or plan.zone_loss or plan.memory or plan.zones == 2):
+        raise PlanError(
+            "groups.sloppy requires that a fault leaves a connected majority of each key's owners with their data: "
+            "set at_once = 1, zone_loss = 0 and memory = false, and do not use exactly two zones"
+        )
     if (plan.old_clients or plan.converts) and not plan.upgrade_from:
         raise PlanError("old_clients and converts require an earlier release: set upgrade_from")
 

@@ -31,7 +31,7 @@ from fault_tests.experiment.history import (
     written_keys,
 )
 from fault_tests.experiment.levelling import sampling
-from fault_tests.experiment.plan import KINDS, Plan
+from fault_tests.experiment.plan import KEEP_MAJORITY, KINDS, Plan
 from fault_tests.experiment.upgrade import cluster_key, convert, old_client, program_of, reconfigure, upgrade
 from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
@@ -55,6 +55,7 @@ RECOVERED_SECONDS = 120.0  # Timeout for refilling a lost disk.
 CHANGE_SECONDS = 180.0  # Timeout for rebalancing after a join or leave.
 POLL_SECONDS = 0.1  # Polling interval during rebalancing.
 FAULT_GAP_SECONDS = 0.3  # Longest delay between the faults of a step.
+NOTICED_SECONDS = 3.0  # Nodes and clients may take this long to notice that a fault has ended.
 STATUS_ATTEMPTS = 10
 FINAL_DEADLINE_MS = 5_000
 START_SECONDS = 120.0
@@ -81,6 +82,7 @@ class Experiment:
         self._active: list[tuple[ActiveFault, FaultRecord]] = []
         self._before: list[FaultRecord] = []  # Faults of the previous step.
         self._spared: set[str] = set()
+        self._is_changing = False  # Set during the faults of a join or leave.
         self.fault_gate = threading.Lock()  # No fault starts while a workload holds this lock.
 
     def steps(self) -> None:
@@ -177,7 +179,9 @@ class Experiment:
         self._progress(description=what)
         self._wait_until(cluster.is_rebalancing, f"{what}: rebalancing has not started")
         self._wait(self._plan.middle_s, what)
+        self._is_changing = True
         self._inject_and_recover()
+        self._is_changing = False
         self._progress(description=what)
         unfinished = f"{what}: rebalancing is incomplete"
         self._wait_until(
@@ -207,6 +211,7 @@ class Experiment:
         finally:
             ended = self._end_all()
         self._recover(ended)
+        self._resume_sloppy_calls()
 
     def _inject_all(self, first: Fault | None) -> None:
         targets = Targets(self._cluster, self._rng, set(self._spared))
@@ -222,6 +227,7 @@ class Experiment:
 
     def _inject(self, fault: Fault, targets: Targets) -> None:
         kind = next(name for name, each in KINDS.items() if type(fault) is each)
+        self._suspend_sloppy_calls(kind)
         at_ms = int(self._recorder.now_ms())
         try:
             active = fault.inject(targets)
@@ -231,6 +237,18 @@ class Experiment:
         waited = bool(active.down and self._plan.detect_s)
         self._active.append((active, FaultRecord(kind=kind, what=active.what, at_ms=at_ms, waited=waited)))
         self._impair_links()
+
+    def _suspend_sloppy_calls(self, kind: str) -> None:
+        """Close the gate before a fault under which docs/consistency.md does not guarantee sequential calls."""
+        divides_majorities = kind == "split" and self._is_changing  # Of a moving key's old and new owners.
+        if self._plan.has_sloppy_groups and (kind not in KEEP_MAJORITY or divides_majorities):
+            self._cluster.sloppy_gate.close()
+
+    def _resume_sloppy_calls(self) -> None:
+        if not self._cluster.sloppy_gate.is_open:
+            self._wait_until(self._cluster.has_recovered, "some nodes have not recovered their data")
+            time.sleep(NOTICED_SECONDS)
+            self._cluster.sloppy_gate.open()
 
     def _detect(self) -> None:
         """Wait until the victims are marked down, and record the detection times."""

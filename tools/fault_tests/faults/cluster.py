@@ -22,6 +22,7 @@ from harness.hosts import Hosts
 from harness.observer import Observer
 
 from fault_tests.faults import namespaces
+from fault_tests.faults.gate import CallGate
 from fault_tests.faults.mounts import FREE_MIN_MIB, SmallDisks, share_mounts
 from fault_tests.faults.power import Machine
 from fault_tests.relay.links import SOURCE_VARIABLE, ImpairedLink, Impairment
@@ -77,6 +78,7 @@ class ChaosCluster(KillableCluster):
         self.lost_disk = False  # in this step
         self.lost_disks = 0
         self.storm = threading.Event()  # Set during a retry storm.
+        self.sloppy_gate = CallGate()  # Closed while the faults void the guarantee of sequential calls.
         self.is_finalized = True  # Whether all nodes and gateways use the newest feature level.
         self._exits: list[str] = []  # Unrequested exits and unclean shutdowns.
         self._relay: RelayProcess | None = None

@@ -5,13 +5,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from random import Random
-from threading import Event
 
 from msgspec.structs import replace
 
-from fault_tests.experiment.history import GROUPED, GROUPED_LINEARIZABLE, GroupCall, Recorder
+from fault_tests.experiment.history import GROUPED, GROUPED_LINEARIZABLE, GROUPED_SLOPPY, GroupCall, Recorder
 from fault_tests.experiment.plan import GroupPlan
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.faults.gate import CallGate
 from fault_tests.workloads.clients import LoadClient, client_at
 from fault_tests.workloads.old_client import OldClient
 from fault_tests.workloads.workers import PacedWorker, outcome_of, repeat, running, text_of
@@ -19,6 +19,7 @@ from zdynamo.client import Client
 from zdynamo.errors import RequestError
 
 BUCKETS = (GROUPED, GROUPED, GROUPED, GROUPED_LINEARIZABLE)  # The workers take turns.
+BUCKETS_WITH_SLOPPY = (GROUPED_SLOPPY, GROUPED, GROUPED_LINEARIZABLE, GROUPED_SLOPPY, GROUPED)
 FIXED_KEYS = 3  # The first keys of a group are written once, by the earlier release's client if there is one.
 OLD_CLIENT_SHARE = 0.25  # Of the calls that this client may make.
 STORM_WRITES_PER_CLIENT = 10  # A client that has seen slow responses hardly retries, so a storm needs new ones.
@@ -30,15 +31,18 @@ class GroupWorker(PacedWorker):
 
     def __init__(
         self, number: int, client: LoadClient, old_client: OldClient | None, recorder: Recorder, plan: GroupPlan,
-        storm: Event, deadline_ms: int, seed: int,
+        cluster: ChaosCluster, deadline_ms: int, seed: int,
     ) -> None:  # fmt: skip
         name = f"group-{number}"
         super().__init__(name, Random(f"{seed}/{name}"), plan.workers / plan.rate, deadline_ms)
         self._client = client
-        self._old_client = old_client
         self._recorder = recorder
-        self._storm = storm
-        self._bucket = BUCKETS[number % len(BUCKETS)]
+        self._storm = cluster.storm
+        buckets = BUCKETS_WITH_SLOPPY if plan.sloppy else BUCKETS
+        self._bucket = buckets[number % len(buckets)]
+        is_sloppy = self._bucket == GROUPED_SLOPPY
+        self._old_client = None if is_sloppy else old_client  # It may count a fallback although it reaches the owners.
+        self._gate = cluster.sloppy_gate if is_sloppy else CallGate()  # Nothing closes the latter.
         self._new_call = partial(GroupCall, bucket=self._bucket, group=f"{name}/")
         self._keys = [f"{name}/{index:03}" for index in range(FIXED_KEYS + plan.keys)]
         self._values = (f"{number}.{count}" for count in itertools.count())
@@ -50,10 +54,15 @@ class GroupWorker(PacedWorker):
             self._record(call, self._old_client or self._client)
 
     def step(self) -> None:
-        self._write()
-        self._read_page()
-        self._record(self._new_call(action="get", key=self._random.choice(self._keys)), self._any_client())
-        self._run_storm()
+        with self._gate.admit() as is_admitted:
+            if not is_admitted:
+                self._read_page()  # A range needs R owners in every bucket.
+                return
+            self._write()
+            self._read_page()
+            self._record(self._new_call(action="get", key=self._random.choice(self._keys)), self._any_client())
+        if self._gate.is_open:
+            self._run_storm()
 
     def _run_storm(self) -> None:
         for count in itertools.count():
@@ -138,8 +147,10 @@ def group_load(
         create = partial(clients[0].client.create_bucket, grouped=True, exist_ok=True)
         repeat(partial(create, GROUPED, pr=2, pw=2))
         repeat(partial(create, GROUPED_LINEARIZABLE, consistency="linearizable"))
+        if plan.sloppy:
+            repeat(partial(create, GROUPED_SLOPPY))
         workers = [
-            GroupWorker(number, client, old_client, recorder, plan, cluster.storm, deadline_ms, seed)
+            GroupWorker(number, client, old_client, recorder, plan, cluster, deadline_ms, seed)
             for number, client in enumerate(clients)
         ]
         stack.enter_context(running(workers))
