@@ -125,11 +125,11 @@ class WrongUsage(ZdynamoError):
 
 
 @contextmanager
-def as_usage(kind: type[ZdynamoError]) -> Iterator[None]:
-    """Re-raise errors of type `kind` as WrongUsage."""
+def as_usage(*kinds: type[Exception]) -> Iterator[None]:
+    """Re-raise errors of the given types as WrongUsage."""
     try:
         yield
-    except kind as error:
+    except kinds as error:
         raise WrongUsage(str(error)) from None
 
 

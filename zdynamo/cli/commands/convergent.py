@@ -1,8 +1,6 @@
 """The commands `counter`, `set` and `map`, which update a key in a bucket of that type."""
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 from typing import Annotated, Any
 
@@ -27,7 +25,7 @@ from zdynamo.cli.outcomes import WRITE_PENDING, exit_if_unknown
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of, raw_outcome
-from zdynamo.console import WrongUsage, show_json
+from zdynamo.console import WrongUsage, as_usage, show_json
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import COLLECTION_BYTES_MAX, Modified, Modify
 from zdynamo.protocol.linearizable import INTEGER_MAX
@@ -114,7 +112,7 @@ def update_set(
     added = [_parse_member(text, "--add", is_json=are_json) for text in add or ()]
     removed = [_parse_member(text, "--remove", is_json=are_json) for text in remove or ()]
     build = partial(make_set_update, os.fsencode(key), bucket, add=added, ttl_ms=parse_ttl_ms(ttl), w=w, pw=pw)
-    with _checking_update():
+    with as_usage(TypeError, ValueError):  # The client cannot encode the update.
         request = build(remove=removed if exact else members_shown_as(removed, added))
     if len(request.value) > COLLECTION_BYTES_MAX and not exact:
         with connect(nodes, timeout_ms) as client:
@@ -156,7 +154,7 @@ def update_map(
     if not (put or removed):
         raise typer.BadParameter("pass at least one of these", param_hint="--put, --remove")
     fields = dict(_parse_field(text, is_json=are_json) for text in put or ())
-    with _checking_update():
+    with as_usage(TypeError, ValueError):  # The client cannot encode the update.
         request = make_map_update(
             os.fsencode(key), bucket, fields=fields, remove=removed, ttl_ms=parse_ttl_ms(ttl), w=w, pw=pw
         )
@@ -178,15 +176,6 @@ def _parse_field(text: str, *, is_json: bool) -> tuple[str, object]:
     if not separator:
         raise typer.BadParameter(f"{text!r:.80} has no value: write FIELD=VALUE", param_hint="--put")
     return name, parse_json(value, "--put") if is_json else text_or_bytes(value)
-
-
-@contextmanager
-def _checking_update() -> Iterator[None]:
-    """Report an update that the client cannot encode as a usage error."""
-    try:
-        yield
-    except (TypeError, ValueError) as error:
-        raise WrongUsage(str(error)) from None
 
 
 def _modify(request: Modify, nodes: list[str], timeout_ms: int, *, as_json: bool) -> None:

@@ -16,7 +16,7 @@ from zdynamo.cli.options import (
     check_addresses,
     path_parser,
 )
-from zdynamo.console import FAILED, WrongUsage
+from zdynamo.console import FAILED, WrongUsage, as_usage
 from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:
@@ -68,10 +68,8 @@ def redis_import(
         raise WrongUsage("expected one URL, but got several arguments: quote the URL")
     if check and (follow or replace):
         raise WrongUsage("--check writes nothing: omit --follow and --replace")
-    try:
+    with as_usage(ValueError):
         source = parse_url(url, os.environ.get(PASSWORD_VARIABLE, ""))
-    except ValueError as error:
-        raise WrongUsage(str(error)) from None
     if not (bucket or check):
         if source.database >= DATABASES:
             raise WrongUsage(f"the gateway has only databases 0 to {DATABASES - 1}: choose one, as in --bucket redis1")
