@@ -5,9 +5,10 @@ from support.redis_gateway import TIMEOUT_MS
 from support.redis_peers import in_event_loop
 from support.split_cluster import split_cluster
 
+from zdynamo.admin.snapshot import responder_address
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.health import gateway_problems
-from zdynamo.gateway.views import source_of, topology_for
+from zdynamo.gateway.views import topology_for
 
 
 @pytest.mark.parametrize(
@@ -41,5 +42,5 @@ async def test_a_gateway_leaves_a_node_that_is_cut_off_but_a_sidecar_shows_its_o
             moved = await topology_for(client, "", TIMEOUT_MS, first=b)
             own = await topology_for(client, b, TIMEOUT_MS)
 
-    assert source_of(kept) == source_of(own) == b != source_of(moved)
+    assert responder_address(kept) == responder_address(own) == b != responder_address(moved)
     assert [member.state for member in moved.members] == ["alive", "down", "alive"]

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 from zdynamo.admin.readiness import clock_problems, count_reachable, readiness_problems
+from zdynamo.admin.snapshot import responder_address
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
@@ -34,12 +35,7 @@ async def topology_at(client: LoopClient, address: str, deadline_ms: int) -> Top
 async def view_at(client: LoopClient, address: str, deadline_ms: int) -> NodeView:
     """Return a node's topology and status. If `address` is empty, ask any node. Raises: RequestError."""
     topology = await topology_at(client, address, deadline_ms)
-    return NodeView(topology, await client.node_status(address or source_of(topology), deadline_ms=deadline_ms))
-
-
-def source_of(topology: Topology) -> str:
-    """Return the address of the node that reported a topology."""
-    return next(each.record.addresses.client for each in topology.members if each.record.id == topology.answered_by)
+    return NodeView(topology, await client.node_status(address or responder_address(topology), deadline_ms=deadline_ms))
 
 
 async def topology_for(client: LoopClient, node: str, deadline_ms: int, *, first: str = "") -> Topology:

@@ -13,11 +13,11 @@ from typing import Any
 import msgspec
 
 from zdynamo.admin.documents import cluster_document, layout_document
-from zdynamo.admin.snapshot import DOWN, ClusterSnapshot, by_name, keep_descriptions, snapshot_of
+from zdynamo.admin.snapshot import DOWN, ClusterSnapshot, by_name, keep_descriptions, responder_address, snapshot_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.compat.documents import moment_document
 from zdynamo.errors import RequestError
-from zdynamo.gateway.views import source_of, topology_for
+from zdynamo.gateway.views import topology_for
 from zdynamo.http.framework.problems import Problem
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import MemberView
@@ -151,7 +151,7 @@ class Broadcaster:
     async def _poll(self) -> ClusterSnapshot:
         """Fetch the topology and each member's status. Raises: RequestError."""
         topology = await topology_for(self._client, self._node, TOPOLOGY_TIMEOUT_MS, first=self._source)
-        self._source = source_of(topology)
+        self._source = responder_address(topology)
         return snapshot_of(topology, await asyncio.gather(*map(self._describe, by_name(topology))))
 
     async def _describe(self, member: MemberView) -> NodeDescription | str:
