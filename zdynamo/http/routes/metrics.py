@@ -233,49 +233,43 @@ ZEROS = {name: 0 for name, metric in METRICS.items() if metric.name.endswith("_t
 Samples = Iterable[tuple[dict[str, str], float]]  # (labels, value)
 
 
+class _Collector(NamedTuple):
+    """A substitute for a `prometheus_client` registry, for one scrape. `generate_latest` only calls `collect`."""
+
+    families: Iterable[Family]
+
+    def collect(self) -> Iterable[Family]:
+        return self.families
+
+
 def exposition(topology: Topology, node: NodeDescription) -> bytes:
     """Render a node's metrics in the text format. Both arguments must come from that node."""
-    return generate_latest(_Collector(topology, node))  # It only calls `collect`.
-
-
-class _Collector(NamedTuple):
-    """A substitute for a `prometheus_client` registry, with one node's metrics for one scrape."""
-
-    topology: Topology
-    node: NodeDescription
-
-    def collect(self) -> Iterator[Family]:
-        return with_former_metrics(self._families())
-
-    def _families(self) -> Iterator[Family]:
-        yield from _node(self.topology, self.node)
-        yield from _counters(without_former_counters(self.node.counters))
-        yield from _members(self.topology)
-        yield from _round_trips(self.topology, self.node)
-        yield from _hints(self.topology, self.node)
-        yield from _requests(self.node.statistics)
-        yield from _store_and_views(self.node.statistics)
+    return generate_latest(_Collector(with_former_metrics(_node_families(topology, node))))
 
 
 def redis_exposition(processes: Sequence[RedisMetrics]) -> bytes:
     """Render the sums of the Redis processes' counters in the text format, or nothing if there are no processes."""
-    return generate_latest(_RedisCollector(processes)) if processes else b""
+    return generate_latest(_Collector(_redis_families(processes))) if processes else b""
 
 
-class _RedisCollector(NamedTuple):
-    processes: Sequence[RedisMetrics]
+def _node_families(topology: Topology, node: NodeDescription) -> Iterator[Family]:
+    yield from _node(topology, node)
+    yield from _counters(without_former_counters(node.counters))
+    yield from _members(topology)
+    yield from _round_trips(topology, node)
+    yield from _hints(topology, node)
+    yield from _requests(node.statistics)
+    yield from _store_and_views(node.statistics)
 
-    def collect(self) -> Iterator[Family]:
-        commands = Counter[tuple[str, str]]()
-        for process in self.processes:
-            for labels, count in process.commands().items():
-                commands[labels] += count
-        samples = [
-            ({"command": name, "outcome": outcome}, count) for (name, outcome), count in sorted(commands.items())
-        ]
-        yield _family("redis_commands_total", REDIS_COMMANDS, samples)
-        for name, (attribute, about) in REDIS_TOTALS.items():
-            yield _family(name, about, [({}, sum(getattr(process, attribute) for process in self.processes))])
+
+def _redis_families(processes: Sequence[RedisMetrics]) -> Iterator[Family]:
+    commands = Counter[tuple[str, str]]()
+    for process in processes:
+        commands.update(process.commands())
+    samples = [({"command": name, "outcome": outcome}, count) for (name, outcome), count in sorted(commands.items())]
+    yield _family("redis_commands_total", REDIS_COMMANDS, samples)
+    for name, (attribute, about) in REDIS_TOTALS.items():
+        yield _family(name, about, [({}, sum(getattr(process, attribute) for process in processes))])
 
 
 def _node(topology: Topology, node: NodeDescription) -> Iterator[Family]:
