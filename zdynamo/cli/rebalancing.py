@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.snapshot import take_snapshot
 from zdynamo.cli.transfers import transfer_lines
-from zdynamo.console import note, progress_bar
+from zdynamo.console import PROGRESS_NOTE_SECONDS, note, progress_bar
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import Topology
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from zdynamo.client import Client
 
 PROGRESS_POLL_SECONDS = 0.25  # Polling interval.
-NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
 IDLE_SECONDS = 5.0  # The change is considered cancelled after this long without a rebalance.
 STATUS_TIMEOUT_MS = 1_000  # Timeout for each member's status. Slower members are shown as unresponsive.
 
@@ -40,7 +39,7 @@ def watch_rebalance(client: "Client", is_done: Callable[[Topology], bool], label
         Refused: No rebalance is in progress, because another request superseded the change.
     """
     seen_s = time.monotonic()  # When a rebalance was last observed.
-    note_due_s = seen_s + NOTE_SECONDS
+    note_due_s = seen_s + PROGRESS_NOTE_SECONDS
     noted: set[str] = set()  # Each remedy is printed once.
     with progress_bar(label) as update:
         while not is_done(topology := client.topology(deadline_ms=timeout_ms)):
@@ -59,7 +58,7 @@ def watch_rebalance(client: "Client", is_done: Callable[[Topology], bool], label
                     description=summarize_rebalance(change, with_counts=False),
                 )
             if time.monotonic() >= note_due_s and not sys.stderr.isatty():
-                note_due_s = time.monotonic() + NOTE_SECONDS
+                note_due_s = time.monotonic() + PROGRESS_NOTE_SECONDS
                 for line in (
                     summarize_rebalance(change) if change else label,
                     *transfer_lines(snapshot, snapshot.members),

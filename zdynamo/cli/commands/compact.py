@@ -18,14 +18,22 @@ from zdynamo.cli.options import (
     connect,
     find_member,
 )
-from zdynamo.console import FAILED, note, one_line, progress_bar, short_bytes, show_json, show_table
+from zdynamo.console import (
+    FAILED,
+    PROGRESS_NOTE_SECONDS,
+    note,
+    one_line,
+    progress_bar,
+    short_bytes,
+    show_json,
+    show_table,
+)
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.protocol.client import Compact, CompactionProgress
 from zdynamo.protocol.cluster import MemberRecord, MemberView
 from zdynamo.protocol.request_types import REQUEST_TYPES
 
 POLL_S = 0.2
-NOTE_S = 5.0  # Interval between progress lines when standard error is not a terminal.
 
 TargetArgument = Annotated[
     str, typer.Argument(metavar="NODE", help="The name, ID or address of a node. By default, every node.")
@@ -71,7 +79,7 @@ def _compact(member: MemberView, cluster: str, timeout_ms: int) -> CompactionRes
     """Compact one node, and show its progress until it has finished."""
     if member.state == "down":
         return CompactionResult("the node is down: start it and run zdynamo compact again")
-    node, note_at_s = member.record, time.monotonic() + NOTE_S
+    node, note_at_s = member.record, time.monotonic() + PROGRESS_NOTE_SECONDS
     try:
         with progress_bar(f"compacting {node.name}") as update:
             first = progress = _request(node, cluster, timeout_ms, start=True)
@@ -80,7 +88,7 @@ def _compact(member: MemberView, cluster: str, timeout_ms: int) -> CompactionRes
                 progress = _request(node, cluster, timeout_ms, start=False)
                 update(total=progress.ranges_total or None, completed=progress.ranges_done)
                 if time.monotonic() >= note_at_s and not sys.stderr.isatty():
-                    note_at_s = time.monotonic() + NOTE_S
+                    note_at_s = time.monotonic() + PROGRESS_NOTE_SECONDS
                     note(f"{node.name}: {progress.ranges_done} of {progress.ranges_total} key ranges compacted")
     except ZdynamoError as error:
         return CompactionResult(one_line(error))

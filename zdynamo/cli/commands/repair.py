@@ -21,7 +21,7 @@ from zdynamo.cli.options import (
     connect,
     find_member,
 )
-from zdynamo.console import FAILED, counted, note, one_line, progress_bar, show_json, show_table
+from zdynamo.console import FAILED, PROGRESS_NOTE_SECONDS, counted, note, one_line, progress_bar, show_json, show_table
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.protocol.client import ClientRequest, RebuildProgress, RebuildTrees, Repair, RepairProgress, Topology
 from zdynamo.protocol.cluster import MemberView
@@ -30,7 +30,6 @@ from zdynamo.protocol.levels import REBUILD_LEVEL, level_required
 ALL = -1  # Partition number that selects every partition.
 DIGITS_MAX = 9  # Maximum digits of a partition number.
 POLL_SECONDS = 0.2  # Polling interval.
-NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
 PROGRESS = ("done", "total", "compared", "differing", "stored_here", "stored_there")  # JSON fields.
 
 T = TypeVar("T", RepairProgress, RebuildProgress)
@@ -134,7 +133,7 @@ def _rebuild(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms
 
 def _watch(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms: int) -> None:
     """Start a repair on each node, and show progress until all have finished."""
-    note_due_s = time.monotonic() + NOTE_SECONDS
+    note_due_s = time.monotonic() + PROGRESS_NOTE_SECONDS
     with progress_bar("comparing") as update:
         while True:
             for each in repairs:
@@ -143,7 +142,7 @@ def _watch(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms: 
             total, finished, wait_reason = progress_of(repairs)
             update(total=total or None, completed=finished, description=wait_reason or "comparing")
             if wait_reason and time.monotonic() >= note_due_s and not sys.stderr.isatty():
-                note_due_s = time.monotonic() + NOTE_SECONDS
+                note_due_s = time.monotonic() + PROGRESS_NOTE_SECONDS
                 note(wait_reason)
             if all(each.is_finished for each in repairs):
                 return

@@ -12,7 +12,7 @@ from zdynamo.cli.options import path_parser
 from zdynamo.console import as_usage
 from zdynamo.errors import ConfigError
 from zdynamo.protocol.cluster import PRIORITY_MAX
-from zdynamo.system.addresses import joined
+from zdynamo.system.addresses import PORT_MAX, joined
 from zdynamo.system.memory import use_one_malloc_arena
 from zdynamo.system.processes import end_with_stdin, signals
 
@@ -40,7 +40,6 @@ OTHER_FLAGS = {
     "redis.gateways": "--redis-gateway",
 }
 FLAGS = {setting: f"--{flag.replace('_', '-')}" for flag, setting in SETTINGS.items()} | OTHER_FLAGS
-PORT_MAX = 65535
 
 Text = str | None
 Number = int | None
