@@ -48,12 +48,12 @@ def health(
     with as_usage(ConfigError):
         settings = load(config, os.environ, {"node.insecure": True})  # The probe opens no port, so it needs no key.
         address, problems = _probe(settings, timeout_ms, ready=ready)
+    state = "ready" if ready else "healthy"
     if as_json:
         show_json({"healthy": not problems} | ({"problems": problems} if ready else {}))
     elif not problems:
-        print("ready" if ready else "healthy")
+        print(state)
     if problems:
-        state = "ready" if ready else "healthy"
         raise Unreachable(f"the node at {address} is not {state} ({'; '.join(problems)}): check its log")
 
 

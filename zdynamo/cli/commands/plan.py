@@ -1,5 +1,6 @@
 """The command `plan`, a dry run of a membership change."""
 
+from collections import Counter
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -127,7 +128,7 @@ def _add_nodes(members: list[LayoutMember], count: str) -> list[LayoutMember]:
     if len(count) > len(str(NEW_MAX)) or not 1 <= int(count) <= NEW_MAX:
         raise typer.BadParameter(f"use 1 to {NEW_MAX} new nodes", param_hint="NODE")
     for number in range(1, int(count) + 1):
-        zones = {member.zone: 0 for member in members}
+        zones: Counter[str] = Counter()
         for member in members:
             zones[member.zone] += member.weight
         members = [*members, LayoutMember(f"new {number}", min(zones, key=lambda zone: (zones[zone], zone)), 1)]

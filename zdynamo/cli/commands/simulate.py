@@ -235,18 +235,19 @@ def _show(done: "list[RunResult]", cpu_s: float) -> None:
         (f"{kind} {outcome or 'unfinished'}", f"{number:,}") for (kind, outcome), number in sorted(operations.items())
     ]
     show_table(("OPERATIONS", "COUNT"), rows, right=("COUNT",))
-    if faults:
-        show_table(
-            ("FAULTS", "COUNT"), [(name, f"{number:,}") for name, number in faults.most_common()], right=("COUNT",)
-        )
+    _show_numbers("FAULTS", "COUNT", dict(faults.most_common()))
     for kind in RUN_KINDS:
-        if rows := [(name, f"{number:,}") for name, number in _coverage(done, kind).items()]:
-            show_table((kind.upper(), "COUNT"), rows, right=("COUNT",))
-    if rows := [(name, f"{ms:,}") for name, ms in _latency_percentiles(done).items()]:
-        show_table(("LATENCY", "VIRTUAL MS"), rows, right=("VIRTUAL MS",))
+        _show_numbers(kind.upper(), "COUNT", _coverage(done, kind))
+    _show_numbers("LATENCY", "VIRTUAL MS", _latency_percentiles(done))
     if digests := _digests(done):
         show_table(("SEED", "DIGEST"), list(digests.items()))
     sys.stdout.flush()
+
+
+def _show_numbers(title: str, unit: str, numbers: dict[str, int]) -> None:
+    """Print a table of names and numbers, unless it is empty."""
+    if numbers:
+        show_table((title, unit), [(name, f"{number:,}") for name, number in numbers.items()], right=(unit,))
 
 
 def _report_failures(failed: "list[RunResult]", fault_names: list[str] | None) -> None:
