@@ -73,8 +73,13 @@ def bare(host: str) -> str:
 def has_name(address: str) -> bool:
     """Return True if this is a TCP address whose host requires a DNS lookup."""
     scheme, _, place = endpoint(address).partition("://")
+    return scheme == "tcp" and not is_ip_address(bare(place.rpartition(":")[0]))
+
+
+def is_ip_address(host: str) -> bool:
+    """Return True for an IPv4 address, or an IPv6 address without brackets."""
     try:
-        ipaddress.ip_address(bare(place.rpartition(":")[0]))
+        ipaddress.ip_address(host)
     except ValueError:
-        return scheme == "tcp"
-    return False
+        return False
+    return True

@@ -5,10 +5,10 @@ resolves to this machine, so only the `Host` header reveals the attack.
 """
 
 import functools
-import ipaddress
 
 from zdynamo.http.framework.auth import Headers
 from zdynamo.http.framework.problems import Problem
+from zdynamo.system.addresses import is_ip_address
 
 
 def check_host(headers: Headers, names: frozenset[str]) -> None:
@@ -36,11 +36,7 @@ def is_allowed_host(host: bytes, names: frozenset[str]) -> bool:
     name = _host_name(host)
     if not name or name == "localhost" or name.endswith(".localhost") or name in names:
         return True
-    try:
-        ipaddress.ip_address(name.strip("[]"))
-    except ValueError:
-        return False
-    return True
+    return is_ip_address(name.strip("[]"))
 
 
 def _host_name(host: bytes) -> str:
