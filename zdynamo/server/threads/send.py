@@ -306,9 +306,7 @@ class Sender:
         set_curve_client(dealer, port_key)
         for endpoint in self._resolver.endpoints(address)[:1]:
             connect(dealer, endpoint)
-        try:
-            dealer.send(frame, NOW)
-        except zmq.Again:
+        if not offer(dealer, [frame]):
             dealer.close(0)
             return
         self._non_members.append((dealer, self._now_ms() + NON_MEMBER_TIMEOUT_MS))
