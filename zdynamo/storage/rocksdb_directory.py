@@ -15,6 +15,7 @@ from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.errors import ConfigError
 from zdynamo.storage.damage import mark_damaged
 from zdynamo.storage.reads.row_cache import CAPACITY_BYTES, row_cache_bytes
+from zdynamo.system.durable import rename_durably
 from zdynamo.system.machine import machine_boot
 from zdynamo.system.processes import store_files_max
 
@@ -130,12 +131,7 @@ def _create(folder: Path, memory_bytes: int) -> None:
     options = _options(memory_bytes, rebooted=False)
     options.create_if_missing(True)
     _open(draft, options).close()
-    draft.rename(folder)
-    parent = os.open(folder.parent, os.O_RDONLY)
-    try:
-        os.fsync(parent)
-    finally:
-        os.close(parent)
+    rename_durably(draft, folder)
 
 
 def _open(folder: Path, options: Options, *, read_only: bool = False) -> Rdict:
