@@ -4,6 +4,7 @@ import pytest
 from support.nodes import CLUSTER, LoneNode, put, view
 
 from zdynamo.core.peer_links import PARTIAL_KEPT_MS, PeerLinks, aged
+from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol import codec
 from zdynamo.protocol.peer import Forward, Frame, Ping, StoreReplica
 from zdynamo.protocol.pieces import FIRST_ACK_MS, PIECE_BYTES
@@ -75,3 +76,18 @@ def test_the_age_of_a_frame_shortens_the_deadline_of_a_forwarded_request(has_wai
     result = aged(frame, age_ms=300, has_waited=has_waited)
 
     assert result == frame_of([Ping(1), Forward(7, 600, 1, put(deadline_ms=deadline_ms))])
+
+
+def test_frames_beyond_the_backlog_limit_are_dropped_until_the_peer_acknowledges(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.peer_links.CONNECTION_BYTES_MAX", 0)
+    node = LoneNode(limits=NodeLimits(peer_bytes_max=PIECE_BYTES))
+    links, receiver = PeerLinks(node.node), PeerLinks(LoneNode(view("b", "ac")).node)
+
+    for dropped in (1, 2):
+        links.send("b", [LARGE], encode, now_ms=0)
+        links.send("b", [LARGE], encode, now_ms=0)
+        frames = [receiver.receive(piece.data, now_ms=0) for piece in links.flush(now_ms=0)]
+        (ack,) = receiver.flush(now_ms=0)
+        links.receive(ack.data, now_ms=0)
+
+        assert (list(filter(None, frames)), node.counter("frames.dropped")) == ([frame_of([LARGE])], dropped)

@@ -2,13 +2,17 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+from threading import Event, get_ident
 
 import pytest
 from harness.cluster import wait_until
+from support.clusters import WITHIN_S
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, errors
 from zdynamo.client.io.connection import FRAME_BYTES, REQUEST_BYTES, cut
+from zdynamo.client.io.futures import CallFuture, FutureQueue
 from zdynamo.client.io.loop_delivery import LoopDelivery
 from zdynamo.protocol.client import Delete, Get, Modify, Mutate, Put, Touch
 
@@ -87,3 +91,24 @@ def test_a_frame_holds_about_a_mebibyte_or_one_request(request_of):
     half, whole = request_of(FRAME_BYTES // 2 - 2 * REQUEST_BYTES), request_of(2 * FRAME_BYTES)
 
     assert [len(frame) for frame in cut([half, half, half, whole, half])] == [2, 1, 1, 1]
+
+
+def test_at_the_limit_of_blocked_workers_a_future_waits_for_a_free_one(monkeypatch):
+    monkeypatch.setattr("zdynamo.client.io.futures.THREADS_MAX", 1)
+    monkeypatch.setattr("zdynamo.client.io.futures.BLOCKED_AFTER_S", 0)
+    queue, blocked, released = FutureQueue(), SimpleQueue(), Event()
+    waiting = CallFuture(within_ms=int(WITHIN_S * 1000))
+
+    def block(_):
+        blocked.put(get_ident())
+        released.wait(WITHIN_S)
+
+    queue.put(CallFuture(waiting.within_ms), block, None)
+    worker = blocked.get(timeout=WITHIN_S)
+    queue.put(waiting, lambda _: get_ident(), None)
+    queue.check_workers()
+    released.set()
+    queue.close()
+    queue.join(WITHIN_S)
+
+    assert waiting.result() == worker

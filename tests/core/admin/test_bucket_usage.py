@@ -1,6 +1,6 @@
 """A node finds all its buckets and estimates their usage, in slices and from samples."""
 
-from support.nodes import LoneNode, request_id, responses
+from support.nodes import LoneNode, request_id, responses, view
 
 from zdynamo.core.admin.bucket_usage import GROUPED_RECORDS, PAUSE_MS, SAMPLE_RECORDS, UsageScan
 from zdynamo.core.events import Tick
@@ -104,3 +104,9 @@ def test_uneven_groups_are_estimated_without_reading_them_all():
 
     assert abs(scan.estimates()["grouped"][0] - 3_000) < 50
     assert scan.samples[b"\7grouped"].records == 600 + GROUPED_RECORDS
+
+
+def test_a_forming_cluster_refuses_to_measure_its_buckets():
+    refusal = ask(LoneNode(view(min_members=4)))
+
+    assert refusal.retry and refusal.reason.startswith("the cluster is forming")

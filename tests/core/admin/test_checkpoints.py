@@ -27,7 +27,7 @@ from zdynamo.protocol.client import (
     ReadCheckpoint,
     Refused,
 )
-from zdynamo.protocol.cluster import BucketDrop, LayoutMember
+from zdynamo.protocol.cluster import Bucket, BucketDrop, ClusterBucket, LayoutMember
 from zdynamo.protocol.peer import ReplicaStored
 from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.storage import open_store
@@ -214,3 +214,20 @@ def test_only_a_command_of_0_6_may_back_up_a_layout_with_deferred_moves(level, h
     [response] = responses(node.submit(Checkpoint(request_id(1), "", "first", "hold", level=level)))
 
     assert isinstance(response, expected)
+
+
+def test_a_command_of_0_4_may_not_back_up_grouped_buckets() -> None:
+    node = LoneNode(view(layout=replace(view().layout, buckets=(ClusterBucket(Bucket("g"), grouped=True),))))
+
+    (refusal,) = responses(node.submit(Checkpoint(request_id(1), "", "first", "hold", level=3)))
+
+    assert "cannot store grouped buckets" in refusal.reason
+
+
+def test_a_read_that_the_store_cannot_serve_is_refused_with_its_reason() -> None:
+    node = LoneNode()
+    checkpoint_response(node, "hold")
+
+    effects = node.submit(ReadCheckpoint(request_id(1), "", "first", "records", 0))
+
+    assert responses(effects) == [Refused(request_id(1), "this node has no checkpoint")]

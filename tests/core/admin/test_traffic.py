@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import LoneNode, request_id, responses, view
+from support.nodes import LoneNode, get, request_id, responses, view
 
 from zdynamo.core.admin.traffic import ROWS_MAX, SAMPLES_MAX, HeavyHitters
 from zdynamo.core.events import Tick
@@ -115,3 +115,15 @@ def test_a_refused_sample_does_not_start(level, durations_ms, reason):
 
     assert reason in refused.reason
     assert len(node.node.traffic.samples) == len(requests) - 1
+
+
+def test_a_sample_forgets_the_oldest_unanswered_request_beyond_its_limit(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.admin.traffic.WAITING_MAX", 2)
+    gets = [get(number, b"%d" % number) for number in range(3)]
+
+    sample = sample_of(gets, [Overloaded(each.request, 1) for each in gets])
+
+    assert set(sample.keys) == {
+        TrafficCount((b"default", key), 1, 0, 0, latency_us)
+        for key, latency_us in [(b"0", 0), (b"1", 250), (b"2", 250)]
+    }

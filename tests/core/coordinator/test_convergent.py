@@ -10,6 +10,7 @@ from support import nodes
 from support.nodes import LoneNode, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.convergent import ACTORS_WARN, RETRIED_MAX
+from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
 from zdynamo.core.events import Effect, FromClients, LogEvent, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.convergent import SLOT
 from zdynamo.core.records.dots import BLOCK
@@ -399,3 +400,15 @@ def test_ttl_changes_and_bounds_are_refused_until_level_3(request_) -> None:
     [refusal] = responses(node.submit(request_))
 
     assert "requires feature level 3" in refusal.reason
+
+
+def test_an_update_is_refused_while_the_disk_is_nearly_full() -> None:
+    node = node_with()
+
+    node.store.disk_space = "little"
+    refused = responses(node.submit(add(1, w=1)))
+    node.store.disk_space = "enough"
+    (accepted,) = responses(node.submit(add(2, w=1)))
+
+    assert refused == [Refused(request_id(1), NEARLY_FULL, retry=True)]
+    assert type(accepted) is Modified

@@ -2,7 +2,14 @@
 
 import pytest
 from msgspec.structs import replace
-from support.fallbacks import LIMITS, NodeOfFive, hint_targets, path_losses, replica_recipients, request_number
+from support.fallbacks import (
+    LIMITS,
+    NodeOfFive,
+    hint_targets,
+    path_losses,
+    replica_recipients,
+    request_number,
+)
 from support.nodes import CLUSTER, LoneNode, delete, member, put, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.forwarding import PATIENCE
@@ -15,7 +22,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Delete, Done, OutcomeUnknown, Overloaded, Put, QuorumNotMet, Refused
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.internal import PathLost
-from zdynamo.protocol.peer import Forward, Frame, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
+from zdynamo.protocol.peer import Forward, Frame, ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
 
 TIMEOUT_MS = LIMITS.replica_timeout_ms
 
@@ -544,6 +551,20 @@ def test_a_fallback_without_hint_capacity_rejects_a_write() -> None:
     (refused,) = responses(begun)
     assert isinstance(refused, Refused) and refused.retry
     assert (hint_targets(begun), node.store.get(node.key), node.hint_backlog) == ({}, None, {})
+
+
+def test_a_fallback_at_its_hint_limit_coordinates_again_after_it_has_delivered_its_hints() -> None:
+    node = NodeOfFive(owning=False, down=3, limits=NodeLimits(hint_count_max=1))
+    node.store_hint(*node.others, key=node.more_keys(1)[0])
+
+    (refused,) = responses(node.submit(put(1, node.name, w=1)))
+    for owner, hint in sent(node.mark_down() + node.advance(0), ReplayHint):
+        node.receive(owner, ReplicaStored(hint.request))
+    node.mark_down(*node.others)
+    (done,) = responses(node.submit(put(2, node.name, w=1)))
+
+    assert refused.retry and refused.reason.startswith("this node has reached its hint limit for ")
+    assert type(done) is Done
 
 
 def test_a_fallback_forwards_a_write_while_an_owner_is_up() -> None:

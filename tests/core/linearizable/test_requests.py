@@ -225,3 +225,11 @@ def test_a_content_type_may_reach_its_limit_but_not_exceed_it(length, outcome):
     owners = Owners()
 
     assert type(owners.run(owners.put("a", b"", content_type="t" * length), "abc")) is outcome
+
+
+def test_a_higher_value_limit_of_the_node_does_not_apply_to_a_linearizable_bucket():
+    owners = Owners(value_bytes_max=2 * VALUE_BYTES_MAX)
+
+    refused = owners.run(owners.put("a", bytes(VALUE_BYTES_MAX + 1)), "abc")
+
+    assert refused.reason.endswith(f"use at most {VALUE_BYTES_MAX} in a linearizable bucket")

@@ -10,8 +10,8 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.ring.placement import REGROUPED
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.client import GROUP, ListKeys, Overloaded, PollChanges, Refused
-from zdynamo.protocol.cluster import Bucket, ClusterBucket
-from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed, StoreReplica
+from zdynamo.protocol.cluster import Bucket, BucketDrop, ClusterBucket
+from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed, ReplicaRefused, StoreReplica
 
 GROUPED = replace(layout_of("abc"), buckets=(ClusterBucket(Bucket("g"), grouped=True),))
 RANGE = ListKeys(request_id(1), "", 1000, "g", GROUP, b"u/", with_values=True)
@@ -89,3 +89,13 @@ def test_a_node_refuses_to_watch_a_key_of_a_group_that_it_does_not_own():
 
     assert [type(each) for each in responses(node.submit(poll))] == [Refused]
     assert responses(node.submit(replace(poll, is_prefix=True))) == []
+
+
+def test_a_bucket_that_is_being_dropped_is_listed_neither_for_clients_nor_for_peers():
+    node = LoneNode(view(layout=replace(GROUPED, drops=(BucketDrop("g", 1),))))
+
+    (refusal,) = responses(node.submit(RANGE))
+    effects = node.receive("b", ListReplica(7, 1000, stored(b"u/"), stored(b"u/z"), 10, 1))
+
+    assert refusal.retry and refusal.reason.startswith("bucket 'g' is being dropped")
+    assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(7, "stale layout", layout=1))]

@@ -5,7 +5,7 @@ from support.nodes import PARTITIONS, LoneNode, layout_changing, sent, view
 from support.records import record
 
 from zdynamo.core.events import Effect, Send, ToRouter, ViewChanged
-from zdynamo.core.peers.fencing import DEFERRED_MAX
+from zdynamo.core.peers.fencing import DEFERRED_BYTES_MAX, DEFERRED_MAX
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.internal import LayoutOutdated
 from zdynamo.protocol.peer import (
@@ -87,3 +87,16 @@ def test_deferred_messages_are_bounded_and_the_newest_are_kept() -> None:
     answered = [fetched.request for _, fetched in sent(adopts(node), ReplicaFetched)]  # type: ignore[attr-defined]
 
     assert answered == list(range(5, DEFERRED_MAX + 5))
+
+
+def test_a_record_too_large_to_defer_is_dropped_and_can_be_resent() -> None:
+    node = settled_node()
+    share = DEFERRED_BYTES_MAX // DEFERRED_MAX
+    large = StoreReplica(7, 1000, 2, 0, MOVES, record(value=bytes(share)))
+    node.receive("d", large, StoreReplica(8, 1000, 2, 0, STAYS, record(value=bytes(share - 100))))
+
+    released = adopts(node)
+    resent = node.receive("d", large)
+
+    assert sent(released, ReplicaStored) == [("d", ReplicaStored(8))]
+    assert sent(resent, ReplicaStored) == [("d", ReplicaStored(7))]

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from zdynamo.core.timers import NEVER
-from zdynamo.core.tombstone_gc.schedule import SWEEP_INTERVAL_MS_MAX, Sweep, TombstoneSchedule
+from zdynamo.core.tombstone_gc.schedule import OUTDATED_MAX, SWEEP_INTERVAL_MS_MAX, Sweep, TombstoneSchedule
 
 
 def empty_schedule() -> TombstoneSchedule:
@@ -109,3 +109,13 @@ def test_the_previous_entry_count_is_reported_during_a_sweep() -> None:
         counts.append(schedule.waiting)
 
     assert counts == [3, 3, 4]
+
+
+def test_a_sweep_behind_too_many_outdated_entries_is_found_by_the_next_call() -> None:
+    schedule = empty_schedule()
+    for partition in range(OUTDATED_MAX + 1):
+        schedule.set(partition, 100)
+    for partition in range(OUTDATED_MAX):
+        schedule.drop(partition)
+
+    assert (schedule.due(100), schedule.next_due_ms, schedule.due(100)) == (None, 100, OUTDATED_MAX)

@@ -154,3 +154,18 @@ def test_a_client_with_too_many_unsent_bytes_loses_reads_but_no_acknowledgements
 
         assert list(map(type, codec.decode_answers(client.recv()))) == [response, Done]
     assert node.counters["requests.overloaded"] == (response is Overloaded)
+
+
+def test_messages_beyond_the_limit_of_one_turn_wait_for_the_next(monkeypatch):
+    monkeypatch.setattr("zdynamo.server.net.intake.DRAINED_MAX", 2)
+    with leak_checked_context() as context, context.socket(zmq.PULL) as source, context.socket(zmq.PUSH) as sink:
+        source.bind("inproc://intake")
+        sink.connect("inproc://intake")
+        for _ in range(3):
+            sink.send_multipart([b"busy", b"request"])
+        assert source.poll(10_000)
+        intake = Intake(source)
+
+        turns = [(intake.drain(arrived_at_ms=0), len([*intake.take(10, arrived_at_ms=0)])) for _ in range(2)]
+
+    assert turns == [(0, 2), (0, 1)]

@@ -101,3 +101,18 @@ def test_only_a_topology_or_a_refusal_counts_as_the_response_of_a_seed(frame, ev
         assert list(seeds.answers(dealer)) == []
 
     assert [log["event"] for log in logs] == events
+
+
+@pytest.mark.parametrize(("hosts", "first"), [(("seed", "x", "y"), "later"), (("x", "y", "seed"), "deferred")])
+def test_only_the_newest_requests_wait_for_dns(monkeypatch, hosts, first):
+    monkeypatch.setattr("zdynamo.server.net.seeds.SEEDS_MAX", 2)
+    with seeds_and_listener() as (seeds, _, resolver, seed, port):
+        for host in hosts:
+            seeds.ask(f"{host}:{port}", "deferred")
+        while not resolver.endpoints(f"seed:{port}"):
+            eventually(resolver.poll)
+
+        seeds.retry_deferred()
+        seeds.ask(f"seed:{port}", "later")
+
+        assert next_request(seed).cluster == first

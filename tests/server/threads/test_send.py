@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import zmq
-from support.clusters import WITHIN_S, eventually, leak_checked_context
+from support.clusters import WITHIN_S, eventually, leak_checked_context, open_sockets
 from support.dns import FakeDns
 
 from zdynamo.devtools.local_cluster import _is_free, free_ports
@@ -369,3 +369,31 @@ def test_the_thread_stops_when_its_outbox_closes_even_if_peers_are_gone() -> Non
         node.thread.join(WITHIN_S)
 
         assert not node.thread.is_alive()
+
+
+def test_connections_to_non_members_are_bounded_and_close_after_their_timeout() -> None:
+    now_ms = 0
+    with leak_checked_context() as context, peer(context, "inproc://outside") as non_member:
+        channels = Channels(context, "a")
+        outbox, failures = channels.sink("outbox"), channels.source("failures")
+        sender = Sender(channels, process_id=b"a", resolver=NameResolver(FakeDns({})), clock=lambda: now_ms)
+
+        def connections_after(*parts: bytes) -> int:
+            outbox.send(send.pack(list(parts)))
+            sender.turn()
+            return [socket.type for socket in open_sockets(context)].count(zmq.DEALER)
+
+        counts, received = [], []
+        for _ in range(2):
+            for _ in range(send.NON_MEMBERS_MAX + 1):
+                counts.append(connections_after(send.NON_MEMBER, b"inproc://outside", b"refused"))
+                received.append(non_member.recv_multipart()[1])
+            now_ms += send.NON_MEMBER_TIMEOUT_MS
+            counts.append(connections_after(send.FRAMES))
+        offer(outbox, [b""])
+        sender.run()
+        outbox.close(0)
+        failures.close(0)
+
+    assert counts == [*range(1, send.NON_MEMBERS_MAX + 1), send.NON_MEMBERS_MAX, 0] * 2
+    assert received == [b"refused"] * 2 * (send.NON_MEMBERS_MAX + 1)
