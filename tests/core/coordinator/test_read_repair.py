@@ -3,13 +3,14 @@
 import pytest
 from support.nodes import PARTITIONS, LoneNode, get, layout_owned_by, responses, sent, view
 
+from zdynamo.core.congestion import LARGE_BYTES
 from zdynamo.core.coordinator.get import HEALS_MAX, LINGER, LINGERING_MAX
 from zdynamo.core.coordinator.read_repair import REPAIRS_MAX
 from zdynamo.core.events import Effect, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, decode_record, encode_record, merge, write
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key
-from zdynamo.protocol.client import Absent, Found
+from zdynamo.protocol.client import Absent, Found, Overloaded
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaRefused, ReplicaStored, StoreReplica
 
 LIMITS = NodeLimits()
@@ -275,6 +276,21 @@ def test_fetched_records_have_a_budget_and_beyond_it_the_node_is_overloaded() ->
 
     assert [type(answer).__name__ for answer in responses(beyond)] == ["Overloaded"]
     assert responses(after) == []
+
+
+def test_a_started_get_is_shed_if_its_large_record_arrives_while_the_budget_is_used() -> None:
+    node = LoneNode(limits=NodeLimits(in_flight_bytes_max=LARGE_BYTES))
+    large = write(EMPTY, NOTHING_SEEN, Sibling((7, 1, 1), 0, 0, False, "", bytes(LARGE_BYTES), b"r"))
+    first = ScriptedRead(node, number=1, r=3)
+    second = ScriptedRead(node, number=2, r=3)
+    third = ScriptedRead(node, number=3, r=3)
+
+    first.receive("b", large)
+    shed = second.receive("b", large)
+    served = first.receive("c", large) + third.receive("b", large) + third.receive("c", large)
+
+    assert [type(response) for response in responses(shed)] == [Overloaded]
+    assert [type(response) for response in responses(served)] == [Found, Found]
 
 
 class ScriptedHeal:
