@@ -7,14 +7,12 @@ from collections.abc import Iterable, Mapping
 
 from zdynamo.client.api.linearizable import check_range
 from zdynamo.client.api.validation import (
-    BY_BUCKET,
-    DEFAULT,
     UNSENT,
     Duration,
     check_bucket,
-    check_copies,
     check_key,
-    check_ttl,
+    copies_or_default,
+    ttl_or_default,
 )
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Batch, Call, Submission
@@ -214,9 +212,9 @@ def _modify(
     w: int | None,
     pw: int | None,
 ) -> Modify:
-    copies = DEFAULT if w is None else check_copies("w", w)
-    primary = DEFAULT if pw is None else check_copies("pw", pw)
-    lifetime_ms = BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
+    copies = copies_or_default("w", w)
+    primary = copies_or_default("pw", pw)
+    lifetime_ms = ttl_or_default(ttl_ms)
     named = check_bucket(bucket), check_key(key)
     return Modify(UNSENT, "", 0, *named, kind, changes, amount, id, 1, copies, primary, lifetime_ms)
 

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from zdynamo.client.api.lock_holders import LockHolder, holder_of
 from zdynamo.client.api.validation import (
-    BY_BUCKET,
     UNSENT,
     Duration,
     check_bucket,
@@ -18,6 +17,7 @@ from zdynamo.client.api.validation import (
     check_ttl,
     kept_ttl,
     make_get,
+    ttl_or_default,
 )
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
@@ -221,7 +221,7 @@ def make_compare_and_set(
         if ttl_ms is not None:
             raise ValueError("ttl_ms and expires_ms are mutually exclusive: pass only one")
         check_range("expires_ms", expires_ms, 0, EXPIRES_MS_MAX)
-    lifetime_ms = 0 if expires_ms == 0 else _lifetime_ms(ttl_ms)
+    lifetime_ms = 0 if expires_ms == 0 else ttl_or_default(ttl_ms)
     if keep_ttl:
         lifetime_ms = kept_ttl(ttl_ms if expires_ms is None else expires_ms)
     return Mutate(
@@ -250,7 +250,7 @@ def make_increment(
 ) -> Mutate:
     lowest = -INTEGER_MAX - 1
     by = check_range("by", by, lowest, INTEGER_MAX)
-    request = Mutate(*_addressed(key, bucket), "increment", by=by, ttl_ms=_lifetime_ms(ttl_ms))
+    request = Mutate(*_addressed(key, bucket), "increment", by=by, ttl_ms=ttl_or_default(ttl_ms))
     if minimum is None and maximum is None:
         return request
     if minimum is not None:
@@ -268,7 +268,7 @@ def make_expire(key: str | bytes, bucket: str, *, ttl_ms: Duration) -> Mutate:
 
 def make_append(key: str | bytes, stored: tuple[str, bytes], bucket: str, *, ttl_ms: Duration | None = None) -> Mutate:
     content_type, value = stored
-    lifetime_ms = _lifetime_ms(ttl_ms)
+    lifetime_ms = ttl_or_default(ttl_ms)
     return Mutate(*_addressed(key, bucket), "append", value=value, content_type=content_type, ttl_ms=lifetime_ms)
 
 
@@ -299,10 +299,6 @@ def _check_version(version: int | None) -> int:
 def _addressed(key: str | bytes, bucket: str) -> tuple[bytes, str, int, str, bytes]:
     """Return the fields that precede the operation in a `Mutate`."""
     return UNSENT, "", 0, check_bucket(bucket), check_key(key)
-
-
-def _lifetime_ms(ttl_ms: Duration | None) -> int:
-    return BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
 
 
 def _version_of(outcome: Outcome) -> int:

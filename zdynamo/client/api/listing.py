@@ -7,7 +7,7 @@ from functools import partial
 
 import xxhash
 
-from zdynamo.client.api.validation import DEFAULT, UNSENT, check_bucket, check_copies, check_key
+from zdynamo.client.api.validation import UNSENT, check_bucket, check_key, copies_or_default
 from zdynamo.client.engine.calls import Batch, Call, Submission
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.errors import Malformed, Refused
@@ -40,7 +40,7 @@ class Listing:
         """Prepare a listing with `deadline_ms` per fetch. Raises: Refused if `after` is not a cursor."""
         self._bucket = check_bucket(bucket)
         self._prefix = check_key(prefix, name="prefix", bytes_min=0)
-        self._r = DEFAULT if r is None else check_copies("r", r)
+        self._r = copies_or_default("r", r)
         self._deadline_ms = deadline_ms
         self._initial_cursor = after or ""
         self._scope, self._partition, self._after = (

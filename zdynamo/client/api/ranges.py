@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from zdynamo.client.api.linearizable import check_range
 from zdynamo.client.api.listing import PAGE_KEYS, STUCK
 from zdynamo.client.api.update import BucketResolver, StepsTo
-from zdynamo.client.api.validation import DEFAULT, UNSENT, Duration, check_bucket, check_copies, check_key
+from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_key, copies_or_default
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of
@@ -133,7 +133,7 @@ def make_range(
     if end and start > end:
         raise Refused("start is greater than end: swap them, because start is the lower bound even in reverse")
     after = _check_bound("after", after, prefix)
-    copies = DEFAULT if r is None else check_copies("r", r)
+    copies = copies_or_default("r", r)
     listing = ListKeys(UNSENT, "", 0, check_bucket(bucket), GROUP, prefix, after, limit, copies)
     return replace(listing, start=start, end=end, reverse=bool(reverse), with_values=True)
 

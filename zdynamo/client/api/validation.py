@@ -61,8 +61,8 @@ def make_delete(
     key: str | bytes, bucket: str, *, context: bytes | None = None, r: int | None = None, w: int | None = None
 ) -> Delete:
     seen = b"" if context is None else check_context(context)
-    read = DEFAULT if r is None else check_copies("r", r)
-    written = DEFAULT if w is None else check_copies("w", w)
+    read = copies_or_default("r", r)
+    written = copies_or_default("w", w)
     return Delete(UNSENT, "", 0, check_bucket(bucket), check_key(key), 1, seen, read, written)
 
 
@@ -76,9 +76,9 @@ def make_touch(
     w: int | None = None,
 ) -> Touch:
     seen = b"" if context is None else check_context(context)
-    lifetime_ms = BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
-    read = DEFAULT if r is None else check_copies("r", r)
-    written = DEFAULT if w is None else check_copies("w", w)
+    lifetime_ms = ttl_or_default(ttl_ms)
+    read = copies_or_default("r", r)
+    written = copies_or_default("w", w)
     return Touch(UNSENT, "", 0, check_bucket(bucket), check_key(key), lifetime_ms, 1, seen, read, written)
 
 
@@ -150,6 +150,11 @@ def _by_bytes(keys: Iterable[str | bytes], label: str) -> dict[bytes, str | byte
     return found
 
 
+def copies_or_default(name: str, copies: int | None) -> int:
+    """Check an optional quorum. `make_get` and `make_put` inline this function to save calls."""
+    return DEFAULT if copies is None else check_copies(name, copies)
+
+
 def check_copies(name: str, copies: int) -> int:
     check_int(name, copies)
     if not 0 <= copies <= COPIES_MAX:
@@ -169,6 +174,11 @@ def check_hedge(hedge_after_ms: Duration) -> int:
     if not 0 <= hedge_after_ms <= DEADLINE_MS_MAX:
         raise Refused(f"hedge_after_ms is {hedge_after_ms}: use a positive delay, or 0 to disable hedged reads")
     return hedge_after_ms
+
+
+def ttl_or_default(ttl_ms: Duration | None) -> int:
+    """Check an optional TTL. `make_put` inlines this function to save a call."""
+    return BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
 
 
 def check_ttl(ttl_ms: Duration, *, name: str = "ttl_ms") -> int:

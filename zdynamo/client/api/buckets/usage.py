@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from zdynamo import errors
 from zdynamo.client.api.buckets.settings import BucketInfo, buckets
 from zdynamo.client.api.update import Pause, Steps, StepsTo
-from zdynamo.client.api.validation import UNSENT, Duration, check_copies
+from zdynamo.client.api.validation import UNSENT, Duration, copies_or_default
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of, fail, raw_outcome
@@ -40,7 +40,7 @@ def all_buckets(
     Example:
         sizes = {bucket.name: bucket.size_bytes for bucket in client.all_buckets()}
     """
-    return _list(self, 0 if r is None else check_copies("r", r), self._within_ms(deadline_ms))
+    return _list(self, copies_or_default("r", r), self._within_ms(deadline_ms))
 
 
 def _list(client: BaseClient, r: int, deadline_ms: int) -> Steps:

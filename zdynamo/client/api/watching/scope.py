@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from zdynamo.client.api.validation import DEFAULT, check_bucket, check_copies, check_int, check_key
+from zdynamo.client.api.validation import check_bucket, check_int, check_key, copies_or_default
 from zdynamo.errors import Refused
 from zdynamo.keyspace import DEFAULT_BUCKET, group_partition, partition_of
 from zdynamo.protocol.client import Topology
@@ -79,6 +79,6 @@ def scope_of(
     check_int("keys_max", keys_max)
     if keys_max < 1:
         raise Refused(f"keys_max is {keys_max}: use 1 or more")
-    copies = DEFAULT if r is None else check_copies("r", r)
-    primary = DEFAULT if pr is None else check_copies("pr", pr)
+    copies = copies_or_default("r", r)
+    primary = copies_or_default("pr", pr)
     return Scope(check_bucket(bucket), watched, key is None, copies, primary, keys_max)
