@@ -1,7 +1,7 @@
 """A client follows DNS changes and reports unresolvable names."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 import zmq
@@ -31,7 +31,7 @@ class RecordedConnections:
 
 @contextmanager
 def watched(server: FakeDns) -> Iterator[RecordedConnections]:
-    with zmq.Context() as context, Sockets(context, look_up=server) as sockets:
+    with zmq.Context() as context, closing(Sockets(context, look_up=server)) as sockets:
         yield RecordedConnections(sockets)
 
 

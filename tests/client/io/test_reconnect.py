@@ -1,6 +1,7 @@
 """The client reconnects in cases where ZeroMQ does not: protocol errors and failed socket creation."""
 
 import socket
+from contextlib import closing
 
 import pytest
 import zmq
@@ -69,7 +70,7 @@ def test_a_client_connects_when_sockets_are_available_again() -> None:
 
 def test_a_send_without_a_socket_is_dropped_and_reported() -> None:
     """The core may choose a node in the same turn in which creating its socket fails."""
-    with zmq.Context() as context, Sockets(context) as sockets:
+    with zmq.Context() as context, closing(Sockets(context)) as sockets:
         context.set(zmq.MAX_SOCKETS, 1)
         with context.socket(zmq.PAIR):
             sockets.connect("tcp://127.0.0.1:1")

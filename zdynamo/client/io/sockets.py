@@ -71,12 +71,6 @@ class Sockets:
             self._watch(waker.fd, waker.drain)
         self._watch(self._names.fd, self._resolver_events)
 
-    def __enter__(self) -> "Sockets":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
     def close(self) -> None:
         for address in list(self._connections):
             self.disconnect(address)

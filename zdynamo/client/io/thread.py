@@ -10,7 +10,7 @@ Deferring signals is not an alternative, because only the main thread can do tha
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import Any
 
 import zmq
@@ -122,7 +122,7 @@ class IoThread(Driver):
     def _connected(self, waker: Waker | None = None) -> Iterator[Sockets]:
         context = self._context or new_context()
         try:
-            with Sockets(context, waker, credentials=self._credentials) as sockets:
+            with closing(Sockets(context, waker, credentials=self._credentials)) as sockets:
                 yield sockets
         finally:
             if self._context is None:
