@@ -6,13 +6,14 @@ from collections import Counter
 from msgspec.structs import replace
 
 from zdynamo import errors
+from zdynamo.client.api import operations
 from zdynamo.client.api.buckets.settings import BucketInfo, buckets
 from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import UNSENT, Duration, copies_or_default
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
-from zdynamo.client.engine.outcomes import answer_of, fail, raw_outcome
-from zdynamo.protocol.client import BucketsMeasured, DescribeCluster, MeasureBuckets, Refused, Topology
+from zdynamo.client.engine.outcomes import fail, raw_outcome
+from zdynamo.protocol.client import BucketsMeasured, MeasureBuckets, Refused, Topology
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 
 POLL_MS = 10  # The first delay between polls. It doubles with each round.
@@ -44,7 +45,7 @@ def all_buckets(
 
 
 def _list(client: BaseClient, r: int, deadline_ms: int) -> Steps:
-    topology = yield Call(DescribeCluster(UNSENT, ""), read=lambda it: answer_of(it, Topology), deadline_ms=deadline_ms)
+    topology = yield operations.topology(client, deadline_ms=deadline_ms)
     owners = topology.layout.voters
     live = [each.record for each in topology.members if each.record.id in owners and each.state != "down"]
     scans: dict[NodeId, BucketsMeasured] = yield from _scan(live, deadline_ms)
