@@ -4,7 +4,7 @@ from zdynamo.redis.commands.drafts import HashDraft
 from zdynamo.redis.commands.entry import Arguments, Result, State, collection_in, with_collection
 from zdynamo.redis.commands.floats import add_floats, parse_float
 from zdynamo.redis.commands.integers import add_integers, parse_integer
-from zdynamo.redis.commands.patterns import matches, parse_cursor, parse_scan_options
+from zdynamo.redis.commands.patterns import begin_scan, matches
 from zdynamo.redis.replies import OK, CommandError, arity_error
 
 
@@ -72,7 +72,5 @@ def hvals(state: State, arguments: Arguments, now_ms: int) -> Result:
 
 def hscan(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Return all matching fields in one call, regardless of the cursor and COUNT."""
-    parse_cursor(arguments[2])
-    fields = _hash_in(state).visit_all()
-    pattern = parse_scan_options(arguments[3:]).pattern if fields else b"*"
-    return state, [b"0", [part for pair in fields.items() if matches(pattern, pair[0]) for part in pair]]
+    fields, pattern = begin_scan(state, HashDraft, arguments)
+    return state, [b"0", [part for pair in fields.elements.items() if matches(pattern, pair[0]) for part in pair]]

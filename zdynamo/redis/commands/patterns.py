@@ -5,7 +5,7 @@ from functools import lru_cache
 
 from msgspec import Struct
 
-from zdynamo.redis.commands.entry import Arguments
+from zdynamo.redis.commands.entry import Arguments, SomeDraft, State, collection_in
 from zdynamo.redis.commands.integers import parse_integer
 from zdynamo.redis.replies import SYNTAX_ERROR, CommandError, Refusal
 
@@ -49,6 +49,17 @@ def parse_scan_options(words: Arguments, *, allows_type: bool = False) -> ScanOp
     if len(words) % 2:
         raise CommandError(SYNTAX_ERROR)
     return options
+
+
+def begin_scan(state: State, kind: type[SomeDraft], arguments: Arguments) -> tuple[SomeDraft, bytes]:
+    """Return the collection and the pattern of HSCAN, SSCAN or ZSCAN, and count all elements as visited.
+
+    As in Redis, the options are not checked if the key does not exist. Raises: CommandError.
+    """
+    parse_cursor(arguments[2])
+    collection = collection_in(state, kind)
+    pattern = parse_scan_options(arguments[3:]).pattern if collection.visit_all() else b"*"
+    return collection, pattern
 
 
 def matches(pattern: bytes, text: bytes) -> bool:

@@ -5,7 +5,7 @@ import random
 from zdynamo.redis.commands.drafts import SetDraft
 from zdynamo.redis.commands.entry import Arguments, Result, State, collection_in, with_collection
 from zdynamo.redis.commands.integers import is_integer, parse_count
-from zdynamo.redis.commands.patterns import matches, parse_cursor, parse_scan_options
+from zdynamo.redis.commands.patterns import begin_scan, matches
 from zdynamo.redis.replies import SetReply
 
 
@@ -51,7 +51,5 @@ def smismember(state: State, arguments: Arguments, now_ms: int) -> Result:
 
 def sscan(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Return all matching members in one call, regardless of the cursor and COUNT."""
-    parse_cursor(arguments[2])
-    members = _set_in(state).visit_all()
-    pattern = parse_scan_options(arguments[3:]).pattern if members else b"*"
-    return state, [b"0", [member for member in _ordered(members) if matches(pattern, member)]]
+    members, pattern = begin_scan(state, SetDraft, arguments)
+    return state, [b"0", [member for member in _ordered(members.elements) if matches(pattern, member)]]

@@ -9,7 +9,7 @@ from zdynamo.redis.commands.drafts import SortedSetDraft
 from zdynamo.redis.commands.entry import Arguments, Result, State, collection_in, with_collection
 from zdynamo.redis.commands.floats import parse_double
 from zdynamo.redis.commands.integers import INTEGER_MAX, parse_count, parse_integer
-from zdynamo.redis.commands.patterns import matches, parse_cursor, parse_scan_options
+from zdynamo.redis.commands.patterns import begin_scan, matches
 from zdynamo.redis.commands.ranges import Order, parse_query, parse_range
 from zdynamo.redis.replies import SYNTAX_ERROR, CommandError, Refusal, Reply, Scored, double_text
 
@@ -153,10 +153,8 @@ def zrandmember(state: State, arguments: Arguments, now_ms: int) -> Result:
 
 def zscan(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Return all matching members in one call, regardless of the cursor and COUNT. The scores are always strings."""
-    parse_cursor(arguments[2])
-    pairs = _sorted_set_in(state).visit_all()
-    pattern = parse_scan_options(arguments[3:]).pattern if pairs else b"*"
-    found = [(member, _scan_text(score)) for member, score in pairs if matches(pattern, member)]
+    members, pattern = begin_scan(state, SortedSetDraft, arguments)
+    found = [(member, _scan_text(score)) for member, score in members.elements if matches(pattern, member)]
     return state, [b"0", [part for pair in found for part in pair]]
 
 
