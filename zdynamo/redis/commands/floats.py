@@ -82,14 +82,14 @@ def add_floats(number: Fraction | None, increment: Fraction | None) -> bytes:
 
 def _parse_exactly(text: bytes) -> Fraction | None:
     """Return the value of a number in C's syntax, or None if the text is invalid or far out of range."""
-    if match := _DECIMAL.fullmatch(text):
-        sign, whole, fraction, power = (part.decode() for part in match.groups(b"0"))
-        digits, base, shift, exponent_max = int(Decimal(whole + fraction)), 10, len(fraction), _DECIMAL_EXPONENT_MAX
-    elif match := _HEXADECIMAL.fullmatch(text):
-        sign, whole, fraction, power = (part.decode() for part in match.groups(b"0"))
-        digits, base, shift, exponent_max = int(whole + fraction, 16), 2, 4 * len(fraction), _EXPONENT_MAX
-    else:
+    match = _DECIMAL.fullmatch(text) or _HEXADECIMAL.fullmatch(text)
+    if match is None:
         return None
+    sign, whole, fraction, power = (part.decode() for part in match.groups(b"0"))
+    if match.re is _DECIMAL:
+        digits, base, shift, exponent_max = int(Decimal(whole + fraction)), 10, len(fraction), _DECIMAL_EXPONENT_MAX
+    else:
+        digits, base, shift, exponent_max = int(whole + fraction, 16), 2, 4 * len(fraction), _EXPONENT_MAX
     if not digits:
         return Fraction(0)
     exponent = int(Decimal(power)) - shift
