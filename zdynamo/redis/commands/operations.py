@@ -31,10 +31,15 @@ class Operation(Struct, frozen=True):
 
 
 class Plan(Struct, frozen=True):
-    """The operations of a request, of which there is at least one, and the function that combines their replies."""
+    """The operations of a request, and the function that combines their replies."""
 
     operations: Sequence[Operation]  # Operations on the same key must be applied in this order.
     combine: Callable[[Sequence[Reply]], Reply] = _only_reply
+
+
+def constant_plan(reply: Reply) -> Plan:
+    """Return a plan without operations, for a request whose reply is already known."""
+    return Plan((), lambda replies: reply)
 
 
 def plan(arguments: Arguments) -> Plan:

@@ -101,10 +101,7 @@ class Database:
         """Read a key without waiting for queued operations, and return the condition that it is unchanged."""
         target = Target(token, bucket_of(number), key)
         future: asyncio.Future[Condition] = asyncio.get_running_loop().create_future()
-
-        def on_read(outcome: Outcome) -> None:
-            complete(future, target.condition_in, outcome)
-
+        on_read = partial(complete, future, target.condition_in)
         self._context.client.send(target.read(), self._context.timeout_ms, on_read)
         return future
 

@@ -11,7 +11,7 @@ from zdynamo.config.options import RedisSettings
 from zdynamo.gateway.log import ProcessLog
 from zdynamo.redis.commands import Arguments, Operation, Plan, State
 from zdynamo.redis.commands.integers import parse_integer
-from zdynamo.redis.commands.operations import EMPTY_KEY
+from zdynamo.redis.commands.operations import EMPTY_KEY, constant_plan
 from zdynamo.redis.database.batches import apply_in_turns
 from zdynamo.redis.database.buckets import META_BUCKET, bucket_of
 from zdynamo.redis.database.clock import ClusterClock
@@ -71,7 +71,7 @@ class Scripts:
             return _plan_of(script, keys, arguments)
         await self._clock.confirm()
         reply = await self._run_keyless(Call(script, values=arguments[3:]))
-        return Plan((), lambda replies: reply)
+        return constant_plan(reply)
 
     async def run_batch(self, state: State, operations: Sequence[Operation], now_ms: int) -> tuple[State, list[Reply]]:
         """Apply scripts and commands in order. The returned state is the same object if nothing was written."""

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Any
 
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
-from zdynamo.redis.commands.operations import EMPTY_KEY
+from zdynamo.redis.commands.operations import EMPTY_KEY, constant_plan
 from zdynamo.redis.database.requests import Condition
 from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, CommandError, Error, Refusal, Reply
 from zdynamo.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
@@ -141,7 +141,7 @@ def _plan_without_io(session: Session, arguments: Arguments) -> Plan | None:
         if name in (b"eval", b"evalsha"):
             return session.gateway.scripts.plan_cached(session.token, session.number, arguments)
     except CommandError as error:
-        return _constant(error.reply)
+        return constant_plan(error.reply)
     return None
 
 
@@ -157,7 +157,7 @@ async def _plan_with_io(session: Session, commands: list[Arguments], watched: Wa
         except CommandError as error:
             if error.reply.text.startswith((b"TRYAGAIN", b"UNKNOWN")):
                 raise  # An outage must not make the block run without one of its commands.
-            planned = _constant(error.reply)
+            planned = constant_plan(error.reply)
         plans.append(planned)
         if planned.operations and isinstance(planned.operations[0], ScriptOperation):
             script_key = planned.operations[0].key
@@ -174,11 +174,7 @@ async def _plan_slowly(session: Session, arguments: Arguments, script_key: bytes
         return await session.gateway.scripts.plan(session.token, session.number, arguments)
     assert row.handler is not None
     reply: Reply | Coroutine[Any, Any, Reply] = row.handler(session, arguments)
-    return _constant(await reply if isinstance(reply, Coroutine) else reply)
-
-
-def _constant(reply: Reply) -> Plan:
-    return Plan((), lambda replies: reply)
+    return constant_plan(await reply if isinstance(reply, Coroutine) else reply)
 
 
 def _merge(session: Session, plans: list[Plan], watched: Watch | None) -> Step:
