@@ -25,7 +25,7 @@ class VoterSet:
         self.is_quorum = cache(self._is_quorum)  # One entry for each subset of the voters that has occurred.
         self.me = frozenset((placement.me,))
         self.peers = tuple(sorted(set().union(*replica_sets) - self.me))
-        self.peers_up = tuple(peer for peer in self.peers if not placement.is_down(peer))
+        self.peers_up = placement.others_up(self.peers)
         self.has_quorum = self.is_quorum(self.me.union(self.peers_up))
         self.needs_peers = self.has_quorum and not self.is_quorum(self.me)
         self.fastest: tuple[NodeId, ...] = ()  # The peers that recently were the first to complete a quorum.
