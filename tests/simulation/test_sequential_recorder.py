@@ -1,17 +1,25 @@
 """The recorder of a sequential run counts its calls, and explains a violation with the calls of its key."""
 
+from collections import Counter
+
 from support.nodes import get, put
 
 from zdynamo.protocol.client import Done
 from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.run_base import RunPlan, RunResult
 from zdynamo.simulation.sequential.recorder import Recorder
 from zdynamo.simulation.simulator import Simulation
 
 KEY, OTHER = ("default", b"cart"), ("default", b"other")
 
 
+def empty_result():
+    return RunResult(plan=RunPlan(seed=1), violations=[], operations=Counter(), faults=[], virtual_ms=0)
+
+
 def test_a_violation_lists_the_eight_latest_calls_of_its_key():
-    recorder = Recorder(Simulation(1), traced=None)
+    result = empty_result()
+    recorder = Recorder(Simulation(1), result, traced=None)
     for number in range(10):
         recorder.on_call_started(KEY, "c", f"put {number}")
         recorder.on_call_started(OTHER, "c", "get")
@@ -20,14 +28,15 @@ def test_a_violation_lists_the_eight_latest_calls_of_its_key():
 
     calls = "; ".join(f"put {number} by c at 0" for number in range(2, 10))
     what = f"cart in bucket default: a stale read. Latest calls: {calls}"
-    assert (recorder.violations, recorder.lines) == ([Violation("last-write", what, KEY)], [])
+    assert (result.violations, recorder.lines) == ([Violation("last-write", what, KEY)], [])
 
 
 def test_only_successful_writes_retries_of_clients_and_forwarded_writes_count_as_coverage():
     simulation = Simulation(1, partitions=2)
     simulation.start("a")
     simulation.run(30)
-    recorder = Recorder(simulation, traced=None)
+    result = empty_result()
+    recorder = Recorder(simulation, result, traced=None)
 
     for kind, outcome in (("put", "ok"), ("put", "Refused"), ("get", "ok"), ("range", "ok")):
         recorder.on_call_ended(KEY, kind, begin_ms=10, outcome=outcome)
@@ -35,13 +44,13 @@ def test_only_successful_writes_retries_of_clients_and_forwarded_writes_count_as
         for request in (get(), put(), put(attempt=2)):
             recorder.on_attempt(sender, "b", request)
 
-    expected = {"runs": 1, "writes": 1, "write retries": 1, "write retries of Put": 1, "writes forwarded": 2}
-    assert (+recorder.coverage, recorder.latencies_ms) == (expected, {20: 4})
+    expected = {"writes": 1, "write retries": 1, "write retries of Put": 1, "writes forwarded": 2}
+    assert (+result.coverage, result.latencies_ms) == (expected, {20: 4})
 
 
 def test_the_trace_shows_only_the_events_of_the_traced_key():
     simulation = Simulation(1)
-    recorder = Recorder(simulation, traced=KEY)
+    recorder = Recorder(simulation, empty_result(), traced=KEY)
 
     for number, key in enumerate((KEY, OTHER), start=1):
         request = put(number, key[1], attempt=2)
