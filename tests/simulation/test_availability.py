@@ -1,6 +1,7 @@
 """The availability check knows which calls can succeed, checks them under every lasting fault, and detects failures."""
 
 from collections import Counter
+from random import Random
 
 import pytest
 from support.scenarios import all_own, cluster
@@ -8,8 +9,10 @@ from support.scenarios import all_own, cluster
 from zdynamo.protocol.layouts import LayoutAccept
 from zdynamo.protocol.peer import ListReplica
 from zdynamo.simulation.availability.quorums import has_quorum
+from zdynamo.simulation.faults import lasting
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
+from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.network import between
 from zdynamo.simulation.runs import RUNS, RunPlan, run
 from zdynamo.simulation.simulator import CLIENT
@@ -165,3 +168,32 @@ def test_a_change_keeps_its_time_limit_if_the_slow_disk_is_gone_before_it_begins
 
     assert result.violations == []
     assert any(name.endswith("changes with slow syncs") for name in result.coverage)
+
+
+def conditions(simulation):
+    """Return a copy of everything that a lasting fault can impair."""
+    network = simulation.network
+    return {
+        "running": {name for name, node in simulation.nodes.items() if not node.paused},
+        "sync_ms": {name: disk.sync_ms for name, disk in simulation.disks.items()},
+        "links": (set(network.cut), set(network._held), dict(network.slow)),
+        "withheld": simulation.withheld,
+    }
+
+
+@pytest.mark.parametrize("fault", LASTING_KINDS)
+def test_a_lasting_fault_leaves_nothing_impaired_when_it_ends(monkeypatch, fault):
+    monkeypatch.setattr(lasting, "POWER_RETURNS_MS", 100)
+    simulation = cluster(names=OWNERS, partitions=1)
+    simulation.zones = dict(zip(OWNERS, "xxy", strict=True))
+    faults = FaultSchedule(simulation, Random(1), {}, losses=0)
+    healthy = conditions(simulation)
+
+    for _ in range(4):  # Each injection chooses its victims and its variant anew.
+        _, end = faults.inject(fault, LASTING_KINDS[fault])
+        impaired = conditions(simulation)
+        simulation.run(lasting.POWER_RETURNS_MS if fault == lasting.POWER_CUT_ALL else 0)
+        end()
+
+        assert impaired != healthy
+        assert conditions(simulation) == healthy

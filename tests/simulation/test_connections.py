@@ -50,6 +50,27 @@ def test_a_resumed_node_reads_its_connections_in_any_order():
     assert orders == {"b1 b2 c1 c2", "c1 c2 b1 b2"}
 
 
+def read_order_after_a_pause(seed):
+    """Return the order in which a resumed node reads one message from each of 20 senders."""
+    simulation = Simulation(seed, partitions=1)
+    simulation.order_connections()
+    simulation.start("a")
+    simulation.pause("a")
+    received = []
+    for number in range(20):
+        simulation.network.carry(f"sender{number}", "a", received.append, number)
+    simulation.run(10)
+    simulation.resume("a")
+    simulation.run(50)
+    return received
+
+
+def test_the_seed_determines_the_order_in_which_a_resumed_node_reads():
+    first, repeated, other = (read_order_after_a_pause(seed) for seed in (1, 1, 2))
+
+    assert first == repeated != other
+
+
 def test_each_client_has_separate_connections():
     cluster = simulate(nodes=3, partitions=1)
     connections = cluster.simulation.order_connections()

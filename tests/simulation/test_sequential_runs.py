@@ -2,13 +2,18 @@
 
 import json
 from collections import Counter
+from itertools import pairwise
+from random import Random
 
 import pytest
 from msgspec.structs import replace
+from support.scenarios import cluster
 
 from zdynamo.cli.main import main
 from zdynamo.protocol.peer import StoreReplica, StoreReplicas
 from zdynamo.simulation.runs import RunPlan, run, story
+from zdynamo.simulation.sequential import delays
+from zdynamo.simulation.sequential.reach import Reach
 from zdynamo.simulation.sequential.run import SEQUENTIAL_FAULTS, SequentialRun
 
 SHORT = RunPlan(seed=1, nodes=3, faults=(), seconds=1, kind="sequential")
@@ -78,3 +83,16 @@ def test_a_few_seeds_judge_most_keys_use_every_fault_and_retry_every_type_of_wri
 @pytest.mark.parametrize("seed", range(1, 4))
 def test_every_get_returns_the_last_write_under_faults(seed):
     assert run(RunPlan(seed=seed, kind="sequential")).violations == []
+
+
+@pytest.mark.parametrize(("starvation_ratio", "names"), [(0, "ab"), (1, "a")], ids=["single pauses", "starvation"])
+def test_a_pause_ends_before_the_next_one_begins(monkeypatch, starvation_ratio, names):
+    monkeypatch.setattr(delays, "STARVATION_RATIO", starvation_ratio)
+    simulation = cluster(names=tuple(names), n=len(names), partitions=1)
+    faults = delays.Delays(simulation, Reach(simulation), Random(1), allowed=[delays.PAUSE])
+
+    faults.begin(links=[], until_ms=simulation.time_ms + 4_000)
+    simulation.run(4_000)
+
+    assert len(faults.log) > 3
+    assert [(first, second) for first, second in pairwise(faults.log) if second.begin_ms < first.end_ms] == []

@@ -1,5 +1,6 @@
 """The signals, limits and command lines of processes."""
 
+import os
 import resource
 import signal
 import sys
@@ -70,6 +71,16 @@ def test_the_file_limit_is_raised_as_far_as_allowed_and_never_lowered(monkeypatc
 
 def test_a_child_interpreter_ignores_modules_in_the_working_directory():
     assert processes.command("module", "argument") == [sys.executable, "-P", "-m", "module", "argument"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="requires /proc")
+@pytest.mark.parametrize("executable", ["", None])
+def test_a_child_uses_the_running_interpreter_even_if_python_does_not_know_its_path(monkeypatch, executable):
+    monkeypatch.setattr(sys, "executable", executable)
+
+    python, *_ = processes.command("module")
+
+    assert python == os.readlink("/proc/self/exe")
 
 
 def test_a_signal_without_a_name_is_shown_by_its_number():

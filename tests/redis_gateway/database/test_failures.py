@@ -5,6 +5,7 @@ import pytest
 from zdynamo import errors
 from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
 from zdynamo.core.linearizable.proposer import NO_SPACE, NOT_VOTING
+from zdynamo.protocol.client import NOT_LINEARIZABLE
 from zdynamo.redis.database.failures import failure_of
 
 
@@ -30,3 +31,19 @@ def test_only_a_write_that_may_be_applied_is_unknown(error: errors.RequestError,
     failure = failure_of(error)
 
     assert (failure.reply.text.split()[0], failure.may_be_applied) == (code, code == b"UNKNOWN")
+
+
+@pytest.mark.parametrize(
+    ("error", "is_refusal"),
+    [
+        (errors.Refused(NOT_LINEARIZABLE.format("'redis0'")), True),
+        (errors.Refused("the key has 5000 bytes"), True),
+        (errors.Refused(NOT_VOTING, retry=True), False),
+        (errors.Refused(NO_SPACE, retry=True), False),
+        (errors.NotAllowed("may not write", unknown=False), False),
+        (errors.Overloaded(50), False),
+        (errors.OutcomeUnknown(2, 1), False),
+    ],
+)
+def test_only_a_restriction_that_redis_lacks_is_a_refusal(error: errors.RequestError, is_refusal: bool) -> None:
+    assert failure_of(error).reply.is_refusal == is_refusal
