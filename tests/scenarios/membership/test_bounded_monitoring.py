@@ -142,7 +142,7 @@ def test_a_lost_zone_is_detected_by_monitors_in_other_zones_and_the_survivors_ge
     assert {len(cluster.monitors(name)) for name in cluster.nodes} == {NEIGHBOURS}
 
 
-@pytest.mark.parametrize("size", [3, *(pytest.param(size, marks=pytest.mark.slow) for size in (1, 6))])
+@pytest.mark.parametrize("size", [1, 3, pytest.param(6, marks=pytest.mark.slow)])
 def test_both_sides_of_a_partition_detect_it_and_recover_after_healing(size: int) -> None:
     cluster = Cluster()
     left, right = set(NAMES[:size]), set(NAMES[size:])
