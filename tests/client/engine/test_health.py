@@ -728,6 +728,20 @@ def test_no_two_probes_of_a_node_share_a_request_id():
     assert [type(probe) for _, probe in monitor.outbox] == [DescribeCluster]
 
 
+def test_a_node_that_waits_for_the_quorum_of_a_probe_is_silent_only_if_it_also_ignores_a_ping():
+    node = NodeHealth(A, member="alive", up=True)
+    monitor = HealthMonitor({A: node}, client=bytes(8))
+    monitor.on_overtaken(node, ListKeys(b"", "", 0, "default", 0), now_ms=0)
+    monitor.check(calls=1, now_ms=1_000)
+
+    monitor.expire_probes(timeout_ms=500, now_ms=1_600)
+    monitor.ping(node, now_ms=1_600)
+
+    assert [type(probe) for _, probe in monitor.outbox] == [ListKeys, DescribeNode]
+    assert not node.is_unresponsive
+    assert [node.has_ignored_probe(now_ms) for now_ms in (1_849, 1_850)] == [False, True]
+
+
 def test_a_retry_needs_no_confirmation_after_its_node_has_failed_the_first_attempt():
     world = World(addresses=(A, B)).warm_up()
     first, second = world.nodes.values()
