@@ -742,6 +742,18 @@ def test_a_node_that_waits_for_the_quorum_of_a_probe_is_silent_only_if_it_also_i
     assert [node.has_ignored_probe(now_ms) for now_ms in (1_849, 1_850)] == [False, True]
 
 
+def test_an_overtaken_node_that_falls_silent_receives_no_call():
+    world = World().warm_up()
+    world.nodes[A].quorum_ms = 400
+    world.load(for_ms=2_000)
+    assert set(world.targets(ListKeys)) == {A}
+    world.nodes[A].paused_until_ms = 10 * OVERTAKEN_MS
+
+    world.reset().load(for_ms=2 * OVERTAKEN_MS)
+
+    assert set(world.targets()) == {B}
+
+
 def test_a_retry_needs_no_confirmation_after_its_node_has_failed_the_first_attempt():
     world = World(addresses=(A, B)).warm_up()
     first, second = world.nodes.values()
