@@ -118,7 +118,7 @@ class OutcomeUnknown(RequestError):
 
 
 class DeadlineExceeded(RequestError):
-    """No node responded before the deadline. `may_be_applied` is true if a write may have been stored."""
+    """The call did not complete in time. `may_be_applied` is true if a write may have been stored."""
 
     may_be_applied = True
 
@@ -153,7 +153,7 @@ class NotAllowed(Refused):
 
 
 class WrongType(Refused):
-    """The stored value has the wrong type for `increment` or `append`, or the result would be too large."""
+    """The bucket or value has the wrong type, or the result of `increment` or `append` would be too large."""
 
 
 class LockTimeout(RequestError):

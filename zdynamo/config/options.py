@@ -195,7 +195,7 @@ class MembershipSettings(Section):
     closed. A lower value detects failures sooner, but may mark busy nodes down."""
 
     exchange_ms: Annotated[int, Meta(ge=100)] = 5000
-    """Milliseconds between member table exchanges. Exchanges rotate through all members, reachable or not."""
+    """Milliseconds between member table exchanges. Each is with a random member, reachable or not."""
 
     listen_ms: Annotated[int, Meta(ge=0)] = 2000
     """Milliseconds that a new node without seeds listens for a cluster that knows its address before it bootstraps a
@@ -218,7 +218,7 @@ class LimitSettings(Section):
     """Value size in bytes at which a put logs a warning."""
 
     siblings_max: Annotated[int, Meta(ge=2)] = 100
-    """Number of siblings at which client puts to a key are refused."""
+    """Number of siblings at which client puts that add another are refused."""
 
     siblings_warn: Annotated[int, Meta(ge=2)] = 25
     """Number of siblings at which a write to a key logs a warning."""
@@ -228,7 +228,7 @@ class LimitSettings(Section):
     whole key."""
 
     record_bytes_max: Positive = 32 * 2**20
-    """Record size in bytes above which client puts to the key are refused."""
+    """Record size in bytes above which client puts that add a sibling are refused."""
 
     requests_max: Positive = 2000
     """Maximum concurrent client requests. Above this, the node responds *overloaded*."""
@@ -351,7 +351,7 @@ class BucketSettings(Section):
     """Write quorum (W). If zero, `quorum.w` applies."""
 
     pr: Annotated[int, Meta(ge=0, le=16, examples=[1])] = 0
-    """Number of read responses that must come from owners of the key rather than fallbacks."""
+    """Number of read responses that must come from owners; if nonzero, fallbacks do not count towards R."""
 
     pw: Annotated[int, Meta(ge=0, le=16, examples=[1])] = 0
     """Number of write acknowledgements that must come from owners of the key rather than fallbacks."""

@@ -39,7 +39,10 @@ SUGGESTIONS = dict.fromkeys(("delete", "del", "remove", "rm"), "drop") | {
 Name = Annotated[str, typer.Argument(metavar="NAME", show_default=False, help="The name of the bucket.")]
 R = Annotated[int | None, typer.Option("-r", min=0, metavar="N", help="The read quorum, or 0 for the cluster's.")]
 W = Annotated[int | None, typer.Option("-w", min=0, metavar="N", help="The write quorum, or 0 for the cluster's.")]
-PR = Annotated[int | None, typer.Option("--pr", min=0, metavar="N", help="Responses required from a key's owners.")]
+PR = Annotated[
+    int | None,
+    typer.Option("--pr", min=0, metavar="N", help="Responses required from owners; nonzero excludes fallbacks."),
+]
 PW = Annotated[int | None, typer.Option("--pw", min=0, metavar="N", help="Acknowledgements required from owners.")]
 Expiry = Annotated[
     str | None, typer.Option("--expiry", metavar="DURATION", help="The default TTL, such as 30m, or 0 for no expiry.")
@@ -149,7 +152,8 @@ def change(
 ) -> None:
     """Change settings of a bucket on all nodes, without a restart.
 
-    Omitted settings keep their values. Afterwards, nodes ignore the bucket's section in their configuration files.
+    Omitted settings keep their values, and a data type cannot change. Afterwards, nodes ignore the bucket's section in
+    their configuration files.
 
     Example: zdynamo bucket set sessions --expiry 1h
     """

@@ -48,7 +48,8 @@ def dump(
     """Export a bucket, or the whole cluster, as JSON Lines.
 
     Prints each key with its siblings, types and expiry times, in the format that `zdynamo load` reads. Keys are read at
-    different times, so a dump is not a point-in-time snapshot. With -r 1, a single surviving node can be dumped.
+    different times, so a dump is not a point-in-time snapshot. With -r 1, one surviving owner per partition suffices,
+    except in linearizable buckets.
 
     Example: zdynamo dump --bucket carts > carts.json
 

@@ -37,7 +37,9 @@ ValueArgument = Annotated[str, typer.Argument(metavar="VALUE", help="Text, or - 
 KeyOrInput = typer.Argument(metavar="KEY", show_default=False, help="A key, or - to read keys from standard input.")
 ContextOption = Annotated[
     str | None,
-    typer.Option("--context", metavar="C", help="A context from `get --json`. Affects only the versions read."),
+    typer.Option(
+        "--context", metavar="C", help="A context from `get --json`. Affects only the versions read, except under lww."
+    ),
 ]
 IfVersion = Annotated[
     int | None,
@@ -54,7 +56,9 @@ Exact = Annotated[
 ]
 R = Annotated[int, typer.Option("-r", min=0, metavar="N", help="The read quorum, or 0 for the default.")]
 W = Annotated[int, typer.Option("-w", min=0, metavar="N", help="The write quorum, or 0 for the default.")]
-PR = Annotated[int, typer.Option("--pr", min=0, metavar="N", help="Responses required from the key's owners.")]
+PR = Annotated[
+    int, typer.Option("--pr", min=0, metavar="N", help="Responses required from owners; nonzero excludes fallbacks.")
+]
 PW = Annotated[int, typer.Option("--pw", min=0, metavar="N", help="Acknowledgements required from owners.")]
 
 

@@ -55,7 +55,7 @@ def get(
         key: The key, as str or bytes.
         bucket: The bucket name. Defaults to the client's.
         r: The number of replicas that must respond. Defaults to the bucket's setting.
-        pr: The number of responses that must come from owners, not fallbacks.
+        pr: The number of responses that must come from owners. If nonzero, fallbacks do not count towards `r`.
         resolver: A function that merges a list of siblings. Defaults to the bucket's merge function.
         deadline_ms: The time limit for the call. Defaults to the client's.
 
@@ -101,8 +101,8 @@ def put(
         key: The key, as str or bytes.
         value: Bytes, str or plain data, or an instance of the handle's type.
         bucket: The bucket name. Defaults to the client's.
-        context: The context of an earlier get or put. The write replaces those values, and values written since then
-            remain as siblings.
+        context: The context of an earlier get or put. The write replaces those values. Later values remain as
+            siblings, except in an lww bucket.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
         pw: The number of acknowledgements that must come from owners, not fallbacks.
         ttl_ms: The time to live. If zero, the value never expires. Defaults to the bucket's TTL.
@@ -156,7 +156,8 @@ def delete(
     Args:
         key: The key, as str or bytes.
         bucket: The bucket name. Defaults to the client's.
-        context: The context of an earlier get or put. If passed, only those values are deleted.
+        context: The context of an earlier get or put. If passed, only those values are deleted, except in an lww
+            bucket.
         r: The number of replicas that must respond. Defaults to the bucket's setting.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
         deadline_ms: The time limit for the call. Defaults to the client's.
@@ -281,9 +282,9 @@ def update(
 ) -> StepsTo[V | D]:
     """Read a value, apply `function`, and write the result back.
 
-    With a resolver or a bucket merge function, concurrent writes are merged and no acknowledged write is lost.
-    Otherwise the write is conditional, and the update restarts if the key has changed. In a linearizable bucket, the
-    update is always conditional and atomic.
+    With a resolver or a bucket merge function, concurrent writes are merged and no acknowledged write is lost, except
+    in an lww bucket. Otherwise a new value is written conditionally, and the update restarts if the key has changed. In
+    a linearizable bucket, the update is always conditional and atomic.
 
     Args:
         key: The key, as str or bytes.

@@ -69,7 +69,7 @@ def create_bucket(
             yet, and accepts no setting other than `expiry_ms`.
         r: The number of replicas that must respond to a read. If zero, the cluster's default.
         w: The number of replicas that must acknowledge a write. If zero, the cluster's default.
-        pr: The number of responses that must come from owners, not fallbacks.
+        pr: The number of responses that must come from owners. If nonzero, fallbacks do not count towards `r`.
         pw: The number of acknowledgements that must come from owners, not fallbacks.
         expiry_ms: The default TTL. If zero, values never expire.
         conflict: "siblings", "lww", "merge:MODULE:FUNCTION", or a data type: "counter", "set" or "map". A data type
