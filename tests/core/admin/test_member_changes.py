@@ -17,6 +17,7 @@ from zdynamo.protocol.layouts import MemberStatusChange
         ("leave", {}, 3, False, "only 2 of 3 replicas would remain"),
         ("remove", {}, 3, True, "b is up"),
         ("remove", {"b": "unreachable"}, 3, True, "other members still reach b"),
+        ("remove", {"b": "unreachable"}, 3, False, "other members still reach b"),
         ("remove", {"b": "down"}, 1, False, "no other live node owns partitions"),
         ("remove", {"b": "down", "c": "down"}, 3, False, "a majority of the owners must be up"),
     ],

@@ -77,7 +77,7 @@ def _removal_refusal_reason(removed: list[MemberView], cluster: View | Topology,
         name = member.record.name
         if member.record.id in up:
             return f"{name} is up: decommission it instead, so that it hands off its data (zdynamo leave {name})"
-        if accept_data_loss and member.state != "down":
+        if member.state != "down":
             return f"other members still reach {name}: repair the network, or stop {name} first"
     if accept_data_loss:
         return "" if layout.voters & up else "no owner is up: start one, or restore a backup"
