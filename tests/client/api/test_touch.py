@@ -93,6 +93,21 @@ def test_writes_keep_a_ttl_and_expire_replaces_it(zdynamo_simulation: SimulatedC
     assert state() == (None, 0)
 
 
+@pytest.mark.zdynamo(partitions=4, buckets={"tags": {"conflict": "set", "pr": 2, "w": 1}})
+def test_a_smaller_r_does_not_lower_the_pr_of_a_set_bucket(zdynamo_simulation) -> None:
+    cluster = zdynamo_simulation
+    db = cluster.client(via="a")
+    db.set_update("k", add=["tea"], bucket="tags")
+
+    cluster.kill("b")
+    cluster.kill("c")
+
+    with pytest.raises(errors.QuorumNotMet):
+        db.touch("k", ttl_ms=60_000, r=1, bucket="tags")
+    with pytest.raises(errors.QuorumNotMet):
+        db.delete("k", r=1, bucket="tags")
+
+
 @pytest.mark.zdynamo(partitions=4, buckets=STRICT_TYPES)
 def test_a_touch_renews_a_whole_counter_set_or_map(zdynamo_simulation) -> None:
     cluster = zdynamo_simulation

@@ -151,8 +151,9 @@ class ConvergentWrites(Service):
         self, change: Change, r: int, placement: Placement, now: Now, *, is_optional: bool = False
     ) -> list[Effect]:
         """Read, and then write. If `is_optional`, the read needs no more owners than the write."""
-        write = change.entry
-        is_strict = bool(write.quorum.primary or self._buckets.of(change.message.bucket).pr)
+        write, pr = change.entry, self._buckets.of(change.message.bucket).pr
+        r = max(r, pr)
+        is_strict = bool(write.quorum.primary or pr)
         is_strict &= not is_optional or write.quorum.primary >= r
         quorum = Quorum(r, r if is_strict else 0, write.quorum.owners_only)
         read = read_before(write, quorum, partial(self._on_read, change))
