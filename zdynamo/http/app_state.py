@@ -68,9 +68,13 @@ class AppState:
         topology = self.client.topology_known
         return (topology.limits if topology and topology.limits else DEFAULTS).value_bytes_max
 
-    def hold(self, count: int) -> None:
-        """Reserve `count` bytes for a request body. Raises: Problem if the budget is exhausted."""
-        if self.bodies_bytes + count > BODIES_BYTES_MAX:
+    def hold(self, count: int, *, held: int = 0) -> None:
+        """Reserve `count` more bytes for a request body that has reserved `held` bytes.
+
+        Raises:
+            Problem: Other bodies use too much memory. A single body always fits.
+        """
+        if self.bodies_bytes > held and self.bodies_bytes + count > BODIES_BYTES_MAX:
             raise busy("too many large requests are in progress: try again later")
         self.bodies_bytes += count
 

@@ -69,6 +69,12 @@ def test_large_requests_over_the_memory_budget_are_rejected_as_retryable(http: H
     assert http.put("/v1/buckets/b/keys/room", b"1").status == 204
 
 
+def test_a_single_body_may_exceed_the_memory_budget(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zdynamo.http.app_state.BODIES_BYTES_MAX", 10)
+
+    assert http.put("/v1/buckets/b/keys/room", b"x" * 11).status == 204
+
+
 def test_a_request_always_releases_its_memory_budget(http: Http) -> None:
     state: AppState = http.state
 

@@ -175,7 +175,7 @@ class Request:
                 raise received.get("problem") or malformed("the connection closed before the body was complete")
             chunks.append(received.get("body", b""))
             more = received.get("more_body", False)
-            self.state.hold(len(chunks[-1]))
+            self.state.hold(len(chunks[-1]), held=self._reserved_bytes)
             self._reserved_bytes += len(chunks[-1])
 
 
