@@ -127,9 +127,9 @@ class Overloaded(RequestError):
     """The cluster or the client is at its load limit. The request had no effect; retry after `retry_after_ms`."""
 
     def __init__(self, retry_after_ms: int, reason: str = "") -> None:
-        """Build the message. `reason` replaces the default text, which describes the nodes' request limit."""
+        """Build the message. `reason` replaces the default text, which describes overloaded nodes."""
         default = (
-            f"the nodes are at their request limit (limits.requests_max); retry in {retry_after_ms} ms with fewer "
+            f"the nodes are at a load limit, such as limits.requests_max; retry in {retry_after_ms} ms with fewer "
             "concurrent requests, or use put_many and get_many, which limit concurrency"
         )
         super().__init__(f"overloaded, the request had no effect: {reason or default}")

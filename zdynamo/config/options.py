@@ -114,7 +114,7 @@ class ClusterSettings(Section):
     """Whether a new node takes over its share of the data automatically. If false, it waits for `zdynamo join`."""
 
     min_members: Annotated[int, Meta(ge=1, le=1000)] = 1
-    """A new cluster refuses data until this many nodes have joined. Cannot change after bootstrap."""
+    """A new cluster refuses data until it has this many nodes, and at least two with seeds. Fixed at bootstrap."""
 
 
 class QuorumSettings(Section):

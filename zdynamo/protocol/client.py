@@ -293,7 +293,7 @@ class Found(Struct, array_like=True, tag=0, frozen=True):
     siblings: tuple[SiblingValue, ...]
     kind: Literal["", "counter", "set", "map"] = ""  # if not empty, the only sibling is the computed value
     next_expiry_ms: int = 0  # with `kind`, the Unix time at which the first element expires, or 0
-    revision: int = 0  # in a linearizable bucket at feature level 3, a number that every write and touch changes
+    revision: int = 0  # in a linearizable bucket at feature level 3, a number that changes with the version or expiry
 
 
 class Absent(Struct, array_like=True, tag=1, frozen=True):
@@ -316,8 +316,8 @@ class Vote(Struct, array_like=True, tag=18, frozen=True):
 class Done(Struct, array_like=True, tag=2, frozen=True):
     """W replicas have stored the write, and the context includes it.
 
-    `changed` is false if a delete found no value, or if a touch found no value or encountered another write. The
-    context of a touch includes no writes.
+    `changed` is false if a delete found no value, or if a touch found no value or encountered another write. In an
+    ordinary bucket, the context of a touch includes no writes.
     """
 
     request: RequestId

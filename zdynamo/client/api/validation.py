@@ -172,7 +172,7 @@ def check_deadline(deadline_ms: Duration) -> int:
 def check_hedge(hedge_after_ms: Duration) -> int:
     hedge_after_ms = check_duration("hedge_after_ms", hedge_after_ms)
     if not 0 <= hedge_after_ms <= DEADLINE_MS_MAX:
-        raise Refused(f"hedge_after_ms is {hedge_after_ms}: use a positive delay, or 0 to disable hedged reads")
+        raise Refused(f"hedge_after_ms is {hedge_after_ms}: use a positive delay, or 0 for an adaptive one")
     return hedge_after_ms
 
 

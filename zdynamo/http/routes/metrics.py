@@ -77,7 +77,7 @@ METRICS: dict[str, Metric] = {
     "requests.forwarded": Metric("requests_forwarded_total", "Requests forwarded to another coordinator."),
     "requests.unanswered": Metric("requests_in_progress", "Requests in progress."),
     "requests.bytes_in_flight": Metric("requests_in_progress_bytes", "Memory used by requests in progress."),
-    "conditions.failed": Metric("conditions_failed_total", "Conditional puts whose condition did not hold."),
+    "conditions.failed": Metric("conditions_failed_total", "Failed conditions of puts in ordinary buckets."),
     "reads.with_siblings": Metric("reads_with_siblings_total", "Reads that found more than one value."),
     "requests.plain_lane": Metric("plain_lane_total", "Gets and puts that reused the checks of a similar request."),
     "reads.direct": Metric("reads_direct_total", "Gets answered with a vote, without contacting a peer."),

@@ -1,4 +1,4 @@
-"""Faults that target the votes of linearizable buckets. Only linearizable runs inject them."""
+"""Faults that target the votes of linearizable buckets."""
 
 from collections.abc import Callable
 from functools import partial
