@@ -252,15 +252,8 @@ class Run(ABC):
         self.violations += cluster_invariants.bounded(self.simulation)
 
     def _reversions(self) -> list[tuple[str, int, float]]:
-        """Return each snapshot reversion as the node's name, its time, and the time at which the node learned of it.
-
-        A node reverted to before it joined takes over its former identity instead, which also counts as learning of it.
-        """
-        detections = [
-            (ms, node)
-            for ms, node, event in self.simulation.notes
-            if event.name == "member.old_copy" or (event.name == "cluster.joined" and event.fields["took_over"])
-        ]
+        """Return each snapshot reversion as the node's name, its time, and the time at which the node learned of it."""
+        detections = [(ms, node) for ms, node, event in self.simulation.notes if event.name == "member.old_copy"]
         return [
             (name, at_ms, min((ms for ms, node in detections if node == name and ms >= at_ms), default=math.inf))
             for name, at_ms in self.faults.reversions
@@ -281,17 +274,9 @@ class Run(ABC):
 
     def _late_detections(self) -> Iterator[Violation]:
         for name, since_ms, until_ms in self._reversions():
-            if until_ms > since_ms + DETECTED_WITHIN_MS and not self._joined_slowly(name, since_ms, until_ms):
+            if until_ms > since_ms + DETECTED_WITHIN_MS:
                 description = f"{name} was reverted to a snapshot at {since_ms} ms, undetected until {until_ms} ms"
                 yield Violation("regular-reads", description)
-
-    def _joined_slowly(self, name: str, since_ms: int, until_ms: float) -> bool:
-        """Return True if a node reverted to before its join, and so serving nothing, waited for a slow seed."""
-        has_joined = any(
-            (ms, node, event.name) == (until_ms, name, "cluster.joined") for ms, node, event in self.simulation.notes
-        )
-        slow_disks = (fault for fault in self.faults.log if fault.name == "slow-disk")
-        return has_joined and any(fault.begin_ms <= until_ms and since_ms <= fault.end_ms for fault in slow_disks)
 
     def _until(self, audits: list[Audit], at_most_ms: int) -> bool:
         """Run until all `audits` checks pass and return True. On timeout, record the violations and return False."""

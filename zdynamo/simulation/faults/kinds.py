@@ -463,7 +463,8 @@ def _snapshot(faults: FaultSchedule) -> ActiveFault:
         simulation.disks[name] = snapshot
         if faults.random.random() < 0.5:
             set_clock(faults, name, began_ms - simulation.time_ms)
-        faults.reversions.append((name, simulation.time_ms))
+        if snapshot.kept.cluster:  # Otherwise the copy predates the node's join, and has nothing stale to serve.
+            faults.reversions.append((name, simulation.time_ms))
         faults.up(name)
         faults.losing.add(name)
 
