@@ -20,7 +20,7 @@ class StoreError(ZdynamoError):
 
 
 class StoreFull(StoreError):
-    """Never raised; programs written against 0.1 may import it. A write to a full disk raises `Refused`."""
+    """Never raised; programs written against 0.1 may import it. A full disk usually causes `Refused`."""
 
 
 class StoreFailed(StoreError):

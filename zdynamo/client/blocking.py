@@ -72,8 +72,8 @@ def stepping(
 class Client(BaseClient[V, N]):
     """A connection to a cluster, safe to share between threads and to use after a fork.
 
-    The client connects on the first call. It sends each request to an owner of the key and retries on other nodes
-    within the deadline. Keys are str or bytes: "a" and b"a" are the same key.
+    The client connects on the first call. It prefers an owner of the key, and retries on other nodes within the
+    deadline. Keys are str or bytes: "a" and b"a" are the same key. Linearizable buckets refuse `r`, `w`, `pr` and `pw`.
 
     A failed request raises a subclass of `RequestError`:
 

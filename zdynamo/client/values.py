@@ -47,7 +47,7 @@ class Value(Struct, Generic[V, N], frozen=True):
     """The result of a get, merged from R replicas. It is falsy if the key has no value."""
 
     siblings: list[V]  # One value per concurrent write. Empty if the key has no value.
-    context: bytes  # Opaque. Pass it to a put or delete to supersede exactly these siblings.
+    context: bytes  # Opaque. Pass it to a put or delete to supersede these siblings.
     resolver: Resolver[V] | None = None
     expires_ms: int = 0  # Unix time. If zero, the value never expires.
 

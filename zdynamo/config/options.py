@@ -92,7 +92,7 @@ class ClusterSettings(Section):
     """Bootstrapping and joining a cluster."""
 
     seeds: Annotated[list[str], Meta(examples=[[f"127.0.0.1:{CLIENT_PORT}"]])] = []
-    """Public addresses (HOST:PORT) of members. One reachable seed is enough. If empty, the node bootstraps a new
+    """Public addresses (HOST:PORT) of members. One reachable seed is enough. If empty, a new node bootstraps a
     cluster."""
 
     bootstrap: bool = False
@@ -128,8 +128,8 @@ class QuorumSettings(Section):
     acknowledged write unless fallbacks were used."""
 
     replica_timeout_ms: Positive = 100
-    """Milliseconds to wait for a replica, beyond its measured round trip, before using a fallback. A forwarded request
-    is also sent to another node after three times this timeout."""
+    """Minimum milliseconds to wait for a replica, beyond its measured round trip, before using a fallback. A forwarded
+    request is also sent to another node after three times this timeout."""
 
 
 class StorageSettings(Section):
@@ -139,9 +139,10 @@ class StorageSettings(Section):
     """`rocksdb` stores records on disk. `memory` loses them when the process exits."""
 
     durability: Literal["always", "interval", "never"] = "interval"
-    """When to fsync writes. `always` syncs each batch before acknowledging it, `interval` syncs within
-    `flush_interval_ms`, and `never` leaves it to the operating system. In every mode a write reaches the operating
-    system before it is acknowledged, so kill -9 loses nothing. A power failure may lose unsynced writes."""
+    """When to fsync writes outside linearizable buckets, which always sync. `always` syncs each batch before
+    acknowledging it, `interval` syncs within `flush_interval_ms`, and `never` leaves it to the operating system. In
+    every mode a write reaches the operating system before it is acknowledged, so kill -9 loses nothing. A power failure
+    may lose unsynced writes."""
 
     flush_interval_ms: Positive = 1000
     """Milliseconds of acknowledged writes that a power failure can lose if `durability` is `interval`. An fsync starts
@@ -190,9 +191,9 @@ class MembershipSettings(Section):
     """Phi threshold at which an unresponsive member becomes suspect. 8 means one false alarm in 10^8 heartbeats."""
 
     probe_timeout_ms: Annotated[int, Meta(ge=10)] = 600
-    """Milliseconds that a suspect has to respond to a ping before it is marked down, if three other members confirm the
-    suspicion. The timeout is up to three times as long without confirmations, and half as long if the connection is
-    closed. A lower value detects failures sooner, but may mark busy nodes down."""
+    """Milliseconds that a suspect has to respond to a ping before it is marked down, if the members asked (up to three)
+    confirm the suspicion. The timeout is up to three times as long without confirmations, and half as long if the
+    connection is closed. A lower value detects failures sooner, but may mark busy nodes down."""
 
     exchange_ms: Annotated[int, Meta(ge=100)] = 5000
     """Milliseconds between member table exchanges. Each is with a random member, reachable or not."""
@@ -212,10 +213,10 @@ class LimitSettings(Section):
     """Maximum key size in bytes."""
 
     value_bytes_max: Annotated[int, Meta(ge=1, le=64 * 2**20)] = 8 * 2**20
-    """Maximum value size in bytes."""
+    """Maximum value size in bytes, at most 8 MiB in a linearizable bucket."""
 
     value_warn_bytes: Positive = 2**20
-    """Value size in bytes at which a put logs a warning."""
+    """Value size in bytes at which a put logs a warning, except in a linearizable bucket."""
 
     siblings_max: Annotated[int, Meta(ge=2)] = 100
     """Number of siblings at which client puts that add another are refused."""
@@ -314,8 +315,8 @@ class RedisSettings(Section):
     """The Redis gateway, which `node.redis_port` or `--redis-port` enables."""
 
     strict: bool = False
-    """Execute each connection's commands serially, and refuse MULTI blocks and MSET with several keys. This shows
-    whether an application depends on atomicity or order across keys."""
+    """Execute each connection's commands serially, and refuse renames, and MULTI blocks and MSET with several keys.
+    This shows whether an application depends on atomicity or order across keys."""
 
     scripts: bool = True
     """Whether clients may run Lua scripts."""

@@ -49,8 +49,8 @@ def increment(
 ) -> None:
     """Atomically add to an integer, and print the result.
 
-    The bucket must be linearizable. A key without a value counts as 0. After exit code 5, the increment may have been
-    applied. After any other failure it was not. A result beyond --minimum or --maximum gives exit code 1.
+    The bucket must be linearizable. A key without a value counts as 0. After exit code 5 or Ctrl-C, the increment may
+    have been applied. After any other failure it was not. A result beyond --minimum or --maximum gives exit code 1.
 
     Example: zdynamo increment invoices --bucket counters
 
@@ -73,8 +73,8 @@ def append(
 ) -> None:
     """Atomically append to a value, and print its length.
 
-    The bucket must be linearizable. A key without a value is created. The length is in bytes. After exit code 5, the
-    data may have been appended. After any other failure it was not.
+    The bucket must be linearizable. A key without a value is created. The length is in bytes. After exit code 5 or
+    Ctrl-C, the data may have been appended. After any other failure it was not.
 
     Example: zdynamo append order/7 'shipped;' --bucket events
     """

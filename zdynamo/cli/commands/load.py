@@ -72,11 +72,11 @@ def load(
     Each line overwrites its key, so the last line for a key wins. A minimal line is {"key": ..., "value": ...}, and
     may also have "bucket" and "ttl_ms". Expired lines are skipped. A line that fails is reported with its number,
     loading continues, and the exit code is 1. With --json, the outcome of every line is printed. Loading stops if the
-    first 20 lines are all invalid.
+    first 20 lines are all invalid, or if a bucket has the wrong type or cannot be created.
 
     The output of dump --all creates the missing buckets with their settings. For other input, create a linearizable,
-    counter, set or map bucket first. In a linearizable bucket, keys get new versions and a line with siblings fails.
-    A counter, set or map bucket accepts integers, lists or objects respectively.
+    grouped, counter, set or map bucket first. In a linearizable bucket, keys get new versions and a line with siblings
+    fails. A counter, set or map bucket accepts integers, lists or objects respectively.
 
     A dump that ends early is loaded with a warning.
 

@@ -47,7 +47,7 @@ POLL_SECONDS = 0.05  # Polling interval.
 
 JoinArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members.")]
 LeaveArgument = Annotated[
-    str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members. Default: the member at --node.")
+    str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members. Default: the sole --node address.")
 ]
 RemoveArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of dead members.")]
 FewerOption = Annotated[bool, typer.Option("--fewer-copies", help="Leave even if fewer than N members would remain.")]

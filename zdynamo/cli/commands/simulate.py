@@ -52,7 +52,8 @@ def simulate(
     ] = "1",
     seeds: Annotated[int, Option("--seeds", metavar="K", min=1, help="The number of consecutive seeds.")] = 20,
     nodes: Annotated[
-        int, Option("--nodes", metavar="N", min=0, max=NODES_MAX, help="Cluster size. If 0, the seed selects 3 to 9.")
+        int,
+        Option("--nodes", metavar="N", min=0, max=NODES_MAX, help="3 or more nodes. If 0, the seed selects 3 to 9."),
     ] = 0,
     faults: Annotated[
         list[str] | None,
@@ -91,8 +92,8 @@ def simulate(
 ) -> None:
     """Inject faults into simulated clusters and check invariants.
 
-    Clusters run in virtual time, and the seed determines the whole run. Runs apply a workload under faults,
-    finalize an upgrade, check availability while a fault lasts, and restore a backup. If an invariant is violated,
+    Clusters run in virtual time, and the seed determines the whole run. Runs apply a workload under faults, and may
+    also finalize an upgrade, check availability while a fault lasts, and restore a backup. If an invariant is violated,
     the output includes an event trace and the command to reproduce the run, and the exit code is 1.
 
     Example: zdynamo simulate --seeds 100 --jobs 2

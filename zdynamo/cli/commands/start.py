@@ -150,8 +150,8 @@ def start(
 ) -> None:
     """Run one node in the foreground, until Ctrl-C or SIGTERM.
 
-    Without --seed, the node bootstraps a new cluster, unless its data directory already belongs to one. A new cluster
-    accepts data once --min-members nodes have joined. Nodes that join later receive their share by rebalancing.
+    Without seeds, a new node bootstraps a cluster, unless an existing one contacts it. A new cluster accepts data once
+    --min-members nodes have joined. Nodes that join later receive their share by rebalancing.
 
     Example: zdynamo start --data data/a --min-members 3
 

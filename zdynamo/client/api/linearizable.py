@@ -119,7 +119,7 @@ def increment(
     """Atomically add to an integer. A key without a value counts as 0.
 
     Args:
-        key: The key, as str or bytes. Its value is an int, or a decimal number as str or bytes, and keeps that type.
+        key: The key, as str or bytes. Its value is an int, or a decimal integer as str or bytes, and keeps that type.
         by: The amount to add, which may be negative.
         bucket: The name of a linearizable bucket.
         minimum: The lowest result to accept.

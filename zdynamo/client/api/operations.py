@@ -157,7 +157,7 @@ def delete(
         key: The key, as str or bytes.
         bucket: The bucket name. Defaults to the client's.
         context: The context of an earlier get or put. If passed, only those values are deleted, except in an lww
-            bucket.
+            bucket. It is a condition in a linearizable bucket, and refused for a counter, set or map.
         r: The number of replicas that must respond. Defaults to the bucket's setting.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
         deadline_ms: The time limit for the call. Defaults to the client's.
@@ -243,7 +243,7 @@ def expire(
         True if the key has a value.
 
     Raises:
-        WrongType: The key is a counter, set or map, whose TTL can only be extended or removed.
+        WrongType: The key is a counter, set or map, and `ttl_ms` is not zero. Use `touch`.
         SiblingsFound: There are siblings, and the bucket has no merge function.
         RequestError: The request failed. `Client` lists the subclasses.
 
@@ -483,7 +483,7 @@ def clear(
     """Delete every key in a bucket, except those written after the call began.
 
     Args:
-        bucket: The bucket to empty. Required unless the client is a bucket handle. The other
+        bucket: The bucket to empty. Required unless the client is a handle of a bucket other than `default`. The other
             arguments are the same as for `delete_prefix`.
 
     Returns:

@@ -42,7 +42,7 @@ def drop_bucket(
 
     The bucket refuses requests meanwhile. Once a drop has started, the cluster completes it without the client, as
     soon as every member is up. To wait after an error, poll `buckets` while the bucket's state is "dropping": another
-    call could drop a new bucket of that name. Dropping a bucket that does not exist is harmless.
+    call could drop a new bucket of that name. A bucket that does not exist counts as empty.
 
     Args:
         name: The bucket name. The bucket need not have been created.

@@ -66,14 +66,15 @@ def create_bucket(
     Args:
         name: The bucket name.
         consistency: "eventual" or "linearizable". It cannot be changed later. A linearizable bucket must have no keys
-            yet, and accepts no setting other than `expiry_ms`.
+            yet, and accepts no setting other than `expiry_ms` and `grouped`.
         r: The number of replicas that must respond to a read. If zero, the cluster's default.
         w: The number of replicas that must acknowledge a write. If zero, the cluster's default.
         pr: The number of responses that must come from owners. If nonzero, fallbacks do not count towards `r`.
         pw: The number of acknowledgements that must come from owners, not fallbacks.
         expiry_ms: The default TTL. If zero, values never expire.
         conflict: "siblings", "lww", "merge:MODULE:FUNCTION", or a data type: "counter", "set" or "map". A data type
-            cannot be changed later, and its bucket must have no keys yet.
+            cannot be changed later, and its bucket must have no keys yet. A custom merge function must first appear in
+            the nodes' configuration files.
         grouped: If True, the keys that are equal up to their first slash are stored together, so that `range` can read
             them in order. This cannot be changed later, and the bucket must have no keys yet.
         exist_ok: If True, accept an existing bucket that has this consistency and data type, and is grouped if
