@@ -53,6 +53,21 @@ def test_after_an_error_the_same_call_deletes_the_rest() -> None:
         assert client.delete_prefix("k/") == 1
 
 
+@pytest.mark.parametrize(("down", "may_be_applied"), [("a", True), ("abcd", False)])
+def test_an_error_states_whether_other_keys_may_have_been_deleted(down: str, may_be_applied: bool) -> None:
+    cluster = simulate(nodes=5, partitions=8, buckets={"strict": {"w": 3, "pw": 3}})
+    db = cluster.client(via="e")
+    db.put_many({f"k/{number}": number for number in range(20)}, bucket="strict")
+    for name in down:
+        cluster.kill(name)
+    cluster.run(3_000)
+
+    with pytest.raises(errors.QuorumNotMet) as raised:
+        db.delete_prefix("k/", bucket="strict")
+
+    assert raised.value.may_be_applied == may_be_applied
+
+
 def test_the_async_client_can_clear_a_bucket(zdynamo_cluster: InProcessCluster) -> None:
     async def clears() -> int:
         async with AsyncClient(*zdynamo_cluster.addresses, context=zdynamo_cluster.context) as client:

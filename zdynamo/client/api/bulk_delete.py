@@ -16,7 +16,8 @@ from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.update import StepsTo
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.calls import Batch, Call
-from zdynamo.client.engine.outcomes import Outcome, answer_of, changed_by, raw_outcome
+from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome, answer_of, changed_by, raw_outcome
+from zdynamo.errors import RequestError
 from zdynamo.protocol.client import (
     Absent,
     ClientRequest,
@@ -24,9 +25,11 @@ from zdynamo.protocol.client import (
     Delete,
     DescribeCluster,
     DescribeNode,
+    Done,
     Found,
     Get,
     NodeDescription,
+    OutcomeUnknown,
     Topology,
 )
 from zdynamo.protocol.levels import CUTOFF_LEVEL
@@ -51,6 +54,7 @@ class BulkDelete:
         self._began_at_ms = 0
         self._cutoff_ms = 0  # Stays zero, which spares no key, if no node reports its time.
         self._level = 0
+        self._may_have_deleted = False
 
     def run(self, bucket: str, prefix: str | bytes, progress: Progress | None) -> StepsTo[int]:
         """Begin, delete the keys with a prefix, and return their count. Raises: TypeError, RequestError."""
@@ -71,6 +75,13 @@ class BulkDelete:
 
     def delete_prefix(self, bucket: str, prefix: str | bytes, progress: Progress | None) -> StepsTo[int]:
         """Delete the keys with a prefix, and return their count. Raises: RequestError. Deleted keys stay deleted."""
+        try:
+            return (yield from self._delete_listed(bucket, prefix, progress))
+        except RequestError as error:
+            error.may_be_applied |= self._may_have_deleted
+            raise
+
+    def _delete_listed(self, bucket: str, prefix: str | bytes, progress: Progress | None) -> StepsTo[int]:
         listing = Listing(bucket, prefix, None, None, self._deadline_ms)
         deleted = 0
         more = True
@@ -84,6 +95,7 @@ class BulkDelete:
                 else:
                     more = False
             outcomes = yield from self.delete_keys(bucket, keys)
+            self._may_have_deleted |= any(isinstance(each, Done | OutcomeUnknown | DeadlinePassed) for each in outcomes)
             deleted += sum(map(changed_by, outcomes))
             if progress is not None:
                 progress(deleted)
