@@ -37,7 +37,7 @@ def health(
 
     Requests /healthz, or /readyz, at the address that the configuration file and the ZDYNAMO_* variables specify. If
     the node has no HTTP port, makes the same check on its client port, with the cluster key or else ZDYNAMO_TOKEN. The
-    exit code is 0 if the check succeeds and 1 otherwise.
+    exit code is 0 if the check succeeds and 1 if it fails.
 
     Example: zdynamo health
 

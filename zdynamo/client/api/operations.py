@@ -163,7 +163,7 @@ def delete(
         deadline_ms: The time limit for the call. Defaults to the client's.
 
     Returns:
-        True if there was a value to delete.
+        True if there was a value to delete. With a context, it can also be True for an absent key.
 
     Raises:
         RequestError: The request failed. `Client` lists the subclasses.
