@@ -80,6 +80,11 @@ class SimulatedBackup:
         if not self.made:
             yield Violation("progress", "no backup has succeeded")
 
+    @property
+    def omits_nodes(self) -> bool:
+        """True if a member was unavailable, and therefore has no checkpoint in the backup."""
+        return self._cluster is not None and len(self._stores) < len(self._cluster.members)
+
     def restore(self) -> None:
         """Replace the running cluster with one restored from this backup."""
         assert self._cluster is not None and self.made, "there is no backup"

@@ -70,16 +70,17 @@ class TypeRecorder:
         versions[sibling.dot] = sibling
         return [each for dot, each in versions.items() if dot <= sibling.dot]
 
-    def rewind(self, began_ms: int, ended_ms: int) -> None:
+    def rewind(self, began_ms: int, ended_ms: int, *, omits_nodes: bool) -> None:
         """Keep only the updates that a backup made in this interval may contain, and forget all readings.
 
-        An update that ended before the backup began must be present. One that overlaps the backup may be present.
+        An update that ended before the backup began must be present. One that overlaps the backup may be present,
+        and so may one with a lower `w` if the backup omits a node. [exemption: lower-w]
         """
         for history in self.histories.values():
             history.readings.clear()
             history.updates = [update for update in history.updates if update.begin_ms <= ended_ms]
             for update in (*history.updates, *history.touches):
-                if update.outcome == "ok" and update.end_ms >= began_ms:
+                if update.outcome == "ok" and (update.end_ms >= began_ms or (update.w and omits_nodes)):
                     update.outcome = "unknown"
 
     def trace(self, place: Key | None) -> list[Line]:

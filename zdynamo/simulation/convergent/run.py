@@ -196,7 +196,7 @@ class ConvergentRun(Run):
         for driver in (self._driver, *self._writers):
             driver.close()
         self.backup.restore()
-        self.recorder.rewind(self.backup.began_ms, self.backup.ended_ms)
+        self.recorder.rewind(self.backup.began_ms, self.backup.ended_ms, omits_nodes=self.backup.omits_nodes)
         if not self._until(CONVERGED, CONVERGENCE_MS):
             return
         self._connect()
