@@ -9,7 +9,7 @@ import pytest
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.simulation.checks.client_invariants import check
 from zdynamo.simulation.disk import SimulatedStore
-from zdynamo.simulation.faults.kinds import KINDS
+from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.runs import RandomRun, RunPlan, run, story
 
@@ -118,12 +118,15 @@ def test_a_node_rolled_back_to_before_its_join_replaces_itself_without_notificat
         before.kept = SavedMembership(node=simulation.disks["c"].kept.node)
         simulation.kill("c")
         simulation.disks["c"] = before
-        run.faults.reversions.append(("c", simulation.time_ms))
         run.faults.up("c")
 
     simulation.at(3_000, put_back)
+    violations = run.result().violations
 
-    assert (run.simulation.limits.w, run.result().violations) == (2, [])
+    limit_ms = 3_000 + DETECTED_WITHIN_MS
+    events = [event for ms, node, event in simulation.notes if node == "c" and 3_000 <= ms <= limit_ms]
+    assert [event.fields["took_over"] for event in events if event.name == "cluster.joined"] == [True]
+    assert (simulation.limits.w, violations) == (2, [])
 
 
 @pytest.mark.slow
