@@ -74,7 +74,7 @@ def test_a_script_can_neither_create_nor_be_bytecode():
     _, refused, _ = run_script(Call(parse_script(bytecode)), None, NOW_MS)
 
     assert refused.text.startswith(b"ERR Error compiling script")
-    assert reply("return {type(string.dump), type(('').dump)}") == [b"nil", b"nil"]
+    assert reply("return ('').dump(function() end)").text.startswith(b"ERR the script wrote nothing")
 
 
 def test_scripts_share_nothing():
@@ -124,6 +124,9 @@ def test_expiry_uses_the_time_of_the_batch_and_time_that_of_the_call():
         ("cjson.encode_sparse_array(true)", "ERR the script wrote nothing, because cjson.encode_sparse_array is not"),
         ("redis.call('SELECT', 1)", "ERR This Redis command is not allowed from script"),
         ("return struct.pack('b', 1)", "ERR the script wrote nothing, because struct is not supported"),
+        ("getfenv()", "ERR the script wrote nothing, because getfenv is not supported"),
+        ("setfenv(1, {})", "ERR the script wrote nothing, because setfenv is not supported"),
+        ("string.dump(function() end)", "ERR the script wrote nothing, because string.dump is not supported"),
         (MEBIBYTE + "redis.call('DEL', KEYS[1]) redis.call('ZADD', KEYS[1], 1, text)", "ERR the zset would have"),
         ("redis.setresp(3)", "ERR the script wrote nothing, because redis.setresp(3) is not supported"),
         ("redis.set_repl(redis.REPL_NONE)", "ERR the script wrote nothing, because redis.set_repl(0) is not supported"),

@@ -8,8 +8,8 @@ local ARGUMENT_ERROR = "ERR Lua redis lib command arguments must be strings or i
 local OUT_OF_MEMORY = "not enough memory" -- Lua's own error for a failed allocation.
 local SCRIPT = "@user_script"
 local ONLY_IN_REDIS = {
-  bit = true, cmsgpack = true, collectgarbage = true, coroutine = true, gcinfo = true, load = true, loadstring = true,
-  struct = true,
+  bit = true, cmsgpack = true, collectgarbage = true, coroutine = true, gcinfo = true, getfenv = true, load = true,
+  loadstring = true, setfenv = true, struct = true,
 }
 
 -- Lua 5.1 does not collect garbage when an allocation fails, and its incremental steps ignore the size of allocations.
@@ -164,7 +164,7 @@ local function protected_results(succeeded, ...)
   return false, error_text((...)) or (...)
 end
 
-string.dump = nil
+string.dump = function() unsupported("string.dump") end
 
 local globals = {
   _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, math = math,
