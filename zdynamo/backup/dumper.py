@@ -53,7 +53,8 @@ class BucketDump:
     async def _read(self, keys: list[bytes]) -> list[bytes]:
         """Return the lines of the keys, except those deleted since they were listed and those of lock waiters."""
         client, bucket = self._client, self.bucket
-        outcomes = zip(keys, await client.ask_many([make_get(key, bucket, r=self._r) for key in keys]), strict=True)
+        gets = [make_get(key, bucket, r=self._r, pr=self._r) for key in keys]  # As in the listing, R counts owners.
+        outcomes = zip(keys, await client.ask_many(gets), strict=True)
         found = {key: answer_of(outcome, Found) for key, outcome in outcomes if not isinstance(outcome, Absent)}
         mixed = [key for key, each in found.items() if self._lists_expiries and has_mixed_expiries(each)]
         expiries: dict[bytes, list[int]] = {}

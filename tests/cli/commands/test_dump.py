@@ -163,15 +163,17 @@ def test_a_key_named_like_a_lock_waiter_is_dumped_from_a_bucket_that_cannot_have
     assert [json.loads(line)["key"] for line in lines] == [key]
 
 
-def test_a_dump_with_a_read_quorum_of_one_needs_only_one_owner(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+@pytest.mark.parametrize("pr", [0, 2])
+def test_a_dump_with_a_read_quorum_of_one_needs_only_one_owner(capfdbinary, pr) -> None:
     async def dump(cluster: InProcessCluster, node: str) -> None:
         async with LoopClient(cluster.address(node), context=cluster.context) as client:
-            await write_keys(client, "default", prefix=b"", after="", throttle=False, r=1)
+            await write_keys(client, "orders", prefix=b"", after="", throttle=False, r=1)
 
     with InProcessCluster(Shape(nodes=2)) as cluster:
         cluster.wait_until_ready()
         with cluster.client() as client:
-            client.put("key", "value", w=2)
+            client.create_bucket("orders", pr=pr)
+            client.put("key", "value", bucket="orders", w=2)
         running, stopped = cluster.names
         cluster.stop(stopped)
         cluster.wait_until_down(stopped)
