@@ -16,8 +16,9 @@ from support.scenarios import (
     values,
 )
 
+from zdynamo.admin.readiness import readiness_problems
 from zdynamo.core.membership.restored import missing_members
-from zdynamo.protocol.client import DescribeCluster, Done, Found, OutcomeUnknown, Put, QuorumNotMet
+from zdynamo.protocol.client import DescribeCluster, DescribeNode, Done, Found, OutcomeUnknown, Put, QuorumNotMet
 from zdynamo.protocol.levels import MACHINES_LEVEL, FeatureLevel
 from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import Simulation
@@ -64,6 +65,18 @@ def test_an_isolated_machine_accepts_writes_only_with_w_1(via, after_ms):
 
     assert isinstance(response, OutcomeUnknown | QuorumNotMet)
     assert isinstance(put(simulation, via, b"k", b"v", w=1), Done)
+
+
+def test_only_the_nodes_of_an_isolated_machine_are_not_ready():
+    def problems(name):
+        requests = (DescribeCluster(request_id(), ""), DescribeNode(request_id(), ""))
+        return readiness_problems(*(send_request(simulation, name, request) for request in requests))
+
+    simulation = machines()
+    cut_off(simulation, ["x1", "x2"], DETECTED_MS)
+
+    assert problems("x1") == problems("x2") == ["a quorum needs 2 machines: this node reaches 1"]
+    assert problems("y1") == problems("z2") == []
 
 
 @pytest.mark.parametrize("via", ["x1", "x2"])

@@ -2,7 +2,7 @@
 
 A node is ready when it has joined, has all its data, and reaches enough members for R and W. Any member of the layout
 counts, because fallbacks can replace owners. Counting only owners would take every node out of service when two nodes
-fail. A member outside the layout stores nothing.
+fail. A member outside the layout stores nothing, and the members of one machine count once.
 
 A node that is catching up on linearizable buckets is not ready, so that a rolling restart waits until it votes again. A
 missing voting majority does not affect readiness: the node still serves other buckets, and waiting would not help.
@@ -11,6 +11,7 @@ A node that recovers from a power cut is ready once it reaches the other owners,
 """
 
 from zdynamo.admin.ownership import partitions_below_quorum
+from zdynamo.core.ring.machines import Machines
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import NodeId
 
@@ -31,8 +32,10 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
     quorum = max(description.statistics.r, description.statistics.w)
     in_layout = {member.id for member in topology.layout.members}
     needed = min(quorum, topology.constants.n, len(in_layout))
-    if (reachable := len(_reachable(topology) & in_layout)) < needed:
-        problems.append(f"a quorum needs {needed} members: this node reaches {reachable}")
+    machines = Machines(topology, topology.level.prepared)
+    if (reachable := len({machines.of(node) for node in _reachable(topology) & in_layout})) < needed:
+        unit = "machines" if machines.are_shared else "members"
+        problems.append(f"a quorum needs {needed} {unit}: this node reaches {reachable}")
     return problems
 
 
