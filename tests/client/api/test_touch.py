@@ -1,5 +1,6 @@
 """Expiry, `touch`, `expire` and `keep_ttl` through the client API."""
 
+from contextlib import nullcontext
 from datetime import timedelta
 
 import pytest
@@ -106,6 +107,22 @@ def test_a_smaller_r_does_not_lower_the_pr_of_a_set_bucket(zdynamo_simulation) -
         db.touch("k", ttl_ms=60_000, r=1, bucket="tags")
     with pytest.raises(errors.QuorumNotMet):
         db.delete("k", r=1, bucket="tags")
+
+
+@pytest.mark.zdynamo(nodes=5, partitions=4, buckets={"sloppy": {"conflict": "set"}, **STRICT_TYPES})
+@pytest.mark.parametrize(
+    ("bucket", "outcome"), [("sloppy", nullcontext()), ("set", pytest.raises(errors.QuorumNotMet))]
+)
+def test_only_a_strict_bucket_needs_owners_to_report_a_set_absent(zdynamo_simulation, bucket, outcome) -> None:
+    cluster = zdynamo_simulation
+    db = cluster.client()
+    db.set_update("k", add=["tea"], bucket=bucket)
+
+    for owner in cluster.owners("k", bucket=bucket):
+        cluster.kill(owner)
+
+    with outcome:
+        assert not db.delete("k", bucket=bucket)
 
 
 @pytest.mark.zdynamo(partitions=4, buckets=STRICT_TYPES)
