@@ -65,13 +65,13 @@ class BaseClient(Generic[V, N]):
                 One reachable node is enough. Defaults to the environment variable `ZDYNAMO_NODES`.
             deadline_ms: The default time limit for a call.
             cluster: The required cluster ID. If empty, the client uses the first cluster that it reaches.
-            hedge_after_ms: The delay before a pending get is also sent to a second node. If zero, the delay follows the
-                nodes' measured latency.
+            hedge_after_ms: A shorter delay before a pending get in an ordinary bucket can go to a second node too. By
+                default, the delay follows the nodes' measured latency.
             token: The access token for a cluster that has a key. Defaults to `ZDYNAMO_TOKEN`. Space-separated tokens
                 are tried in order, and `none` selects an unencrypted connection.
             context: A shared ZeroMQ context, for `inproc://` addresses. It is not used after a fork.
-            tracing: True to open an OpenTelemetry span per call with the global TracerProvider, or the provider to use.
-                The span is a child of the current span and the parent of the nodes' spans.
+            tracing: True to open an OpenTelemetry span per key request or batch with the global TracerProvider, or the
+                provider to use. The span is a child of the current span and the parent of the nodes' spans.
 
         Raises:
             ValueError: There is no address, or an address or token is invalid.

@@ -64,7 +64,7 @@ class BaseLock:
 
     @property
     def renewal_error(self) -> RequestError | None:
-        """The error of the latest renewal, or None if it succeeded or none has completed."""
+        """The last error that delayed renewal, or None. Use `held` to detect a lost lock."""
         return self._lease.renewal_error if self._lease else None
 
     @property

@@ -362,9 +362,9 @@ class BucketSettings(Section):
 
     conflict: str = "siblings"
     """Conflict resolution for concurrent writes. `siblings` returns all values to the reader. `lww` keeps the write
-    with the latest timestamp, and discards and counts the others. `merge:MODULE:FUNCTION` returns the result of that
-    function, which clients must be able to import and which must pass `zdynamo check-merge`. `counter`, `set` and `map`
-    make the node create a bucket of that data type in the cluster, and refuse its requests until then."""
+    with the latest timestamp, and discards the others. `merge:MODULE:FUNCTION` returns the result of that function,
+    which clients must be able to import and which must pass `zdynamo check-merge`. `counter`, `set` and `map` make the
+    node create a bucket of that data type in the cluster, and refuse its requests until then."""
 
     consistency: Consistency = "eventual"
     """With `linearizable`, the node creates the bucket in the cluster, and refuses its requests until then."""

@@ -155,7 +155,7 @@ class Mutate(Struct, array_like=True, tag=15, frozen=True):
     value: bytes = b""  # for `put` and `append`
     content_type: str = ""
     by: int = 0  # for `increment` and `bounded_increment`
-    ttl_ms: int = -1  # as in `Put`; `increment` and `append` apply it only if they create the key
+    ttl_ms: int = -1  # as in `Put`, but -2 only for `put`; increments and appends apply it only to a new key
     expires_ms: int = 0  # if not 0, the Unix time at which the value of a `put` expires, in place of `ttl_ms`
     is_lease: bool = False  # add the allowed clock skew to the TTL, so that no node expires the value early
     attempt: int = 1
@@ -330,7 +330,7 @@ class Mutated(Struct, array_like=True, tag=19, frozen=True):
 
     request: RequestId
     version: int  # the key's version afterwards, or 0 if the key is absent
-    result: int  # the new value after `increment`, the length after `append`, and otherwise 1 if a value was affected
+    result: int  # the new value after an increment, the length after `append`, and otherwise 1 if a value was affected
 
 
 class Modified(Struct, array_like=True, tag=25, frozen=True):

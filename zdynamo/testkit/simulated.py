@@ -165,7 +165,7 @@ class SimulatedCluster:
             self.simulation.network.cut |= between(side, beyond)
 
     def disturb(self, *, loss: float = 0.0, duplication: float = 0.0, delay_ms: tuple[int, int] = (1, 5)) -> None:
-        """Set the loss probability, duplication probability and delay range of messages between nodes."""
+        """Set the probabilities of loss and duplication between nodes, and the delay range of all messages."""
         for name, probability in {"loss": loss, "duplication": duplication}.items():
             if not isinstance(probability, int | float) or not 0 <= probability <= 1:
                 raise ValueError(f"{name} is {probability!r}: pass a probability from 0 to 1")

@@ -47,9 +47,9 @@ def dump(
 ) -> None:
     """Export a bucket, or the whole cluster, as JSON Lines.
 
-    Prints each key with its siblings, types and expiry times, in the format that `zdynamo load` reads. Keys are read at
-    different times, so a dump is not a point-in-time snapshot. With -r 1, one surviving owner per partition suffices,
-    except in linearizable buckets.
+    Prints each key with its siblings, types and expiry times, in the format that `zdynamo load` reads. Only --all keeps
+    a separate expiry time for each element of a set or map. Keys are read at different times, so a dump is not a
+    point-in-time snapshot. With -r 1, one surviving owner per partition suffices, except in linearizable buckets.
 
     Example: zdynamo dump --bucket carts > carts.json
 

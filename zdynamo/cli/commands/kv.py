@@ -268,9 +268,9 @@ def touch(
 ) -> None:
     """Extend a key's TTL without resending its value.
 
-    A counter, set or map is renewed as a whole. The TTL is never shortened; `expire` does that. With --context, the TTL
-    is extended only if the key is unchanged since that read. The exit code is 3 if the key has no value, has changed or
-    is about to expire.
+    The TTL is never shortened; `expire` does that for a value. A counter, set or map is renewed as a whole. With
+    --context, the TTL is extended only if the key is unchanged since that read. The exit code is 3 if the key has no
+    value, has changed or is about to expire.
 
     Example: zdynamo touch session/17 --ttl 30m
     """
@@ -299,8 +299,8 @@ def expire(
 ) -> None:
     """Set, shorten or remove a key's TTL.
 
-    Outside a linearizable bucket, a TTL other than 0 rewrites the value, so prefer `touch` to extend a TTL. The exit
-    code is 3 if the key has no value.
+    Outside a linearizable bucket, a TTL other than 0 rewrites the value, or fails for a data type, so prefer `touch`
+    to extend a TTL. The exit code is 3 if the key has no value.
 
     Example: zdynamo expire session/17 --ttl 1m
     """

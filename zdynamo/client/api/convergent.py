@@ -91,7 +91,7 @@ def set_update(
         key: The key, as str or bytes. An empty set has no value.
         bucket: The name of a set bucket.
         add: The members to add. Each is a str, bytes or an int.
-        remove: The members to remove, which need not exist. A remove cancels the adds that reachable nodes have.
+        remove: The members to remove, which need not exist. A remove cancels only the adds that it reads.
         ttl_ms: The time to live of the added members. Defaults to the bucket's TTL.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
         pw: The number of acknowledgements that must come from owners. If set, a remove also reads from R owners.
@@ -131,7 +131,7 @@ def map_update(
 
     Args:
         key: The key, as str or bytes. An empty map has no value.
-        fields: The values to write, by field name. A value is anything that `put` accepts, and is replaced as a whole.
+        fields: The values to write, by field name. A value is bytes, str or plain data, and is replaced as a whole.
         bucket: The name of a map bucket.
         remove: The fields to remove, which need not exist.
         ttl_ms: The time to live of the written fields. Defaults to the bucket's TTL.

@@ -13,7 +13,7 @@ from zdynamo.protocol.linearizable import is_utf8, version_in
 class LockHolder(Struct, frozen=True):
     """The current holder of a lock."""
 
-    owner: str | None  # The `owner` argument of the acquisition. None unless the value is text with a TTL.
+    owner: str | None  # The `owner` argument of the acquisition. None unless the value is UTF-8 with a TTL.
     token: int  # The fencing token.
     expires_ms: int  # The Unix time at which the lock becomes free unless it is renewed. If zero, it never does.
 

@@ -107,7 +107,7 @@ def put(
         pw: The number of acknowledgements that must come from owners, not fallbacks.
         ttl_ms: The time to live. If zero, the value never expires. Defaults to the bucket's TTL.
         keep_ttl: Keep the expiry time of the current value, which is first read from R owners. A new key gets the
-            bucket's TTL. With the context of a value that has expired or been deleted, the put fails its condition.
+            bucket's TTL. With a value's context, the put fails its condition if the key now has no value.
         if_absent: Write only if R replicas have no value for the key.
         if_context: Write only if R replicas have no write that is missing from this context.
         deadline_ms: The time limit for the call. Defaults to the client's.
@@ -163,7 +163,7 @@ def delete(
         deadline_ms: The time limit for the call. Defaults to the client's.
 
     Returns:
-        True if there was a value to delete. With a context, it can also be True for an absent key.
+        True if the delete found a value. With a context, it can also be True for an absent key.
 
     Raises:
         RequestError: The request failed. `Client` lists the subclasses.

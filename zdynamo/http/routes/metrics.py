@@ -186,7 +186,7 @@ METRICS: dict[str, Metric] = {
     "transfers.skipped": Metric("transfer_skipped_total", "Transferred records that could not be stored."),
     "leftovers.returned": Metric(*LEFT, {"outcome": "sent_to_owner"}),
     "leftovers.dropped": Metric(*LEFT, {"outcome": "dropped"}),
-    "lww.conflicts": Metric("lww_conflicts_total", "Concurrent writes discarded by last-write-wins."),
+    "lww.conflicts": Metric("lww_conflicts_total", "Last-write-wins conflicts that were detected during a write."),
     "replica.refused": Metric(*REFUSED, {"by": "this_node"}),
     "replica.refused_us": Metric(*REFUSED, {"by": "others"}),
     "clock.measuring": Metric(*CLOCK, {"state": "measuring"}),
@@ -288,7 +288,7 @@ def _node(topology: Topology, node: NodeDescription) -> Iterator[Family]:
         "partitions_owned", "Partitions that this node has a copy of.", partitions_owned(topology.owners)[node.id]
     )
     short = short_of_quorum(topology, max(node.statistics.r, node.statistics.w))
-    few = "Partitions with fewer reachable owners than R or W. Requests for them use fallbacks."
+    few = "Partitions with fewer reachable owners than R or W."
     yield _gauge("partitions_short_of_quorum", few, short)
     colocated = "Partitions with several replicas on one machine. 0 if the whole cluster runs on one."
     yield _gauge("partitions_colocated", colocated, colocated_partitions(topology))
