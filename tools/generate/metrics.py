@@ -108,7 +108,7 @@ PANELS: dict[str, tuple[Panel, ...]] = {
     ),
     "Data": (
         Panel(
-            "Siblings and discards", "Reads that returned siblings, and writes discarded by last-write-wins.", "ops",
+            "Siblings and discards", "Reads that returned siblings, and detected last-write-wins conflicts.", "ops",
             (
                 (rate("zdynamo_reads_with_siblings_total", "job"), "reads with siblings"),
                 (rate("zdynamo_lww_conflicts_total", "job"), "conflicts"),

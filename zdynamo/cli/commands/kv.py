@@ -269,8 +269,8 @@ def touch(
     """Extend a key's TTL without resending its value.
 
     The TTL is never shortened; `expire` does that for a value. A counter, set or map is renewed as a whole. With
-    --context, the TTL is extended only if the key is unchanged since that read. The exit code is 3 if the key has no
-    value, has changed or is about to expire.
+    --context, the TTL is extended only if the replicas that respond have no later write. The exit code is 3 if the key
+    has no value, has changed or is about to expire.
 
     Example: zdynamo touch session/17 --ttl 30m
     """

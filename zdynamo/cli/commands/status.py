@@ -77,7 +77,7 @@ def status(
 
     Request statistics start at each node's last restart. REQUESTS counts requests received directly from clients. PUT
     MS and GET MS are the median and 99th percentile latencies. RTT MS is the round trip from the nearest peer. HINTS
-    counts writes kept for other nodes. DIFFER counts partitions known to differ from another owner, and RECOVERING
+    counts keys kept for other nodes. DIFFER counts partitions known to differ from another owner, and RECOVERING
     those that may be missing records.
 
     If the cluster has zones, nodes are grouped by zone, and a second table has a row for each zone. OWNS counts its

@@ -58,8 +58,8 @@ def top(
     """Show live activity for every node, until Ctrl-C.
 
     Rates count requests received directly from clients. PUT MS and GET MS are the median and 99th percentile latencies.
-    BUSY is the event loop's utilization. HINTS counts writes kept for other nodes. REPAIR/S is the rate of records
-    sent to replicas that lacked them. The last row shows totals, and warnings follow the table.
+    BUSY is the event loop's utilization. HINTS counts the keys kept for other nodes, once per node. REPAIR/S is the
+    rate of records sent to replicas that lacked them. The last row shows totals, and warnings follow the table.
 
     The PUT columns include compare-and-set, counters and locks. With --json, prints one line per interval.
 

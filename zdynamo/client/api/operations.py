@@ -196,8 +196,8 @@ def touch(
         key: The key, as str or bytes.
         ttl_ms: The time to live from now. If zero, the value never expires. Defaults to the bucket's TTL, if any.
         bucket: The bucket name. Defaults to the client's.
-        context: The context of an earlier get. If passed, only those values are extended, and none if the key has been
-            written since.
+        context: The context of an earlier get. If passed, only those values are extended, and none if a replica that
+            responds has a later write.
         r: The number of replicas that must respond. Defaults to the bucket's setting.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
         deadline_ms: The time limit for the call. Defaults to the client's.

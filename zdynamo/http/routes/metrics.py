@@ -171,7 +171,9 @@ METRICS: dict[str, Metric] = {
     "watch.subscriptions": Metric("watch_subscriptions", "Watches that are subscribed to this node."),
     "watch.dirty_bytes": Metric("watch_pending_bytes", "Memory for changed keys that watches have yet to receive."),
     "watch.notifications": Metric("watch_notifications_total", "Changed keys reported to watches."),
-    "watch.gaps": Metric("watch_gaps_total", "Responses that made a watch compare all of its keys."),
+    "watch.gaps": Metric(
+        "watch_gaps_total", "Responses that made a watch compare all of its keys, except a subscription's first."
+    ),
     "watch.refused": Metric("watch_refused_total", "Subscriptions refused at `limits.watches_max`."),
     "rebalance.lacks_space": Metric("rebalance_lacks_space", "1 if the disk is too full to receive partitions."),
     "rebalance.stalled": Metric("rebalance_stalled", "1 if moving partitions to or from this node makes no progress."),
