@@ -53,8 +53,9 @@ class BucketDump:
     async def _read(self, keys: list[bytes]) -> list[bytes]:
         """Return the lines of the keys, except those deleted since they were listed and those of lock waiters."""
         client, bucket = self._client, self.bucket
-        gets = [make_get(key, bucket, r=self._r, pr=self._r) for key in keys]  # As in the listing, R counts owners.
-        outcomes = zip(keys, await client.ask_many(gets), strict=True)
+        # As in the listing, `r` counts owners, and so it overrides the bucket's `pr`.
+        responses = await client.ask_many([make_get(key, bucket, r=self._r, pr=self._r) for key in keys])
+        outcomes = zip(keys, responses, strict=True)
         found = {key: answer_of(outcome, Found) for key, outcome in outcomes if not isinstance(outcome, Absent)}
         mixed = [key for key, each in found.items() if self._lists_expiries and has_mixed_expiries(each)]
         expiries: dict[bytes, list[int]] = {}
