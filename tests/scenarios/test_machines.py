@@ -67,15 +67,19 @@ def test_an_isolated_machine_accepts_writes_only_with_w_1(via, after_ms):
     assert isinstance(put(simulation, via, b"k", b"v", w=1), Done)
 
 
-def test_only_the_nodes_of_an_isolated_machine_are_not_ready():
+@pytest.mark.parametrize(
+    ("level", "isolated"),
+    [(MACHINES_LEVEL, ["a quorum needs 2 machines: this node reaches 1"]), (MACHINES_LEVEL - 1, [])],
+)
+def test_only_an_isolated_machine_that_counts_once_is_not_ready(level, isolated):
     def problems(name):
         requests = (DescribeCluster(request_id(), ""), DescribeNode(request_id(), ""))
         return readiness_problems(*(send_request(simulation, name, request) for request in requests))
 
-    simulation = machines()
+    simulation = machines(level=level)
     cut_off(simulation, ["x1", "x2"], DETECTED_MS)
 
-    assert problems("x1") == problems("x2") == ["a quorum needs 2 machines: this node reaches 1"]
+    assert problems("x1") == problems("x2") == isolated
     assert problems("y1") == problems("z2") == []
 
 

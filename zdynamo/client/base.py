@@ -65,8 +65,8 @@ class BaseClient(Generic[V, N]):
                 One reachable node is enough. Defaults to the environment variable `ZDYNAMO_NODES`.
             deadline_ms: The default time limit for a call.
             cluster: The required cluster ID. If empty, the client uses the first cluster that it reaches.
-            hedge_after_ms: A shorter delay before a pending get in an ordinary bucket can go to a second node too. By
-                default, the delay follows the nodes' measured latency.
+            hedge_after_ms: Shortens the delay after which a pending get in an ordinary bucket may also be sent to a
+                second node. By default, the delay follows the nodes' measured latency.
             token: The access token for a cluster that has a key. Defaults to `ZDYNAMO_TOKEN`. Space-separated tokens
                 are tried in order, and `none` selects an unencrypted connection.
             context: A shared ZeroMQ context, for `inproc://` addresses. It is not used after a fork.
