@@ -8,7 +8,7 @@ from zdynamo.admin.upgrades import upgrade_document
 from zdynamo.protocol.levels import FeatureLevel
 
 
-def node(name, active, prepared, *, version="0.6.0", highest_level=5):
+def node(name, active, prepared, *, version="0.7.0", highest_level=6):
     level = FeatureLevel(active, prepared)
     return replace(description(name), level=level, version=version, highest_level=highest_level)
 
@@ -23,9 +23,11 @@ def node(name, active, prepared, *, version="0.6.0", highest_level=5):
         ([(3, 3), (3, 3)], False, True, "0.4"),
         ([(3, 3), (3, 4)], False, True, "0.5"),
         ([(4, 4), (4, 4)], False, True, "0.5"),
-        ([(4, 4), (4, 5)], False, False, "0.6"),
-        ([(5, 5), (5, 5)], True, False, "0.6"),
-        ([(6, 6), (6, 6)], True, False, None),
+        ([(4, 4), (4, 5)], False, True, "0.6"),
+        ([(5, 5), (5, 5)], False, True, "0.6"),
+        ([(5, 5), (5, 6)], False, False, "0.7"),
+        ([(6, 6), (6, 6)], True, False, "0.7"),
+        ([(7, 7), (7, 7)], True, False, None),
     ],
 )
 def test_the_highest_prepared_level_limits_a_rollback(levels, finalized, can_roll_back, oldest_release):
@@ -38,4 +40,4 @@ def test_the_highest_prepared_level_limits_a_rollback(levels, finalized, can_rol
 def test_a_node_of_the_previous_release_is_an_obstacle():
     nodes = node("a", 3, 3), node("b", 3, 3, version="0.4.0", highest_level=3)
 
-    assert upgrade_document(snapshot(*nodes))["obstacles"] == ["b runs zdynamo 0.4.0: upgrade it to 0.6 or later"]
+    assert upgrade_document(snapshot(*nodes))["obstacles"] == ["b runs zdynamo 0.4.0: upgrade it to 0.7 or later"]

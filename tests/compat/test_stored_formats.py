@@ -165,6 +165,8 @@ def test_tables_are_written_in_the_rocksdb_format_of_earlier_releases(directory)
         (4, 4, 5, "0.5"),
         (4, 5, 6, "0.6"),
         (5, 5, 6, "0.6"),
+        (5, 6, 7, "0.7"),
+        (6, 6, 7, "0.7"),
     ],
 )
 def test_a_node_writes_the_format_of_its_prepared_level(directory, active, prepared, number, release):
@@ -200,7 +202,7 @@ def test_a_node_that_fails_while_it_moves_to_a_cluster_at_level_2_does_not_bring
     assert loaded(directory).level == FeatureLevel(2, 2)
 
 
-@pytest.mark.parametrize("level", [1, 2, 3, 4])
+@pytest.mark.parametrize("level", [1, 2, 3, 4, 5])
 def test_an_older_copy_of_the_membership_does_not_undo_finalizing(directory, level):
     save_level(directory, FeatureLevel(level, level))
     older = (directory / "membership.json").read_bytes()
@@ -218,7 +220,7 @@ def test_a_newer_format_is_refused_and_left_unchanged(directory, file, version, 
     (directory / file).write_text(json.dumps({"format": 9, "version": version, "node": ["an unknown shape"]}))
     before = files_in(directory)
 
-    with pytest.raises(ConfigError, match=f"a has format 9, .* up to 6: use {needed}"):
+    with pytest.raises(ConfigError, match=f"a has format 9, .* up to 7: use {needed}"):
         open_node("a")
 
     assert files_in(directory) == before

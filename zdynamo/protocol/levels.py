@@ -8,8 +8,8 @@ together. Finalizing may skip a level.
 from msgspec import Struct
 
 OLDEST_LEVEL = 1
-NEWEST_LEVEL = 5
-RELEASES = {1: "0.2", 2: "0.3", 3: "0.4", 4: "0.5", 5: "0.6"}  # The first release that supports each level.
+NEWEST_LEVEL = 6
+RELEASES = {1: "0.2", 2: "0.3", 3: "0.4", 4: "0.5", 5: "0.6", 6: "0.7"}  # The first release that supports each level.
 
 # The level that introduced each feature that is not a message.
 STRIPPING_LEVEL = 2  # Expired values lose their bodies. Release 0.2 would never converge with such records.

@@ -151,7 +151,7 @@ def test_a_backup_of_a_later_release_names_that_release(backup):
 
     refused = run("restore", "backups")
 
-    assert refused.stderr.endswith("reads formats up to 5: use zdynamo 7.1.0 or later\n")
+    assert refused.stderr.endswith("reads formats up to 6: use zdynamo 7.1.0 or later\n")
 
 
 @pytest.mark.parametrize(
@@ -207,7 +207,7 @@ def test_a_restored_node_has_the_level_of_its_backup(client):
 
     run("restore", "backups", "--data=restored")
 
-    assert json.loads((backup / "manifest.json").read_text())["format"] == 5
+    assert json.loads((backup / "manifest.json").read_text())["format"] == 6
     assert membership_in(Path("restored/a")).level == NEWEST
 
 
