@@ -234,7 +234,7 @@ def on_disk(tmp_path):
     return start
 
 
-@pytest.mark.parametrize("version", ["0.3", "0.4", "0.5"])
+@pytest.mark.parametrize("version", list(COMMITS)[2:])
 def test_a_backup_that_an_earlier_release_takes_at_the_newest_level_is_restored(version, on_disk, tmp_path):
     with on_disk("original") as cluster, Client(*cluster.addresses) as db:
         db.create_bucket("stock", consistency="linearizable")

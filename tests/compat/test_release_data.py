@@ -132,12 +132,13 @@ def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finaliz
 @pytest.mark.parametrize(
     ("version", "refusal", "refusal_of_the_store"),
     [
-        ("0.2", "this folder needs zdynamo 0.6 or later", "membership.json is missing"),
-        ("0.3", f"use zdynamo {__version__} or later", "has format 6, and zdynamo 0.3.0 reads formats up to 3"),
-        ("0.4", f"use zdynamo {__version__} or later", "has format 6, and zdynamo 0.4.0 reads formats up to 4"),
-        ("0.5", f"use zdynamo {__version__} or later", "has format 6, and zdynamo 0.5.0 reads formats up to 5"),
+        ("0.2", "this folder needs zdynamo 0.7 or later", "membership.json is missing"),
+        ("0.3", f"use zdynamo {__version__} or later", "has format 7, and zdynamo 0.3.0 reads formats up to 3"),
+        ("0.4", f"use zdynamo {__version__} or later", "has format 7, and zdynamo 0.4.0 reads formats up to 4"),
+        ("0.5", f"use zdynamo {__version__} or later", "has format 7, and zdynamo 0.5.0 reads formats up to 5"),
+        ("0.6", f"use zdynamo {__version__} or later", "has format 7, and zdynamo 0.6.0 reads formats up to 6"),
     ],
-    ids=["0.2", "0.3", "0.4", "0.5"],
+    ids=["0.2", "0.3", "0.4", "0.5", "0.6"],
 )
 def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_them_afterwards(
     version, refusal, refusal_of_the_store, monkeypatch
@@ -160,7 +161,7 @@ def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_th
         wait_until(lambda: not client.node_status(address("a")).counters.get("tombstones.migrating"))
         backup = json.loads(run_current("backup", "finalized", "--full-speed", "--json").stdout)["backup"]
     assert not has_index_in_key_order("a")
-    assert "has format 5" in run_release(version, "restore", backup, "--check").stderr
+    assert "has format 6" in run_release(version, "restore", backup, "--check").stderr
     assert run_current("restore", backup, "--data=restored").returncode == 0
     assert membership_in(Path("restored/a")).level == NEWEST
     before = files_in(Path("a"))

@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 import pytest
-from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5
+from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5, wire_0_6
 from generate.wire import ROOTS
 from msgspec import NODEFAULT, Struct, inspect, msgpack
 
@@ -79,6 +79,14 @@ RELEASES = {
         schema=wire_0_5,
         former_names={},
         gated_fields={"Layout": ("deferred",)},
+        gated_types=set(),
+        gated_messages=set(),
+    ),
+    "0.6": Release(
+        level=5,
+        schema=wire_0_6,
+        former_names={},
+        gated_fields={},
         gated_types=set(),
         gated_messages=set(),
     ),
@@ -233,7 +241,7 @@ class LateUpgrade(SimulatedUpgrade):
 
 
 @pytest.mark.parametrize("seed", range(1, 3))
-@pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *product(("0.3", "0.4", "0.5"), UPGRADED_KINDS)])
+@pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *product(list(RELEASES)[1:], UPGRADED_KINDS)])
 def test_a_release_decodes_all_traffic_at_its_level_in_a_run_with_faults(version, kind, seed):
     level, schema, *_ = RELEASES[version]
     size = {"nodes": 3, "seconds": 6} if seed == 1 else {"nodes": 4}

@@ -148,11 +148,11 @@ def cluster(request, tmp_path):
         yield cluster
 
 
-@pytest.mark.parametrize(("release", "level"), [("0.3", 2), ("0.4", 3), ("0.5", 4)])
+@pytest.mark.parametrize(("release", "level"), [("0.3", 2), ("0.4", 3), ("0.5", 4), ("0.6", 5)])
 def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_under_load(release, level, tmp_path):
     with cluster_under_load(release, tmp_path, with_key=True) as cluster:
         cluster.restart("db1", CURRENT)
-        assert f"db2 runs zdynamo {release}.0: upgrade it to 0.6" in cluster.command("upgrade", "finalize").stderr
+        assert f"db2 runs zdynamo {release}.0: upgrade it to 0.7" in cluster.command("upgrade", "finalize").stderr
         for name in NAMES[1:3]:
             cluster.restart(name, CURRENT)
         status = json.loads(cluster.command("upgrade", "status", "--json").stdout)
@@ -189,7 +189,7 @@ def test_an_upgrade_from_0_2_with_a_rollback_a_kill_and_a_join_loses_and_fails_n
     assert cluster.members("prepared_level") == [1] * 4
 
     finalize(cluster)
-    check_that_the_old_release_is_refused(cluster, "needs zdynamo 0.6 or later")
+    check_that_the_old_release_is_refused(cluster, "needs zdynamo 0.7 or later")
     check_load(cluster)
 
 

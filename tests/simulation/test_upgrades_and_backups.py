@@ -16,7 +16,7 @@ def test_runs_upgrade_from_every_level_and_restore_a_backup(kind):
     wanted |= {"upgrades from level 1"} if kind == "eventual" else set()
     if kind == "drops":  # These runs start at level 3 or later, and check that a restored cluster has no dropped value.
         wanted = {"backups during a fault", "drops"}
-    wanted |= {"upgrades from level 3", "upgrades from level 4"}
+    wanted |= {"upgrades from level 3", "upgrades from level 4", "upgrades from level 5"}
     reached = Counter()
 
     for seed in range(1, 40):  # Usually, a few are enough.

@@ -41,6 +41,7 @@ from fault_tests.faults.cluster import ChaosCluster, as_toml
 from fault_tests.workloads.clients import clients_of
 from fault_tests.workloads.workers import working
 from harness.cluster import wait_until
+from harness.releases import COMMITS
 from msgspec.structs import replace
 from support.hosts import needs_hosts
 
@@ -78,7 +79,8 @@ def test_a_retried_put_may_return_only_after_a_fallback_a_lost_disk_or_before_an
     assert violations(Header("links", 1, 5), *lines) == {}
     assert violations(three_nodes, FaultRecord(kind="lost-disk", what="a", at_ms=0, ended_ms=5), *lines) == {}
     assert violations(three_nodes, UpgradeSpan("0.4", 0, 15), *lines) == {}
-    assert violations(three_nodes, UpgradeSpan("0.5", 0, 15), *lines) == {"no-resurrection": 1}
+    for release in list(COMMITS)[4:]:
+        assert violations(three_nodes, UpgradeSpan(release, 0, 15), *lines) == {"no-resurrection": 1}
 
 
 def test_valid_history_has_no_violations() -> None:

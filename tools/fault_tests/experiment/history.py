@@ -470,13 +470,13 @@ def _add_conditions(history: History, lines: Sequence[Line]) -> None:
     losses = (fault for fault in faults if header.memory or fault.kind in DATA_LOSSES)
     intact_until_ms = min((fault.at_ms for fault in losses), default=math.inf)
     upgraded_ms = max((line.ended_ms + LEVEL_LEARNED_MS for line in lines if isinstance(line, UpgradeSpan)), default=-1)
-    began_at_level_4 = any(isinstance(line, UpgradeSpan) and line.release == "0.5" for line in lines)
+    always_had_receipts = any(isinstance(line, UpgradeSpan) and line.release in ("0.5", "0.6") for line in lines)
     clock_faults = (fault for fault in faults if fault.kind == "clock")
     history.clock_steps_ms = [at_ms for fault in clock_faults for at_ms in (fault.at_ms, fault.ended_ms)]
     for operation in history.operations:
         operation.degraded = operation.decided_ms >= intact_until_ms
         operation.strict |= header.owners_only and not operation.degraded
-        operation.legacy = not began_at_level_4 and (operation.legacy or operation.begin_ms <= upgraded_ms)
+        operation.legacy = not always_had_receipts and (operation.legacy or operation.begin_ms <= upgraded_ms)
 
 
 def restored_history_of(lines: Sequence[Line]) -> History | None:
