@@ -356,3 +356,15 @@ def test_delayed_pongs_do_not_make_a_retry_misjudge_a_fast_clock():
     scene.second.put(KEY, "new")
 
     assert scene.final().siblings == ["new"]
+
+
+@pytest.mark.parametrize("exists", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_retried_lww_delete_reports_whether_its_first_attempt_found_a_value(exists):
+    scene = Scene("lww")
+    if exists:
+        scene.second.put(KEY, "value")
+    results = []
+
+    scene.write_with_late_attempt(lambda db: results.append(db.delete(KEY)), late="retry")
+
+    assert results == [exists]

@@ -1,4 +1,4 @@
-"""In last-write-wins buckets, reaping a deleted key also removes its hidden siblings."""
+"""In last-write-wins buckets, a delete outranks the puts that it missed, and reaping removes hidden siblings."""
 
 import pytest
 from support.scenarios import (
@@ -19,6 +19,7 @@ from zdynamo.core.store import OWN_KEYS
 from zdynamo.protocol.client import Absent, ChangeBucket, Explain, Explained
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.simulation.simulator import Simulation
+from zdynamo.testkit import simulate
 
 LWW = (Bucket(BUCKET, conflict="lww"),)
 KEYS = [b"key-%d" % number for number in range(8)]
@@ -94,3 +95,55 @@ def test_a_bucket_that_changes_to_lww_is_reaped_without_a_restart() -> None:
     send_request(simulation, "a", ChangeBucket(request_id(), "", DEADLINE_MS, BUCKET, "set", conflict="lww"))
 
     simulation.run_until(lambda: all_is_gone(simulation), 20_000)
+
+
+def lww_cluster(nodes=3):
+    return simulate(nodes=nodes, partitions=4, buckets={BUCKET: {"conflict": "lww"}})
+
+
+@pytest.mark.parametrize("has_tombstone", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_delete_outranks_an_earlier_put_on_the_other_side_of_a_partition(has_tombstone):
+    cluster = lww_cluster(nodes=4)
+    majority = cluster.owners("k", bucket=BUCKET)[1:]
+    minority = [name for name in cluster.names if name not in majority]
+    login, logout = (cluster.client(beside=side[0]).bucket(BUCKET) for side in (minority, majority))
+    cluster.split(minority, majority)
+    if has_tombstone:
+        logout.put("k", "earlier")
+        logout.delete("k")
+
+    login.put("k", "session")
+    was_found = logout.delete("k")
+    cluster.heal()
+    cluster.wait_until_ready()
+
+    assert not was_found
+    assert not login.get("k", pr=3).exists
+
+
+@pytest.mark.slow
+def test_deleting_an_absent_key_returns_false_causes_no_event_and_leaves_nothing():
+    cluster = lww_cluster()
+    db = cluster.client().bucket(BUCKET)
+    watches = [db.watch("k"), db.watch(prefix="")]
+    first_events = [watch.next(300).type for watch in watches]
+
+    results = [db.delete("k"), db.delete("k")]
+    events = [watch.next(300) for watch in watches]
+    assert not all_is_gone(cluster.simulation)
+    cluster.run_until(lambda: all_is_gone(cluster.simulation))
+    events += [watch.next(300) for watch in watches]
+
+    assert first_events == ["synced"] * 2
+    assert results == [False, False]
+    assert events == [None] * 4
+
+
+def test_a_nearly_full_disk_stores_no_tombstone_for_an_absent_key():
+    cluster = lww_cluster()
+    db = cluster.client().bucket(BUCKET)
+    for disk in cluster.simulation.disks.values():
+        disk.store.disk_space = "little"
+
+    assert db.delete("k") is False
+    assert all_is_gone(cluster.simulation)

@@ -51,7 +51,8 @@ def test_every_response_has_a_short_context_that_identifies_the_version(conflict
     assert (db.touch("key", ttl_ms=0, context=read), db.touch("key", ttl_ms=0, context=written)) == (False, True)
     (deleted,) = ask(sim, Delete(b"1" * 16, "", 1_000, "default", b"key", context=written))
     (repeated,) = ask(sim, Delete(b"2" * 16, "", 1_000, "default", b"key"))
-    assert deleted.context == repeated.context == db.get("key").context
+    assert repeated.context == db.get("key").context
+    assert (deleted.context == repeated.context) == (conflict != "lww")  # Under `lww`, each delete is a new version.
     assert not db.get("key").exists
     assert max(map(len, (read, written, deleted.context))) < SHORT_BYTES
 
