@@ -6,7 +6,7 @@ from support.memberships import LoneMembership
 from support.nodes import layout_of
 
 from zdynamo.core.events import LogEvent
-from zdynamo.core.membership.discovery import OCCUPIED_MS, UNKNOWN_TARGET_MS, Discovery, Join
+from zdynamo.core.membership.discovery import OBJECTION_MS, OCCUPIED_MS, UNKNOWN_TARGET_MS, Discovery, Join
 from zdynamo.core.membership.events import Profile, QuerySeed, SeedResponded, StopNode
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.core.settings import MembershipTiming
@@ -39,6 +39,12 @@ def topology(*members: tuple[str, MemberState], **constants: int) -> Topology:
         for name, state in members
     )
     return Topology(bytes(16), "cluster", "b", replace(CONSTANTS, **constants), views, LAYOUT, 1, 1)
+
+
+def decide_unopposed(node, seen, from_ms):
+    """Repeat a response while a replacement must wait for objections, and return the decision after that."""
+    assert not any(node.decide(seen, ms) for ms in range(from_ms, from_ms + OBJECTION_MS, 100))
+    return node.decide(seen, from_ms + OBJECTION_MS)
 
 
 def query_times(node: Discovery, until_ms: int, every_ms: int = 50) -> list[int]:
@@ -146,7 +152,7 @@ def test_a_node_joins_if_no_member_has_its_address() -> None:
 def test_a_dead_member_that_is_named_is_replaced_at_another_address(name: str) -> None:
     seen = topology(("b", "alive"), ("c", "down"))
 
-    assert discovery("b:1", replaces=name).decide(seen, 100) == Join(seen, seen.members[1].record)
+    assert decide_unopposed(discovery("b:1", replaces=name), seen, 100) == Join(seen, seen.members[1].record)
 
 
 def test_only_an_existing_down_member_can_be_replaced() -> None:
@@ -166,7 +172,38 @@ def test_a_member_unknown_to_the_first_seeds_is_replaced_once_another_reports_it
     fresh, seen = topology(("b", "alive")), topology(("b", "alive"), ("c", "down"))
 
     assert node.decide(fresh, 100) == []
-    assert node.decide(seen, 200) == Join(seen, seen.members[1].record)
+    assert node.decide(seen, 200) == []
+    assert node.decide(seen, 1_700) == []
+    assert node.decide(fresh, 100 + UNKNOWN_TARGET_MS) == []
+    assert node.decide(seen, 200 + OBJECTION_MS) == Join(seen, seen.members[1].record)
+
+
+def test_a_replacement_queries_the_members_that_its_seed_does_not_reach():
+    node = discovery("b:1", replaces="c")
+
+    node.decide(topology(("b", "alive"), ("c", "down"), ("d", "down")), 0)
+
+    assert set(node.query_seeds(100)) == {QuerySeed("b:1"), QuerySeed("c:1"), QuerySeed("d:1")}
+
+
+@pytest.mark.parametrize("name", ["c", "renamed"])
+def test_one_objection_restarts_the_wait_of_a_replacement(name):
+    node = discovery("b:1", replaces="c")
+    seen = topology(("b", "alive"), ("c", "down"))
+    running = MemberView(replace(seen.members[1].record, name=name), "alive", 0.0)
+    for ms in (0, 1_000, 2_000):
+        node.decide(seen, ms)
+
+    node.decide(replace(seen, answered_by="c", members=(running,)), 2_000)
+
+    assert decide_unopposed(node, seen, 2_000) == Join(seen, seen.members[1].record)
+
+
+def test_a_replacement_that_was_paused_or_cut_off_still_waits_for_objections():
+    node = discovery("b:1", replaces="c")
+    seen = topology(("b", "alive"), ("c", "down"))
+
+    assert [node.decide(seen, ms) for ms in (0, 60_000)] == [[], []]
 
 
 def test_an_unknown_member_cannot_be_replaced() -> None:
@@ -206,7 +243,7 @@ def test_of_two_members_that_were_at_this_address_the_one_that_owns_data_is_repl
 def test_a_wiped_replacement_takes_over_its_own_place() -> None:
     seen = topology(("a", "down"), ("b", "alive"))
 
-    assert discovery("b:1", replaces="c").decide(seen, 100) == Join(seen, seen.members[0].record)
+    assert decide_unopposed(discovery("b:1", replaces="c"), seen, 100) == Join(seen, seen.members[0].record)
 
 
 def test_a_member_at_this_address_that_is_down_is_replaced() -> None:
@@ -312,7 +349,7 @@ def test_a_replacement_queries_all_live_members_and_uses_the_newest_layout() -> 
 
     assert asked == [QuerySeed("d:1")]
     assert node.decide(old, 6_000) == [QuerySeed("d:1")]  # The link may be slow.
-    assert node.decide(new, 6_001) == Join(new, old.members[1].record)
+    assert node.decide(new, 8_000) == Join(new, old.members[1].record)
 
 
 def test_a_suspect_at_its_address_does_not_stop_a_node() -> None:
@@ -358,7 +395,7 @@ def test_a_replacement_ignores_the_newer_layout_of_another_cluster():
     node.decide(replace(own, cluster="copy", layout=replace(LAYOUT, number=9)), 100)
     node.decide(own, 101)
 
-    assert node.decide(replace(own, answered_by="d"), 102).topology.cluster == "cluster"
+    assert decide_unopposed(node, replace(own, answered_by="d"), 101).topology.cluster == "cluster"
 
 
 ME, EMPTY, DOWN = OWN_QUERY, NOT_JOINED, None

@@ -21,6 +21,28 @@ def replace_c_by_d(simulation):
     simulation.run(500)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", ["a", "abc"])
+@pytest.mark.parametrize(
+    "cuts",
+    [{"a": "bc"}, {"c": "ab"}, {"a": "bc", "c": "b"}, {"a": "bc", "c": "d"}],
+    ids=["isolated-seed", "isolated-target", "all-isolated", "only-a-peer-reaches-the-target"],
+)
+def test_a_member_that_is_known_to_run_is_not_replaced(cuts, seeds):
+    simulation = cluster()
+    for name, others in cuts.items():
+        simulation.network.isolate(name, others)
+    simulation.run(5_000)
+    assert [each.state for each in simulation.nodes["a"].view.members if each.record.name == "c"] == ["down"]
+
+    replacement = simulation.start("d", *seeds, replaces="c")
+    simulation.run_until(lambda: replacement.failed, 20_000)
+    simulation.network.heal()
+
+    assert replacement.failed == "member c is running at c:client: stop that member before replacing it"
+    simulation.run_until(lambda: simulation.all_see("abc"))
+
+
 @pytest.mark.parametrize("skew_ms", [-3_600_000, 0, 3_600_000])
 def test_a_frozen_node_stops_when_it_wakes_whatever_the_clock_of_its_replacement(skew_ms):
     simulation = cluster()

@@ -6,6 +6,9 @@ right one, so a greeting counts only if the node has no seeds, or if all its see
 A node creates a cluster only if it has no seeds or is the first seed. Unless that seed is its own address as text, the
 name may stand for members with data that are down, so every endpoint of every seed must first report that it is empty.
 If the first seed has several endpoints, the node with the lowest one creates the cluster.
+
+A replacement fences its target permanently, and a member that reports the target as down may only be cut off from it.
+The replacement therefore also queries the target and the other unavailable members, and any of them can object.
 """
 
 from collections.abc import Iterable, Sequence
@@ -27,6 +30,8 @@ UNKNOWN_TARGET_MS = (
     3_000  # How long to wait for an unknown replacement target. The seed may have just joined or restarted.
 )
 OCCUPIED_MS = 10_000  # How long to wait for the member being replaced to be marked down, excluding pauses.
+OBJECTION_MS = 3_000  # How long all responses must report a member as down before a replacement fences it.
+RESPONSE_GAP_MAX_MS = 1_600  # No gap between responses counts for more, because this node may be paused or cut off.
 NOBODY_BOOTSTRAPS = (
     "all seeds respond, but none belongs to a cluster: add a member to cluster.seeds or, for a new cluster, list one "
     "of its nodes as the first seed on all of them, and start that node with --bootstrap"
@@ -101,6 +106,10 @@ def _cluster_of(response: SeedResponded, process_id: str) -> str | None:
     return THIS_NODE if any(record.process_id == process_id for record in responders) else answer.cluster
 
 
+def _unavailable_addresses(topology: Topology) -> tuple[str, ...]:
+    return tuple(each.record.addresses.client for each in topology.members if each.state != "alive")
+
+
 class Join(Struct, frozen=True):
     """A decision to join a cluster, taking over the ID of `replaced` if it is set."""
 
@@ -114,6 +123,7 @@ class Survey(Struct):
     started_at_ms: int
     topology: Topology
     replaced: MemberRecord
+    updated_at_ms: int
     responded: set[NodeId] = set()
 
 
@@ -133,8 +143,10 @@ class Discovery:
         self._warn_due_ms = now_ms + WARN_AFTER_MS
         self._occupied_at_ms: int | None = None  # When the member being replaced was last reported as not down.
         self._occupied_ms = 0  # Total time waited for that member.
-        self._unknown_since_ms: int | None = None  # When the replacement target was first reported as unknown.
+        self._unknown_since_ms: int | None = None  # Since when no response has listed the replacement target.
         self._surveys: dict[tuple[str, NodeId], Survey] = {}  # By cluster and replaced member.
+        self._unopposed_ms = 0  # How long all responses have reported the member being replaced as down.
+        self._possible_objectors: tuple[str, ...] = ()  # The addresses of that member and of other unavailable ones.
         self._possible_seeds: tuple[str, ...] = ()  # Members of a greeting cluster that may be seeds by other names.
         self._listens_until_ms = now_ms + timing.listen_ms
 
@@ -186,8 +198,7 @@ class Discovery:
 
     def on_rejected(self, topology: Topology) -> None:
         """Also query the unavailable members of a cluster that this node may not join, in case one is an empty seed."""
-        members = topology.members if self._seeds.are_empty() else ()
-        self._possible_seeds = tuple(each.record.addresses.client for each in members if each.state != "alive")
+        self._possible_seeds = _unavailable_addresses(topology) if self._seeds.are_empty() else ()
 
     def restart(self, known: str) -> None:
         """Restart discovery after abandoning an empty cluster, with the address `known` as the first seed."""
@@ -208,7 +219,8 @@ class Discovery:
             return []
         self._query_due_ms = now_ms + self._retry_ms
         self._retry_ms = min(self._retry_ms * 2, self._timing.seed_retry_max_ms)
-        effects: list[MembershipEffect] = [QuerySeed(each) for each in dict.fromkeys(self.seeds + self._possible_seeds)]
+        addresses = self._possible_objectors + self.seeds + self._possible_seeds
+        effects: list[MembershipEffect] = [QuerySeed(each) for each in dict.fromkeys(addresses)]
         if now_ms >= self._warn_due_ms and (warning := self._warning(now_ms)):
             self._warn_due_ms = now_ms + self._timing.seed_retry_max_ms
             effects.append(warning)
@@ -268,12 +280,14 @@ class Discovery:
                 return []
             subject = "several members have" if occupants else "no member has"
             return [StopNode(f"{subject} the name, address or id {self._profile.replaces}: see zdynamo members")]
+        self._unknown_since_ms = None
         occupant = occupants[0] if occupants else None
         if occupant is None or occupant.state == "down":
             return Join(topology, None) if occupant is None else self._replace_member(occupant.record, topology, now_ms)
         if self._occupied_at_ms is not None and occupant.state != "suspect":  # A suspect may already be dead.
             self._occupied_ms += min(now_ms - self._occupied_at_ms, 2 * RETRY_FIRST_MS)
         self._occupied_at_ms = now_ms
+        self._unopposed_ms = 0
         if self._occupied_ms < OCCUPIED_MS:
             self._retry_soon(now_ms)
             return []
@@ -284,7 +298,12 @@ class Discovery:
 
     def _replace_member(self, replaced: MemberRecord, topology: Topology, now_ms: int) -> Join | list[MembershipEffect]:
         """Query all live members before joining, because a seed's layout and member records may be outdated."""
-        survey = self._surveys.setdefault((topology.cluster, replaced.id), Survey(now_ms, topology, replaced))
+        survey = self._surveys.setdefault((topology.cluster, replaced.id), Survey(now_ms, topology, replaced, now_ms))
+        if self._profile.replaces and not survey.responded:
+            self._possible_objectors = _unavailable_addresses(topology)
+            self._retry_soon(now_ms)
+        self._unopposed_ms += min(now_ms - survey.updated_at_ms, RESPONSE_GAP_MAX_MS)
+        survey.updated_at_ms = now_ms
         survey.responded.add(topology.answered_by)
         if topology.layout.number >= survey.topology.layout.number:
             survey.topology = topology
@@ -294,7 +313,8 @@ class Discovery:
             for member in survey.topology.members
             if member.state == "alive" and member.record.id not in survey.responded
         ]
-        if not pending or now_ms - survey.started_at_ms >= SURVEY_MS:
+        awaits_objections = self._profile.replaces and self._unopposed_ms < OBJECTION_MS
+        if not awaits_objections and (not pending or now_ms - survey.started_at_ms >= SURVEY_MS):
             self._surveys.clear()
             return Join(survey.topology, survey.replaced)
         return [QuerySeed(address) for address in pending]
@@ -308,7 +328,11 @@ class Discovery:
         named = [
             member
             for member in topology.members
-            if replaced and replaced in (member.record.name, member.record.addresses.client, member.record.id)
+            if replaced
+            and (
+                replaced in (member.record.name, member.record.addresses.client, member.record.id)
+                or (topology.cluster, member.record.id) in self._surveys  # It may have a new name and address.
+            )
         ]
         return named or at_address[:1]  # The address identifies a replacement node that has lost its own disk.
 

@@ -1,5 +1,6 @@
 """The fault in which a frozen machine is replaced and then wakes up."""
 
+from zdynamo.core.membership.discovery import OBJECTION_MS
 from zdynamo.protocol.levels import EPOCH_LEVEL
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
 
@@ -15,7 +16,7 @@ def replaced_node_wakes(faults: FaultSchedule) -> ActiveFault:
         raise FaultSkipped
     if simulation.disks[name].kept.is_rejoining:  # A directory that was just restored may adopt a later epoch.
         raise FaultSkipped  # [exemption: rejoining-directory]
-    machine, frozen_ms = _FrozenMachine(faults, name), faults.span(3_000, 4_000)
+    machine, frozen_ms = _FrozenMachine(faults, name), OBJECTION_MS + faults.span(3_200, 4_200)
     faults.later(REPLACE_AFTER_MS, machine.replace)
     faults.later(frozen_ms, machine.wake)
     return ActiveFault(f"{name} by {name}'", frozen_ms + AWAKE_MS, machine.discard)
