@@ -79,6 +79,29 @@ def test_a_suspect_counts_as_reached_and_an_unreachable_member_does_not(state: M
     assert (readiness_problems(replace(topology, members=seen), description) == []) == well
 
 
+@pytest.mark.parametrize(
+    ("members", "down", "n", "r", "w", "is_ready"),
+    [
+        ("abc", "c", 3, 1, 3, True),
+        ("abc", "c", 3, 3, 1, True),
+        ("abc", "c", 3, 3, 3, True),
+        ("abc", "c", 5, 3, 3, True),
+        ("ab", "b", 2, 1, 2, True),
+        ("ab", "b", 3, 1, 3, True),
+        ("abcd", "cd", 4, 2, 3, True),
+        ("ab", "b", 2, 2, 2, False),  # The node can neither read nor write.
+        ("abc", "bc", 3, 1, 3, False),
+        ("abcde", "cde", 3, 1, 3, False),  # The other three may be serving every request.
+    ],
+)
+def test_only_a_minority_needs_both_r_and_w(members, down, n, r, w, is_ready):
+    topology, description = described(view(others=members[1:], layout=members, down=down))
+    topology = replace(topology, constants=replace(topology.constants, n=n))
+    description = replace(description, statistics=replace(description.statistics, r=r, w=w))
+
+    assert (readiness_problems(topology, description) == []) == is_ready
+
+
 def test_two_down_members_of_five_leave_the_others_ready() -> None:
     assert readiness_problems(*described(view(others="bcde", layout="abcde", down="bc"))) == []
 

@@ -4,6 +4,9 @@ A node is ready when it has joined, has all its data, and reaches enough members
 counts, because fallbacks can replace owners. Counting only owners would take every node out of service when two nodes
 fail. A member outside the layout stores nothing, and the members of one machine count once.
 
+Readiness should exclude only a node that is worse off than the others. A node that reaches half of the members is not,
+so it needs only R, W or a majority of the replicas. Otherwise one failure would exclude all nodes if R or W equals N.
+
 A node that is catching up on linearizable buckets is not ready, so that a rolling restart waits until it votes again. A
 missing voting majority does not affect readiness: the node still serves other buckets, and waiting would not help.
 
@@ -29,11 +32,14 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
         problems.append(f"{recovering} partitions are recovering: their records are being copied from other nodes")
     if catching_up := counters.get("linearizable.catching_up", 0):
         problems.append(f"{catching_up} partitions are catching up: this node cannot vote in them yet")
-    quorum = max(description.statistics.r, description.statistics.w)
-    in_layout = {member.id for member in topology.layout.members}
-    needed = min(quorum, topology.constants.n, len(in_layout))
+    quorums = description.statistics.r, description.statistics.w
+    in_layout = topology.layout.member_ids
+    replicas = min(topology.constants.n, len(in_layout))
     machines = Machines(topology, topology.level.prepared)
-    if (reachable := len({machines.of(node) for node in _reachable(topology) & in_layout})) < needed:
+    reachable = len({machines.of(node) for node in _reachable(topology) & in_layout})
+    is_in_minority = 2 * reachable < len({machines.of(node) for node in in_layout})
+    needed = min(max(quorums), replicas) if is_in_minority else min(*quorums, replicas // 2 + 1)
+    if reachable < needed:
         unit = "machines" if machines.are_shared else "members"
         problems.append(f"a quorum needs {needed} {unit}: this node reaches {reachable}")
     return problems
