@@ -31,9 +31,14 @@ groups:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in an hour"
           action: Read its log before the last start, and check its memory limit.
 
-      # These two rules use no metric that a node serves, so they also fire when every node is down.
+      # These two rules need no metric that a node serves, so they also fire when every node is down.
+      # A target counts while it exists, once it has responded or is four minutes old. A pod that has not joined or has
+      # left is no member, so nothing fires while at most one member lacks metrics.
       - alert: ZdynamoNodesGone
-        expr: count(max_over_time(up{job="zdynamo"}[1m]) == 0) > 1
+        expr: >-
+          count(max_over_time(up{job="zdynamo"}[1m]) == 0 and up{job="zdynamo"}
+          and (max_over_time(up{job="zdynamo"}[5m]) == 1 or up{job="zdynamo"} offset 4m)) > 1
+          unless on () max(sum by (instance) (zdynamo_members)) - count(zdynamo_node_info) <= 1
         for: 15s
         labels: {severity: page}
         annotations:
@@ -57,10 +62,12 @@ groups:
           action: Run zdynamo health --ready on a node to see why.
 
       # As in ZdynamoNodesGone, the same nodes must stay down, which excludes a restart of one zone after another.
+      # The offset excludes a new pod, which has not observed its peers for a minute yet.
       - alert: ZdynamoMembersDown
         expr: >-
           max(zdynamo_members{state="down"} > 1
-          and on (instance) count by (instance) (max_over_time(zdynamo_member_alive[1m]) == 0) > 1)
+          and on (instance) count by (instance) (max_over_time(zdynamo_member_alive[1m]) == 0
+          and zdynamo_member_alive offset 1m) > 1)
         for: 15s
         labels: {severity: page}
         annotations:

@@ -238,6 +238,69 @@ tests:
         exp_samples:
           - {labels: '{alertname="ZdynamoMembersDown", severity="page"}', value: 1}
 
+  - name: new pods that take three minutes to respond do not page
+    interval: 15s
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x60}
+      - {series: 'up{job="zdynamo", instance="b"}', values: _x20 0x12 1x28}
+      - {series: 'up{job="zdynamo", instance="c"}', values: _x20 0x12 1x28}
+    promql_expr_test:
+      - expr: &paged group by (alertname) (count_over_time(ALERTS{alertstate="firing", severity="page"}[1h]))
+        eval_time: 15m
+        exp_samples: []
+
+  - name: pods that never join or have left do not page
+    interval: 15s
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x60}
+      - {series: 'up{job="zdynamo", instance="b"}', values: _x20 0x40}
+      - {series: 'up{job="zdynamo", instance="c"}', values: _x20 0x40}
+      - {series: 'up{job="zdynamo", instance="d"}', values: 1x20 0x39}
+      - {series: 'up{job="zdynamo", instance="e"}', values: 1x20 0x39}
+      - {series: 'zdynamo_node_info{instance="a"}', values: 1x60}
+      - {series: 'zdynamo_members{instance="a", state="alive"}', values: 1x60}
+    promql_expr_test:
+      - expr: *paged
+        eval_time: 15m
+        exp_samples: []
+
+  - name: two new members that stop responding page
+    interval: 15s
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x60}
+      - {series: 'up{job="zdynamo", instance="b"}', values: _x20 1 0x39}
+      - {series: 'up{job="zdynamo", instance="c"}', values: _x20 1 0x39}
+      - {series: 'zdynamo_node_info{instance="a"}', values: 1x60}
+      - {series: 'zdynamo_members{instance="a", state="alive"}', values: 1x19 3x40}
+    promql_expr_test:
+      - expr: *paged
+        eval_time: 6m30s
+        exp_samples:
+          - {labels: '{alertname="ZdynamoNodesGone"}', value: 1}
+
+  - name: the last failed scrapes of deleted pods do not page
+    interval: 15s
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x60}
+      - {series: 'up{job="zdynamo", instance="b"}', values: 1x20 0x2 stale}
+      - {series: 'up{job="zdynamo", instance="c"}', values: 1x20 0x2 stale}
+    promql_expr_test:
+      - expr: *paged
+        eval_time: 15m
+        exp_samples: []
+
+  - name: a new pod that starts while two members restart does not page
+    interval: 15s
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x60}
+      - {series: 'zdynamo_members{instance="d", state="down"}', values: _x20 2x2 0x37}
+      - {series: 'zdynamo_member_alive{instance="d", member="b"}', values: _x20 0x2 1x37}
+      - {series: 'zdynamo_member_alive{instance="d", member="c"}', values: _x20 0x2 1x37}
+    promql_expr_test:
+      - expr: *paged
+        eval_time: 15m
+        exp_samples: []
+
   - name: a crash loop opens a ticket, but the three restarts of a key rotation do not
     interval: 1m
     input_series:
