@@ -271,6 +271,16 @@ def test_the_backup_job_writes_to_its_volume() -> None:
     assert [str(parsed.params["folder"])] == [volume["mountPath"] for volume in container["volumeMounts"]]
 
 
+def test_a_backup_that_hangs_is_stopped_before_the_next_night():
+    service = read_unit((DEPLOY / "zdynamo-backup.service").read_text())["Service"]
+    _, job = yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text())
+
+    hours = int(service["TimeoutStartSec"].removesuffix("h"))
+
+    assert 0 < hours < 24
+    assert job["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"] == hours * 3600
+
+
 def test_the_backup_volume_has_space_for_the_kept_backups_and_a_new_one(cluster):
     claim, job = yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text())
     nodes = cluster["StatefulSet/zdynamo"]
@@ -355,6 +365,13 @@ def test_probes_use_the_http_port_and_existing_paths(pod: dict[str, Any]) -> Non
         asked = container[probe]["httpGet"]
         assert (ports[asked["port"]], asked["path"]) == (HTTP_PORT, path)
         assert path in paths
+
+
+def test_a_pod_has_ten_seconds_to_reach_its_peers_before_it_counts_as_ready(pod):
+    probe = pod["containers"][0]["readinessProbe"]
+    periods = probe["successThreshold"] - 2  # The kubelet may run an extra probe right after the first.
+
+    assert periods * probe["periodSeconds"] >= 10
 
 
 def test_the_redis_service_reaches_the_port_that_the_nodes_serve(cluster, pod):

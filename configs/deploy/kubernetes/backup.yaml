@@ -27,6 +27,8 @@ spec:
       labels: {app: zdynamo-backup}
     spec:
       backoffLimit: 2
+      # 20 hours for all attempts. A Job that hangs would prevent every later backup.
+      activeDeadlineSeconds: 72000
       template:
         metadata:
           # The nodes' NetworkPolicy admits pods with this label.

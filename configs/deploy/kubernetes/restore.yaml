@@ -20,6 +20,8 @@ metadata:
 spec:
   # A failure, such as a damaged backup or a volume that has data, needs an operator.
   backoffLimit: 0
+  # 24 hours, which is as long as the procedure waits.
+  activeDeadlineSeconds: 86400
   template:
     metadata:
       labels: {app: zdynamo-restore}

@@ -86,8 +86,6 @@ spec:
   podManagementPolicy: Parallel
   # Update one pod at a time, waiting for each to become ready.
   updateStrategy: {type: RollingUpdate}
-  # A restarted node can be ready before it has reached its peers, so the update waits this much longer.
-  minReadySeconds: 10
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
     matchLabels: {app: zdynamo}
@@ -185,6 +183,9 @@ spec:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 5
             timeoutSeconds: 5
+            # A restarted node can pass this probe before it has reached its peers, so updates and evictions must wait
+            # longer. initialDelaySeconds would elapse while the store opens, and evictions ignore minReadySeconds.
+            successThreshold: 4
           resources:
             requests: {cpu: 500m, memory: 512Mi}
             limits: {memory: 2Gi}
