@@ -37,6 +37,14 @@ def test_the_highest_prepared_level_limits_a_rollback(levels, finalized, can_rol
     assert document["oldest_release"] == oldest_release
 
 
+@pytest.mark.parametrize(("prepared", "remedy"), [(5, "start it"), (6, "start it with zdynamo 0.7")])
+def test_a_stopped_node_needs_the_new_release_only_once_finalizing_has_begun(prepared, remedy):
+    seen = snapshot(node("a", 5, prepared), "down", down="b")
+    seen = seen._replace(topology=replace(seen.topology, level=FeatureLevel(5, prepared)))
+
+    assert upgrade_document(seen)["obstacles"] == [f"b does not respond: {remedy}, or remove it"]
+
+
 def test_a_node_of_the_previous_release_is_an_obstacle():
     nodes = node("a", 3, 3), node("b", 3, 3, version="0.4.0", highest_level=3)
 

@@ -10,6 +10,7 @@ from zdynamo.core.membership.restored import backed_up, with_checkpoints
 from zdynamo.protocol.client import (
     BucketChanged,
     ChangeBucket,
+    ChangeMember,
     Checkpoint,
     DescribeCluster,
     DescribeNode,
@@ -73,6 +74,21 @@ def test_owners_that_are_down_are_named(simulation):
     assert (
         "16 partitions have no voting majority because owners are down: start b, c" in describe(simulation, "a").notices
     )
+
+
+@pytest.mark.slow
+def test_no_notice_names_a_removed_owner(simulation):
+    removed = simulation.nodes["c"].view.me.id
+    for name in "bc":
+        simulation.kill(name)
+    simulation.run_until(lambda: simulation.all_see("bc", "down"))
+
+    send_request(simulation, "a", ChangeMember(request_id(), "", removed, "remove", accept_data_loss=True))
+    simulation.run(1_000)
+
+    notices = describe(simulation, "a").notices
+    assert "16 partitions have no voting majority because owners are down: start b" in notices
+    assert removed not in str(notices)
 
 
 @pytest.mark.slow

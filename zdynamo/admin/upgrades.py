@@ -35,11 +35,12 @@ def find_obstacles(snapshot: ClusterSnapshot) -> list[str]:
     # At the new level, a backup may omit a machine. Until its hints are delivered, it can have all copies of a write.
     topology = snapshot.topology
     needs_handoff = topology.level.active < MACHINES_LEVEL and Machines(topology, MACHINES_LEVEL).are_shared
+    release = f" with zdynamo {RELEASES[NEWEST_LEVEL]}" if topology.level.prepared >= NEWEST_LEVEL else ""
     obstacles = []
     for member in snapshot.members:
         name, node = member.record.name, snapshot.descriptions.get(member.record.id)
         if node is None:
-            obstacles.append(f"{name} does not respond: start it with zdynamo {RELEASES[NEWEST_LEVEL]}, or remove it")
+            obstacles.append(f"{name} does not respond: start it{release}, or remove it")
         elif node.highest_level < NEWEST_LEVEL:
             obstacles.append(f"{name} runs zdynamo {node.version}: upgrade it to {RELEASES[NEWEST_LEVEL]} or later")
         elif 0 <= node.statistics.store.free_bytes < FREE_BYTES_MIN:

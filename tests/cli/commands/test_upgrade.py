@@ -14,7 +14,8 @@ OLD, NEW = NEWEST_LEVEL - 1, NEWEST_LEVEL
 ROLLBACK = f"Rollback is possible, to zdynamo {RELEASES[OLD]} or later."
 READY = "Every node is upgraded. To finish, run zdynamo upgrade finalize."
 FINALIZED = f"The upgrade is finalized: feature level {NEW} is active."
-SILENT = f"b does not respond: start it with zdynamo {RELEASES[NEW]}, or remove it"
+SILENT = "b does not respond: start it, or remove it"
+FULL = "b has a full disk: free some space"
 
 
 def node(name, active=OLD, prepared=OLD, **statistics):
@@ -27,8 +28,8 @@ def node(name, active=OLD, prepared=OLD, **statistics):
     [
         (node("b"), f"9.9 | {OLD}-{NEW} | {OLD}", [ROLLBACK, READY]),
         (node("b", free_bytes=2**20), f"9.9 | {OLD}-{NEW} | {OLD}", [ROLLBACK, READY]),
-        (node("b", free_bytes=0), f"9.9 | {OLD}-{NEW} | {OLD}", [ROLLBACK, "b has a full disk: free some space"]),
-        ("silent", "- | - | -", [ROLLBACK, SILENT]),
+        (node("b", free_bytes=0), f"9.9 | {OLD}-{NEW} | {OLD}", [ROLLBACK, f"To finalize: {FULL}"]),
+        ("silent", "- | - | -", [ROLLBACK, f"To finalize: {SILENT}"]),
         (
             node("b", prepared=NEW),
             f"9.9 | {NEW}-{NEW} | {OLD} ({NEW} prepared)",

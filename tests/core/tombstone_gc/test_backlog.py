@@ -1,6 +1,7 @@
 """A gauge and a notice report how long reaping has been behind, and why."""
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, view
 from support.tombstones import TOMBSTONE, keys_of, run, sole_owner, store_records
 
@@ -29,6 +30,16 @@ def test_a_lasting_obstacle_is_named(down, cause, text):
     causes, [notice] = report(node)
     assert causes == [cause]
     assert "3 deleted or expiring keys" in notice and text in notice
+
+
+def test_the_notice_does_not_advise_starting_a_removed_member():
+    node = LoneNode(replace(view(others="b", down="b"), removed=("c",)))
+    store_records(node, b"deleted", 3, tombstone=True)
+
+    run(node, 140_000)
+
+    _, [notice] = report(node)
+    assert notice.endswith("(start, replace or remove b)")
 
 
 def test_keys_that_have_not_expired_are_no_backlog():

@@ -52,7 +52,8 @@ def status(
         print(f"Rollback is possible, to zdynamo {document['oldest_release']} or later.")
     else:
         print("Finalizing has begun. Rollback is not possible.")
-    for line in document["obstacles"] or ["Every node is upgraded. To finish, run zdynamo upgrade finalize."]:
+    obstacles = [f"To finalize: {obstacle}" for obstacle in document["obstacles"]]  # The operator may be rolling back.
+    for line in obstacles or ["Every node is upgraded. To finish, run zdynamo upgrade finalize."]:
         show_line(line)
 
 

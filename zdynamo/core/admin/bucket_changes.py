@@ -324,7 +324,7 @@ def cluster_obstacle(placement: Placement) -> str:
         return level_required("creating a bucket", BUCKETS_LEVEL)
     if placement.forming or layout.may_change(placement.members.keys() - placement.down, placement.view.removed):
         return placement.forming
-    down = placement.names_of_down(sorted(layout.voters))
+    down = placement.names_to_start(layout.voters)
     return f"a majority of the owners must be up to change a bucket; down: {down}"
 
 

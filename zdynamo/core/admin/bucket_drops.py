@@ -214,7 +214,7 @@ def _collected(placement: Placement) -> list[str]:
 
 
 def _shared_obstacle(placement: Placement) -> str:
-    if down := placement.names_of_down(placement.layout_members):
+    if down := placement.names_to_start(placement.layout_members):
         return f"every member must remove its records: start or remove {down}"
     return "" if placement.step == "rest" else "partitions are being rebalanced"
 

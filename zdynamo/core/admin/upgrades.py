@@ -35,7 +35,10 @@ class Upgrades(Component):
         if level.active < level.prepared:
             yield f"feature level {level.prepared} is prepared but not active: see zdynamo upgrade status"
         elif level.active < NEWEST_LEVEL:
-            yield f"feature level {level.active} of {NEWEST_LEVEL}: upgrade every node, then zdynamo upgrade finalize"
+            yield (
+                f"feature level {level.active} of {NEWEST_LEVEL}: you can roll back until you run "
+                "zdynamo upgrade finalize (see zdynamo upgrade status)"
+            )
 
 
 def _find_obstacle(level: int, placement: Placement, handshakes: Handshakes) -> str:

@@ -62,7 +62,7 @@ class Voters(Service):
         missing, ring = self._missing_majorities(placement, now), placement.ring
         if missing.down:
             owners = {owner for number in missing.down for each in ring.voting_sets(number) for owner in each}
-            down = ", ".join(sorted(placement.name_of(owner) for owner in owners if placement.is_down(owner)))
+            down = placement.names_to_start(owners)
             cause = f"owners are down: start {down}" if down else "new owners are not admitted yet"
             yield f"{len(missing.down)} partitions have no voting majority because {cause}"
         if missing.incomplete:

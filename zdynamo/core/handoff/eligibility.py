@@ -108,7 +108,7 @@ class HintEligibility(Service):
         if not unknown:
             return
         owners = {owner for number in unknown for owner in placement.writers[number]}
-        down = placement.names(sorted(owner for owner in owners if placement.is_down(owner)))
+        down = placement.names_to_start(owners)
         yield (
             f"cannot store hints for {len(unknown)} partitions until their reaping rounds "
             f"are known{f'; waiting for {down}' if down else ''}"

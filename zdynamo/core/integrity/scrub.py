@@ -87,7 +87,7 @@ class Scrub(Service):
         batch: Slice[tuple[bytes, bytes]] = Slice()
         is_replicated = placement.view.constants.n > 1 and len(placement.layout_members) > 1
         owners = {owner for partition in placement.read_here for owner in placement.readers[partition]}
-        down = placement.names_of_down(sorted(owners))
+        down = placement.names_to_start(owners)
         try:
             for key, value in batch.limit(self._store.scrub(start, is_replicated=is_replicated, down=down)):
                 batch.bytes += len(key) + len(value)

@@ -174,6 +174,10 @@ class Placement:
         """Return the comma-separated names of those `nodes` that are down."""
         return self.names(node for node in nodes if self.is_down(node))
 
+    def names_to_start(self, nodes: Iterable[NodeId]) -> str:
+        """Return the sorted names of those `nodes` that are down and can return, unlike a removed owner."""
+        return self.names_of_down(sorted(set(nodes).difference(self.view.removed), key=self.name_of))
+
     def names(self, nodes: Iterable[NodeId]) -> str:
         return ", ".join(self.name_of(node) for node in nodes)
 

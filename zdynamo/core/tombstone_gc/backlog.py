@@ -90,7 +90,7 @@ class Backlog(Service):
 
 def _diagnose(delay: Delay, placement: Placement) -> tuple[Cause, str]:
     """Return the cause of a delay, and its description with the remedy."""
-    if down := placement.names_of_down(placement.layout_members):
+    if down := placement.names_to_start(placement.layout_members):
         return "member_down", f"it needs every member (start, replace or remove {down})"
     if delay.reason:
         return "blocked", f"{delay.reason} (if this persists, check the members' notices, disks and clocks)"
