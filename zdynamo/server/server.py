@@ -31,7 +31,7 @@ from zdynamo.server.data_directory import DataDirectory, Directory, MemoryDirect
 from zdynamo.server.log import Log
 from zdynamo.server.net.client_links import CLIENT_SOCKET, REQUEST_OVERHEAD_BYTES
 from zdynamo.server.net.connection_limit import ConnectionLimit, connection_limits
-from zdynamo.server.net.peer_health import ask_peers
+from zdynamo.server.net.peer_health import ask_peers, other_owners
 from zdynamo.server.net.sockets import KEY_RETRY_MS, bind, external_socket, local_ip_address
 from zdynamo.server.settings import addresses_of, buckets_of, keys_of, limits_of, profile_of, timing_of
 from zdynamo.server.threads import receive
@@ -200,6 +200,8 @@ class Server:
             on_salvage=lambda step: log.note("warning", "store.salvaging", {"step": step}),
         )
         self._cleanup.callback(store.close)
+        if not other_owners(saved):  # No peer can confirm a recovery, and with a stale membership none may even begin.
+            store.damaged_stores.keep()
         if isinstance(directory, DataDirectory):
             directory.prepare(saved, store, log)
         return directory, saved, store

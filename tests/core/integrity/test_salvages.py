@@ -1,7 +1,7 @@
 """A node reports recent salvages, and deletes the damaged store only after its recovery."""
 
 import pytest
-from support.nodes import WALL_MS, LoneNode
+from support.nodes import WALL_MS, LoneNode, view
 
 from zdynamo.core.events import LogEvent, Tick
 from zdynamo.core.integrity.salvages import DAY_MS, POLL_MS
@@ -47,3 +47,14 @@ def test_the_damaged_store_is_deleted_unless_a_partition_is_recovering(is_recove
 
     assert bool(node.node.replica.partitions.recovering) == store.damaged_stores.is_pending == is_recovering
     assert (LogEvent("store.repaired", {}) in effects) != is_recovering
+
+
+def test_the_damaged_store_stays_while_no_peer_could_correct_a_stale_layout():
+    store = MemoryStore()
+    store.damaged_stores = Damaged()
+    node = LoneNode(view(down="bc"), store=store)
+
+    node.monotonic_ms += POLL_MS
+    node.step(Tick())
+
+    assert store.damaged_stores.is_pending

@@ -8,6 +8,8 @@ from harness.cluster import has_recovered, kill, members_of, node_status, run_zd
 from support.processes import all_own, terminate, wait_for_exit
 
 from zdynamo import Client
+from zdynamo.compat.membership_file import encode_membership
+from zdynamo.core.membership.events import SavedMembership
 from zdynamo.security.keys import read_keys, write_key
 from zdynamo.security.tokens import visitor_token
 
@@ -128,3 +130,15 @@ def test_a_node_returns_to_its_kept_store(nodes, single, tmp_path):
     assert read(node) == VALUES
     run_zdynamo("bucket", "recover", "--accept-data-loss", "--node", node.address)
     assert read(node, bucket="exact") == VALUES
+
+
+def test_a_membership_from_before_the_join_does_not_cost_the_only_old_store(nodes, single, tmp_path):
+    terminate(single)
+    remove_tables(single, tmp_path / "tables")
+    (single.data / "store/SALVAGE_ANYWAY").touch()
+    (single.data / "membership.json").write_bytes(encode_membership(SavedMembership()))
+
+    node = nodes.restart(single, "--found")
+
+    assert read(node) == {}
+    assert any("store.kept-1 may have the last copy" in notice for notice in node_status(node).notices)

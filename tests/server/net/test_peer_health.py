@@ -9,9 +9,11 @@ from support.scripted_node import ScriptedCluster, ScriptedNode
 from support.snapshots import description
 
 from zdynamo.core.membership.events import SavedMembership
+from zdynamo.core.node import STARTING
 from zdynamo.protocol.client import Refused
 from zdynamo.protocol.cluster import Addresses, MemberRecord
 from zdynamo.security.tokens import OPEN
+from zdynamo.server.net import peer_health
 from zdynamo.server.net.peer_health import ask_peers, is_repairing
 
 RECOVERING = {"store__salvages": 1, "partitions__recovering": 1}
@@ -48,3 +50,21 @@ def test_only_members_that_share_a_partition_are_asked():
         health = ask_peers(SavedMembership("self", records=tuple(records.values()), layout=layout), (OPEN,))
 
     assert health == {addresses["well"]: True, addresses["repairing"]: False, addresses["refusing"]: False}
+
+
+@pytest.mark.parametrize("has_started", [True, False])
+def test_a_starting_peer_is_asked_again_until_the_deadline(monkeypatch, has_started):
+    monkeypatch.setattr(peer_health, "RETRY_S", 0.001)
+    if not has_started:
+        monkeypatch.setattr(peer_health, "DEADLINE_MS", 20)
+    starting = Refused(b"", STARTING, retry=True)
+    responses = iter([starting, starting, description()] if has_started else [])
+
+    def respond(asked):
+        return replace(next(responses, starting), request=asked.request)
+
+    with ScriptedNode(ScriptedCluster(), respond) as node:
+        peer = MemberRecord("peer", 1, "peer", 1, "", 0, Addresses(node.address, "", "", ""), "", 1)
+        health = ask_peers(SavedMembership("self", records=(peer,), layout=layout_owned_by(("self", "peer"))), (OPEN,))
+
+    assert health == {node.address: has_started}

@@ -39,7 +39,9 @@ class Salvages(Service):
     def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         if not self._damaged.is_pending:
             return []
-        if self._partitions.recovering or self._replica.votes.incomplete(placement):
+        # Until a peer is reached, the layout may come from a stale membership, and omit partitions that must recover.
+        is_isolated = not any(map(self._has_handshake, placement.others_up(placement.members)))
+        if is_isolated or self._partitions.recovering or self._replica.votes.incomplete(placement):
             self._timer.set(now.monotonic_ms + POLL_MS)
             return []
         self._damaged.delete()
