@@ -37,3 +37,13 @@ def test_json_has_the_transfers_and_the_throttle():
     assert a["transfers"][0] == {"kind": "copy", "partitions": 171, "remaining_ms": 185_000}
     assert [each["throttle_bytes_per_s"] for each in (a, b, c)] == [2**23, None, None]
     assert c["transfers"] is None
+
+
+def test_a_node_is_not_catching_up_while_all_those_partitions_await_bucket_recover():
+    seen = snapshot(
+        description("a", linearizable__copying=8, linearizable__owners_incomplete=8),
+        description("b", linearizable__copying=8, linearizable__owners_incomplete=8, linearizable__catching_up=1),
+        "no response",
+    )
+
+    assert list(transfer_lines(seen, seen.members)) == ["b is catching up on linearizable buckets in 8 partitions"]

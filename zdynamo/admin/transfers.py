@@ -30,7 +30,14 @@ def transfers_of(node: NodeDescription) -> list[Transfer]:
         Transfer(kind, partitions, node.counters.get(time))
         for kind, (gauges, time) in WORK.items()
         if (partitions := sum(node.counters.get(gauge, 0) for gauge in gauges))
+        and not (kind == "catch_up" and _awaits_operator(node, partitions))
     ]
+
+
+def _awaits_operator(node: NodeDescription, partitions: int) -> bool:
+    """Return True if none of the partitions that a node must catch up on has a source until `bucket recover`."""
+    incomplete = node.counters.get("linearizable.owners_incomplete", 0)
+    return partitions <= incomplete and not node.counters.get("linearizable.catching_up")
 
 
 def details_of(node: NodeDescription, kind: str) -> list[str]:
