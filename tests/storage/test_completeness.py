@@ -92,8 +92,8 @@ def test_the_unlisted_table_of_an_interrupted_flush_is_no_damage(crashed):
     assert keys_in(crashed("flushing")) == [b"a", b"b", b"c"]
 
 
-@pytest.mark.parametrize("lose", [os.unlink, lambda log: cut(log, 1)], ids=["removed", "truncated"])
-def test_a_newer_log_does_not_hide_a_loss_in_the_older_one(crashed, lose):
+@pytest.mark.parametrize("lose", [os.unlink, lambda log: os.truncate(log, 1)], ids=["removed", "truncated"])
+def test_a_newer_log_does_not_hide_the_loss_of_a_synced_write_in_the_older_one(crashed, lose):
     folder = crashed("flushing")
 
     lose(min(folder.glob("*.log")))
@@ -103,15 +103,15 @@ def test_a_newer_log_does_not_hide_a_loss_in_the_older_one(crashed, lose):
 
 @pytest.mark.parametrize("moment", ["logged", "flushing"])
 @pytest.mark.parametrize("kept_share", [0.5, 0.75], ids=["between entries", "within an entry"])
-def test_a_power_cut_may_lose_unsynced_writes_without_consent(crashed, reboot, moment, kept_share):
+def test_a_power_cut_may_lose_unsynced_writes_without_consent(crashed, moment, kept_share):
     folder = crashed(moment)
     log = min(folder.glob("*.log"))
 
     os.truncate(log, int(kept_share * log.stat().st_size))
-    reboot()
 
     with opened(folder) as store:
-        assert (store.get(b"a"), store.get(LOST_WRITES_KEY)) == (bytes(100), None)
+        assert list(store.scan(b"", OWN_KEYS)) == [(b"a", bytes(100))]
+        assert store.get(LOST_WRITES_KEY) is None
 
 
 @pytest.mark.parametrize("moment", ["logged", "flushing"])
@@ -137,18 +137,6 @@ def test_a_short_log_needs_one_healthy_peer_and_no_salvage(crashed):
         assert not store.damaged_stores.is_pending
 
 
-def test_a_replica_needs_no_peer_after_a_failed_fsync_has_dropped_unsynced_writes(crashed):
-    folder = crashed("logged")
-    log = min(folder.glob("*.log"))
-    size = log.stat().st_size
-    log.write_bytes(log.read_bytes()[: size // 2].ljust(size, b"\0"))
-
-    assert_refused_and_unchanged(folder)
-
-    with opened(folder, is_replicated=True, ask_peers=lambda: {"b": False}) as store:
-        assert store.get(b"a") and store.get(LOST_WRITES_KEY) is not None
-
-
 def zero_log_within(folder, *, entry):
     """Replace the end of a log of two equal entries with zeros, from just after the header of one."""
     log = min(folder.glob("*.log"))
@@ -156,14 +144,13 @@ def zero_log_within(folder, *, entry):
     log.write_bytes(log.read_bytes()[: entry * size // 2 + 10].ljust(size, b"\0"))
 
 
-def test_a_replica_needs_no_peer_if_the_dropped_bytes_begin_within_an_entry(crashed):
+def test_without_a_watermark_a_reboot_excuses_a_torn_log(crashed, reboot):
     folder = crashed("logged")
     zero_log_within(folder, entry=1)
+    (folder / "WATERMARK").unlink()
+    reboot()
 
-    assert_refused_and_unchanged(folder)
-
-    with opened(folder, is_replicated=True, ask_peers=lambda: {"b": False}) as store:
-        assert store.get(b"a") and store.get(LOST_WRITES_KEY) is not None
+    assert keys_in(folder) == [b"a"]
 
 
 @pytest.mark.parametrize("has_watermark", [True, False])
@@ -188,14 +175,13 @@ def test_an_unsynced_value_that_ends_with_zeros_is_kept(crashed):
     assert keys_in(folder, is_replicated=True) == [b"a", b"b"]
 
 
-def test_a_replica_needs_no_peer_if_that_outage_has_also_interrupted_a_flush(crashed):
-    folder = crashed("flushing")
+@pytest.mark.parametrize("moment", ["flushing", "flushed"])
+def test_a_power_cut_may_empty_the_newest_log_and_interrupt_the_writing_of_a_table(crashed, moment):
+    folder = crashed(moment)
     os.truncate(max(folder.glob("*.log")), 0)
-    cut(min(folder.glob("*.log")), 1)
-    cut(max(folder.glob("*.sst")), 100)
+    (folder / "000099.sst").write_bytes(b"the start of a table")
 
-    with opened(folder, is_replicated=True, ask_peers=lambda: {"b": False}) as store:
-        assert store.get(b"a") and store.get(LOST_WRITES_KEY) is not None
+    assert keys_in(folder) == [b"a", b"b"]
 
 
 def test_an_unlisted_table_that_may_have_a_synced_write_is_not_a_leftover(tmp_path):

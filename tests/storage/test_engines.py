@@ -465,14 +465,14 @@ def test_a_full_disk_fails_the_commit_and_keeps_earlier_commits(tmp_path: Path, 
     store.close()
 
 
-def filled(folder: Path) -> Path:
+def filled(folder: Path, durability: str = "interval") -> Path:
     """Create a store with 1,000 keys in a table and 1,000 more in the write-ahead log."""
     store = on_disk(folder)
     for key in numbered(1000):
         store.put(key, b"x" * 100)
     store.commit()
     store.close()
-    commit_and_be_killed(folder, "interval", 1000, 2000)
+    commit_and_be_killed(folder, durability, 1000, 2000)
     return folder
 
 
@@ -500,7 +500,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_opening_a_damaged_store_fails_with_instructions(tmp_path: Path, damage: str) -> None:
-    folder = filled(tmp_path / "store")
+    folder = filled(tmp_path / "store", "always" if damage == "bad log" else "interval")
     DAMAGES[damage](folder)
 
     with pytest.raises(StoreDamaged) as raised:
@@ -574,23 +574,23 @@ def is_marked(folder):
 @pytest.mark.slow
 @pytest.mark.parametrize("durability", ["never", "always"])
 @pytest.mark.parametrize("loss", LOSSES)
-def test_a_store_that_lost_commits_stays_marked_across_restarts(tmp_path, loss, durability):
+def test_only_a_store_that_may_have_lost_fsynced_commits_stays_marked_across_restarts(tmp_path, loss, durability):
     folder = tmp_path / "store"
     commit_and_be_killed(folder, durability, 0, 50)
 
     LOSSES[loss](folder)
 
-    assert [is_marked(folder), is_marked(folder)] == [True, True]
+    assert [is_marked(folder), is_marked(folder)] == [durability == "always" or loss == "empty-watermark"] * 2
 
 
-@pytest.mark.parametrize(("boot", "required"), [("one", 9), ("two", 5), ("", 5)])
-def test_after_a_reboot_the_watermark_requires_only_fsynced_commits(tmp_path, boot, required):
+@pytest.mark.parametrize("boot", ["one", "two", ""])
+def test_the_watermark_tells_fsynced_commits_from_later_ones_whatever_the_boot_id(tmp_path, boot):
     with closing(Watermark(tmp_path, "one")) as watermark:
         watermark.record(5, synced=5)
         watermark.record(9)
 
     with closing(Watermark(tmp_path, boot)) as watermark:
-        assert [watermark.check(required - 1), watermark.check(required)] == [False, True]
+        assert [watermark.check(sequence) for sequence in (4, 5, 8, 9)] == ["synced", "unsynced", "unsynced", "none"]
 
 
 def test_neither_a_checkpoint_nor_a_writer_that_ignores_the_watermark_looks_like_a_loss(tmp_path):

@@ -45,8 +45,8 @@ def test_a_write_during_an_fsync_needs_another_one(tmp_path, watermark, is_requi
     syncer.close()
 
     with closing(Watermark(tmp_path, "next boot")) as rebooted:
-        assert [rebooted.check(synced - 1), rebooted.check(synced)] == [False, True]
-    assert not watermark.check(1)
+        missing = [rebooted.check(synced - 1), rebooted.check(synced)]
+    assert missing == ["synced", "none" if is_required else "unsynced"]
 
 
 def test_a_failure_is_raised_although_the_next_fsync_would_succeed(watermark):

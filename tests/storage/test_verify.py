@@ -6,6 +6,7 @@ import pytest
 from support.old_data import files_in, open_store
 
 from zdynamo.errors import CheckpointFailed, StoreDamaged
+from zdynamo.storage.logs import HEADER
 from zdynamo.storage.verify import verify_checkpoint
 
 RECORDS = {b"key-%d" % number: b"value %d" % number for number in range(100)}
@@ -60,3 +61,15 @@ def test_a_full_disk_refuses_a_checkpoint(tmp_path):
 
         with pytest.raises(CheckpointFailed, match="too full"):
             store.make_checkpoint()
+
+
+def test_an_entry_on_which_rocksdb_would_hang_is_damage(checkpoint):
+    (manifest,) = checkpoint.glob("MANIFEST-*")
+    content = bytearray(manifest.read_bytes())
+    content[HEADER.unpack_from(content)[0] + 2 * HEADER.size - 1] = 5  # The type of the second entry.
+    manifest.write_bytes(content)
+
+    with pytest.raises(StoreDamaged, match="has an invalid type"):
+        verify(checkpoint)
+
+    assert manifest.read_bytes() == content

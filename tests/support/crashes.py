@@ -1,6 +1,7 @@
 """Crash a store during its flushes and compactions, and open it again as the only copy. Any alarm is an error.
 
 Usage: python -m support.crashes kill|power DIRECTORY COUNT. Power cuts need a private mount namespace.
+The store sees no change of the boot ID, as after the outage of a volume.
 """
 
 import multiprocessing
@@ -16,7 +17,6 @@ from fault_tests.faults.power import Machine
 from zdynamo.config.options import StorageSettings
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.storage import open_store, rocksdb, rocksdb_directory
-from zdynamo.system import machine
 
 
 def write_until_crash(folder, seed, durable, power):
@@ -45,8 +45,6 @@ def write_until_crash(folder, seed, durable, power):
 def main(kind, data, crashes):
     rocksdb_directory.WRITE_BUFFER_BYTES = 2**18
     power = Machine(data) if kind == "power" else None
-    if power:
-        machine.BOOT_ID = data.with_suffix(".boot")
     context = multiprocessing.get_context("fork")  # This process never opens the store, so it has no threads.
     durable = context.RawValue("q")
     interrupted_flushes = 0

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -40,3 +41,17 @@ def test_a_copied_directory_has_a_different_identity(folder: Path, tmp_path: Pat
 
 def test_a_missing_directory_has_no_identity(tmp_path: Path) -> None:
     assert directory_id(tmp_path / "none") == ""
+
+
+@pytest.mark.parametrize(
+    ("output", "expected"),
+    [
+        ("7:100 1970-01-01 00:01:40.025000100 +0000", "7:100.0250001"),
+        ("7:100 1970-01-01 00:01:40.000000000 +0000", "7:100"),
+        ("7:0 -", "7:0"),
+    ],
+)
+def test_the_identity_has_a_fraction_only_if_the_file_system_records_one(folder, monkeypatch, output, expected):
+    monkeypatch.setattr(subprocess, "run", lambda command, **_: subprocess.CompletedProcess(command, 0, output))
+
+    assert directory_id(folder) == expected

@@ -38,7 +38,7 @@ def open_store(
     )
     for step in salvage.steps():
         on_salvage(step)
-    if must_exist and not has_files(folder) and not salvage.can_recover("synced"):
+    if must_exist and not has_files(folder) and not salvage.can_recover():
         raise StoreDamaged(
             f"{folder} is missing, and no other node with its keys is up: put the directory back, "
             "start the other nodes, or restore a backup to another directory"

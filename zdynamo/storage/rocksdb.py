@@ -18,11 +18,12 @@ from rocksdict import Checkpoint, ReadOptions, WriteBatch
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS, SyncSchedule
 from zdynamo.core.replica.damage import Damage, load_damage
+from zdynamo.core.replica.startup_check import power_cut_report
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, SalvageBlocked
 from zdynamo.errors import CheckpointFailed, StoreError, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
-from zdynamo.storage.completeness import Writes, check_complete
+from zdynamo.storage.completeness import Replay, check_complete, end_logs_at_tear
 from zdynamo.storage.damage import DamagedDirectories, mark_damaged
 from zdynamo.storage.reads.paging import PageScan
 from zdynamo.storage.reads.reader import Reader
@@ -65,20 +66,21 @@ class RocksStore(StagingStore):
         memory_bytes: int = MEMORY_BYTES_MIN,
         space: FreeSpace | None = None,
         clock: Callable[[], float] = time.monotonic,
-        can_recover: Callable[[Writes], bool] = lambda _: True,
+        can_recover: Callable[[], bool] = lambda: True,
     ) -> None:
         """Open or create the store. Raises ConfigError or StoreError.
 
-        If the log ends early and the node `can_recover` from another replica, sets `LOST_WRITES_KEY` to make it do so.
+        If the log ends before the last fsync and the node `can_recover` from another replica, sets `LOST_WRITES_KEY` to
+        make it do so. The loss of later writes is reported as a power cut.
         """
         super().__init__()
         self.durability = durability
         self._folder = folder
         self._checkpoint = folder.with_name("checkpoint")
         self.disk_free_min = disk_free_min
-        if has_files(folder):
-            check_complete(folder, can_recover)
-        self._database = open_database(folder, memory_bytes)
+        replay = check_complete(folder, can_recover) if has_files(folder) else Replay()
+        end_logs_at_tear(folder, replay)
+        self._database = open_database(folder, memory_bytes, "until_tear" if replay.torn_logs else "strict")
         self.damaged_stores = DamagedDirectories(folder)
         self._reader = Reader(
             self._database, damaged=self._damaged, clock=clock, cache_bytes=row_cache_bytes(memory_bytes)
@@ -89,7 +91,7 @@ class RocksStore(StagingStore):
         self._check_free_space()
         try:
             self._watermark = Watermark(folder, machine_boot())
-            has_lost_writes = not self._watermark.check(self._database.latest_sequence_number())
+            missing = self._watermark.check(self._database.latest_sequence_number())
         except OSError as error:
             raise self._write_failed(error) from None
         self.syncs = SyncSchedule(flush_interval_ms)
@@ -103,9 +105,12 @@ class RocksStore(StagingStore):
         self.dispatch_sync = self._syncer.dispatch
         self._clock = clock
         self._compactor = Compactor(self, self._database, self._checkpoint)
-        if has_lost_writes:
+        if missing == "synced":
             gaps = (load_damage(self) or Damage()).gaps
             self.put(LOST_WRITES_KEY, msgpack.encode(Damage(gaps)), synced=True)
+            self.commit()
+        elif missing == "unsynced" or replay.torn_logs:
+            self.put(*power_cut_report(self.get), synced=True)
             self.commit()
         self._watermark.keep_synced(max(WATERMARK_MS_MIN, flush_interval_ms * WATERMARK_SHARE) / 1000)
 

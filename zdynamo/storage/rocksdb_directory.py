@@ -1,5 +1,6 @@
 """Open a RocksDB directory with bounded memory, without ever replacing a damaged store with an empty one."""
 
+import errno
 import os
 import shutil
 import sys
@@ -14,6 +15,7 @@ from rocksdict import AccessType, BlockBasedIndexType, BlockBasedOptions, Cache,
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.errors import ConfigError
 from zdynamo.storage.damage import mark_damaged
+from zdynamo.storage.logs import check_headers
 from zdynamo.storage.reads.row_cache import CAPACITY_BYTES, row_cache_bytes
 from zdynamo.system.durable import rename_durably
 from zdynamo.system.machine import machine_boot
@@ -35,28 +37,27 @@ METADATA_BLOCK_BYTES = 4096  # Indexes and filters are partitioned, so that thos
 DATA_BLOCK_BYTES = 4096  # RocksDB's default. A block is larger if its last value is.
 CLOCK_CACHE_BYTES_MAX = 8 * 2**30  # Above this size, each of an LRU cache's 64 shards has room for the largest value.
 BOOT_FILE = "BOOT"  # Contains the machine's boot ID from when the store was last opened.
+UNUSABLE_CODES = ("EACCES", "EPERM", "EROFS", "ENOSPC", "EDQUOT", "EFBIG", "EMFILE", "ENFILE", "ENOMEM")
 UNUSABLE = (
     "/LOCK:",
-    "Permission denied",
-    "Read-only file system",
-    "No space left",
-    "Too many open files",
-    "Cannot allocate memory",
-    "quota exceeded",
-    "Operation not permitted",
-    "File too large",
+    *(os.strerror(getattr(errno, code)) for code in UNUSABLE_CODES),  # Each C library has its own wording.
     "(os error ",  # rocksdict could not save its settings, which it does even for a read-only store.
 )
 
-Recovery = Literal["usual", "strict", "skip_damage"]
+Recovery = Literal["strict", "until_tear", "skip_damage"]
+RECOVERY_MODES = {
+    "strict": DBRecoveryMode.tolerate_corrupted_tail_records,  # Only a log's last entry may be short, as after a kill.
+    "until_tear": DBRecoveryMode.point_in_time,
+    "skip_damage": DBRecoveryMode.skip_any_corrupted_record,
+}
 
 
-def open_database(folder: Path, memory_bytes: int) -> Rdict:
+def open_database(folder: Path, memory_bytes: int, recovery: Recovery = "strict") -> Rdict:
     """Open the store, creating it if the directory is missing or empty. Raises ConfigError or StoreDamaged."""
     try:
         if not has_files(folder):
             _create(folder, memory_bytes)
-        database = _open(folder, _options(memory_bytes, rebooted=has_rebooted(folder)))
+        database = _open(folder, _options(memory_bytes, recovery))
         (folder / BOOT_FILE).write_bytes(machine_boot().encode())
     except OSError as error:
         raise _unusable(folder, error.strerror or str(error)) from None
@@ -67,20 +68,37 @@ def open_read_only(
     folder: Path,
     memory_bytes: int = MEMORY_BYTES_MIN,
     *,
-    recovery: Recovery = "usual",
+    recovery: Recovery = "until_tear",
     logs: Path | None = None,
 ) -> Rdict:
     """Open a store without changing it. It closes with its last reference. Raises ConfigError or StoreDamaged.
 
-    A "strict" recovery accepts no torn log entry before the last one, even after a reboot. With "skip_damage", RocksDB
-    silently omits the log entries and tables that it cannot load. `logs` is another directory to take the logs from.
+    With "skip_damage", RocksDB silently omits the log entries and tables that it cannot load. `logs` is another
+    directory to take the logs from.
     """
-    options = _options(memory_bytes, rebooted=recovery == "usual" and has_rebooted(folder))
+    options = _options(memory_bytes, recovery)
     options.set_wal_dir(str(logs or folder))
-    if recovery == "skip_damage":
-        options.set_paranoid_checks(False)
-        options.set_wal_recovery_mode(DBRecoveryMode.skip_any_corrupted_record())
-    return _open(folder, options, read_only=True)
+    options.set_paranoid_checks(recovery != "skip_damage")
+    return _open(folder, options, read_only=True, logs=logs)
+
+
+def open_strictly(folder: Path) -> Rdict | None:
+    """Open a store without changing it, or return None if a file is corrupt. Raises ConfigError or StoreDamaged."""
+    try:
+        return open_rocksdb(folder, _options(MEMORY_BYTES_MIN, "strict"), read_only=True)
+    except Exception as error:
+        if is_corruption(str(error)):
+            return None
+        raise open_error(folder, error) from None
+
+
+def open_rocksdb(folder: Path, options: Options, *, read_only: bool, logs: Path | None = None) -> Rdict:
+    """Open a store, unless RocksDB would hang on it. Raises Exception, because rocksdict raises nothing narrower."""
+    if (folder / "CURRENT").exists():
+        check_headers(folder, logs or folder)
+    access = AccessType.read_only(False) if read_only else AccessType.read_write()
+    # Without `column_families`, an existing store keeps its original cache size and has no Bloom filters.
+    return Rdict(str(folder), options, {"default": options}, access)
 
 
 def has_files(folder: Path) -> bool:
@@ -92,9 +110,12 @@ def has_files(folder: Path) -> bool:
 
 
 def rebuild_manifest(folder: Path, memory_bytes: int) -> None:
-    """Replace the MANIFEST with one that lists the tables in the directory. Raises ConfigError or StoreDamaged."""
+    """Replace the MANIFEST with one that lists the tables in the directory. Raises ConfigError or StoreDamaged.
+
+    The logs must be sanitized, or RocksDB can hang.
+    """
     try:
-        Rdict.repair(str(folder), _options(memory_bytes, rebooted=True))
+        Rdict.repair(str(folder), _options(memory_bytes, "until_tear"))
     except Exception as error:
         raise open_error(folder, error) from None
 
@@ -128,18 +149,16 @@ def _create(folder: Path, memory_bytes: int) -> None:
     if draft.exists():
         shutil.rmtree(draft)
     draft.mkdir(parents=True)
-    options = _options(memory_bytes, rebooted=False)
+    options = _options(memory_bytes, "strict")
     options.create_if_missing(True)
     _open(draft, options).close()
     rename_durably(draft, folder)
 
 
-def _open(folder: Path, options: Options, *, read_only: bool = False) -> Rdict:
-    access = AccessType.read_only(False) if read_only else AccessType.read_write()
+def _open(folder: Path, options: Options, *, read_only: bool = False, logs: Path | None = None) -> Rdict:
     try:
-        # Without `column_families`, an existing store keeps its original cache size and has no Bloom filters.
-        return Rdict(str(folder), options, {"default": options}, access)
-    except Exception as error:  # rocksdict raises nothing narrower
+        return open_rocksdb(folder, options, read_only=read_only, logs=logs)
+    except Exception as error:
         raise open_error(folder, error) from None
 
 
@@ -166,7 +185,7 @@ def _start_compaction_thread() -> None:
         starter.join()
 
 
-def _options(memory_bytes: int, *, rebooted: bool) -> Options:
+def _options(memory_bytes: int, recovery: Recovery) -> Options:
     _start_compaction_thread()
     options = Options(raw_mode=True)
     options.create_if_missing(False)
@@ -180,7 +199,7 @@ def _options(memory_bytes: int, *, rebooted: bool) -> Options:
     options.set_max_log_file_size(LOG_FILE_BYTES_MAX)
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
-    options.set_wal_recovery_mode(_recovery(rebooted=rebooted))
+    options.set_wal_recovery_mode(RECOVERY_MODES[recovery]())
     options.set_block_based_table_factory(table_options(memory_bytes))
     return options
 
@@ -210,15 +229,6 @@ def _block_cache(capacity: int) -> Cache:
     if capacity > CLOCK_CACHE_BYTES_MAX:
         return Cache(capacity)
     return Cache.new_hyper_clock_cache(capacity, DATA_BLOCK_BYTES)
-
-
-def _recovery(*, rebooted: bool) -> DBRecoveryMode:
-    """Return the recovery mode, which determines how much of the write-ahead log may be missing.
-
-    A killed process leaves at most its last entry incomplete. A machine crash can tear any entry that was not fsynced,
-    so after a reboot the log is replayed up to the first torn entry.
-    """
-    return DBRecoveryMode.point_in_time() if rebooted else DBRecoveryMode.tolerate_corrupted_tail_records()
 
 
 def _unusable(folder: Path, reason: str) -> ConfigError:

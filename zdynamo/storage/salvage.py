@@ -26,11 +26,13 @@ from msgspec import msgpack
 from rocksdict import Rdict, RdictIter, WriteOptions
 
 from zdynamo.core.replica.damage import Damage
+from zdynamo.core.replica.startup_check import power_cut_report, split_place
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
 from zdynamo.errors import StoreDamaged, StoreFailed, ZdynamoError
 from zdynamo.storage import watermark
-from zdynamo.storage.completeness import Writes, check_complete, list_logs, unlisted_tables
+from zdynamo.storage.completeness import check_complete, end_logs_at_tear, open_with_logs, unlisted_tables
 from zdynamo.storage.damage import HISTORY, MARKER, DamagedDirectories
+from zdynamo.storage.logs import list_logs, sanitized_blocks
 from zdynamo.storage.rocksdb_directory import (
     BOOT_FILE,
     Recovery,
@@ -41,7 +43,7 @@ from zdynamo.storage.rocksdb_directory import (
     rebuild_manifest,
 )
 from zdynamo.storage.space import free_bytes
-from zdynamo.system.durable import rename_durably, sync_tree
+from zdynamo.system.durable import rename_durably, sync_tree, write_atomically
 from zdynamo.system.machine import directory_id
 
 CONSENT = "SALVAGE_ANYWAY"  # An operator creates this file to accept any loss in one salvage.
@@ -88,12 +90,9 @@ class Salvage:
         self._gaps: list[tuple[bytes, bytes]] = []
         self._copied_keys = 0
 
-    def can_recover(self, missing: Writes) -> bool:
-        """Return True if the node may start without some writes. Synced ones need a healthy peer, if it has any.
-
-        Unsynced writes need none, because an outage that fails fsyncs can drop them on all nodes.
-        """
-        peers = self._ask_peers() if missing == "synced" else {}
+    def can_recover(self) -> bool:
+        """Return True if the node may start without some fsynced writes. That needs a healthy peer, if it has any."""
+        peers = self._ask_peers()
         return self._is_replicated and (not peers or any(peers.values()))
 
     def steps(self) -> Iterator[str]:
@@ -118,10 +117,7 @@ class Salvage:
 
     def _verify_or_replace(self) -> Iterator[str]:
         yield "verifying"
-        has_bad_blocks = self._count_bad_blocks() > 0
-        if self._is_replicated and not has_bad_blocks:
-            self._trim_zeroed_log()
-        if has_bad_blocks or not self._is_intact():
+        if self._count_bad_blocks() or not self._is_intact():
             yield from self._replace_store()
         else:
             (self._folder / CONSENT).unlink(missing_ok=True)
@@ -135,30 +131,10 @@ class Salvage:
             self._require_consent(OUTAGE)
         return count
 
-    def _trim_zeroed_log(self) -> None:
-        """Remove the zeros that a failed fsync can leave at the end of the log, if they replace only unsynced writes.
-
-        RocksDB takes the entry in which they begin for damage. The trimmed log merely ends early.
-        """
-        logs = list_logs(self._folder)
-        content = logs[-1].read_bytes() if logs else b""
-        if not content.endswith(b"\0"):
-            return
-        trimmed = content.rstrip(b"\0")
-        links = self._link_files()
-        if self._try_open(links, "usual") is None:  # Otherwise the zeros may belong to a value.
-            (links / logs[-1].name).unlink()
-            (links / logs[-1].name).write_bytes(trimmed)
-            with suppress(StoreDamaged):
-                check_complete(links, can_recover=lambda missing: missing == "unsynced")
-                if not _is_complete(links):  # Only a loss that the watermark shows starts a recovery.
-                    os.truncate(logs[-1], len(trimmed))
-        shutil.rmtree(self._draft)
-
     def _is_intact(self) -> bool:
         try:
             check_complete(self._folder, self.can_recover)
-            source = open_read_only(self._folder, self._memory_bytes)
+            source = open_with_logs(self._folder, ())  # The check has read the logs.
         except StoreDamaged:
             return False
         pairs = source.iter()
@@ -198,7 +174,11 @@ class Salvage:
         unlogged.disable_wal = True  # type: ignore[method-assign, assignment]  # The stub declares a method.
         target.set_write_options(unlogged)
         links = self._link_files()
-        source = self._try_open(links, "usual") if _is_complete(links) else None
+        source = None
+        with suppress(StoreDamaged):
+            replay = check_complete(links)
+            end_logs_at_tear(links, replay)
+            source = self._try_open(links, "until_tear")
         is_confined = source is not None
         if source is None:
             source = self._open_incomplete(links)
@@ -208,7 +188,9 @@ class Salvage:
             self._count_bad_blocks()  # An outage may have begun during the copy.
             if not self._is_loss_minor(links):
                 self._require_peers()
-        place = directory_id(self._folder)
+        if is_confined and replay.missing == "unsynced":
+            target.put(*power_cut_report(target.get))
+        place, _ = split_place(directory_id(self._folder))
         if (unhandled := target.get(LOST_WRITES_KEY)) is not None:  # The node has not started since an earlier loss.
             earlier = msgpack.decode(unhandled, type=Damage) if unhandled else Damage()
             self._gaps += earlier.gaps
@@ -219,7 +201,7 @@ class Salvage:
 
     def _is_loss_minor(self, links: Path) -> bool:
         """Return True if most keys were copied, and a second reading finds a wrong checksum in every gap."""
-        source = self._try_open(links, "usual")
+        source = self._try_open(links, "until_tear")
         if source is None or self._copied_keys < KEPT_SHARE_MIN * _estimate_keys(source):
             return False
         return all(is_corruption(_seek_error(source, start)) for start, _ in self._gaps)
@@ -228,6 +210,8 @@ class Salvage:
         """Open a store with damage of unknown extent by the strictest method that works, or return None."""
         self._require_peers()
         self._gaps.append((OWN_KEYS, KEYS_END))  # Any write may be missing, so the metadata cannot vouch for records.
+        for log in list_logs(links):
+            write_atomically(log, b"".join(_readable_blocks(log)))  # Replaces only the link.
         source = self._try_open(links, "skip_damage")
         if source is not None and not unlisted_tables(links, source):
             return source
@@ -331,12 +315,9 @@ def _missing_consent(folder: Path, reason: str) -> str:
     return f"{folder} is damaged {reason}; to continue without the unreadable keys, create the file {folder / CONSENT}"
 
 
-def _is_complete(folder: Path) -> bool:
-    try:
-        check_complete(folder)
-    except StoreDamaged:
-        return False
-    return True
+def _readable_blocks(log: Path) -> Iterator[bytearray]:
+    with suppress(OSError):
+        yield from sanitized_blocks(log)
 
 
 def _bad_blocks(folder: Path) -> Iterator[int]:

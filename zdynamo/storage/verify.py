@@ -6,10 +6,10 @@ from collections.abc import Collection
 from contextlib import closing
 from pathlib import Path
 
-from rocksdict import AccessType, Options, Rdict
+from rocksdict import Options
 
 from zdynamo.errors import StoreDamaged
-from zdynamo.storage.rocksdb_directory import is_environment_error, table_options
+from zdynamo.storage.rocksdb_directory import is_environment_error, open_rocksdb, table_options
 from zdynamo.system.platforms import IS_WINDOWS
 
 OPEN_FILES_MAX = 64
@@ -66,7 +66,7 @@ def _scan(directory: str) -> set[str]:
     options.create_if_missing(False)
     options.set_max_open_files(OPEN_FILES_MAX)
     options.set_block_based_table_factory(table_options())  # With the default options, filters would not be read.
-    with closing(Rdict(directory, options, {"default": options}, AccessType.read_only(False))) as database:
+    with closing(open_rocksdb(Path(directory), options, read_only=True)) as database:
         records = database.iter()
         records.seek_to_first()
         while records.valid():

@@ -12,6 +12,7 @@ import struct
 from contextlib import closing
 from pathlib import Path
 from threading import Event, Thread
+from typing import Literal
 
 from xxhash import xxh3_64_digest
 
@@ -20,12 +21,14 @@ from zdynamo.system.durable import write_atomically
 FILE = "WATERMARK"
 FIELDS = struct.Struct(">QQ8s")  # Committed sequence number, fsynced sequence number, boot ID hash. A checksum follows.
 
+MissingWrites = Literal["none", "unsynced", "synced"]
 
-def reaches_watermark(folder: Path, boot: str, sequence: int) -> bool:
-    """Return False if a store that opens at this sequence number may have lost writes. Raises OSError."""
+
+def missing_writes(folder: Path, sequence: int) -> MissingWrites:
+    """Return the writes that a store may have lost if it opens at this sequence number. Raises OSError."""
     if not (folder / FILE).exists():
-        return True
-    with closing(Watermark(folder, boot)) as watermark:
+        return "none"
+    with closing(Watermark(folder, boot="")) as watermark:
         return watermark.check(sequence)
 
 
@@ -33,8 +36,7 @@ class Watermark:
     """A file with the store's latest sequence numbers, used to detect a truncated log. All methods raise OSError."""
 
     def __init__(self, folder: Path, boot: str) -> None:
-        """Open the file. `boot` is the machine's boot ID, or empty if it is unknown."""
-        self._is_boot_known = bool(boot)
+        """Open the file. `boot` is the machine's boot ID, which only releases before 0.7 read."""
         self._boot = xxh3_64_digest(boot.encode())
         self._synced = 0
         self._is_dirty = False  # The fsynced sequence number has changed since the file's own fsync.
@@ -46,17 +48,15 @@ class Watermark:
             write_atomically(folder / FILE, fields + xxh3_64_digest(fields))
         self._file = (folder / FILE).open("r+b", buffering=0)
 
-    def check(self, sequence: int) -> bool:
-        """Load the file. Return True if it is intact and a store that opened at this sequence number is complete.
-
-        After a reboot only fsynced writes are expected. `StartupCheck` handles the loss of the others as a power cut.
-        """
+    def check(self, sequence: int) -> MissingWrites:
+        """Load the file, and return the writes that a store may have lost if it opened at this sequence number."""
         fields = os.pread(self._file.fileno(), FIELDS.size, 0)
         if os.pread(self._file.fileno(), 8, FIELDS.size) != xxh3_64_digest(fields):
-            return False
-        committed, self._synced, boot = FIELDS.unpack(fields)
-        expected: int = committed if self._is_boot_known and boot == self._boot else self._synced
-        return sequence >= expected
+            return "synced"
+        committed, self._synced, _ = FIELDS.unpack(fields)
+        if sequence < self._synced:
+            return "synced"
+        return "unsynced" if sequence < committed else "none"
 
     def record(self, sequence: int, *, synced: int | None = None) -> None:
         """Record the sequence number of the latest commit and, if it has changed, of the latest fsynced one.

@@ -1,8 +1,10 @@
 """Detecting at startup that the store may lack acknowledged writes."""
 
 import pytest
+from msgspec import msgpack
 
 from zdynamo.core.records.dots import Dots
+from zdynamo.core.replica import startup_check
 from zdynamo.core.replica.startup_check import COPIED, LOST_DISK, LOST_WRITES, OLD_STORE, POWER_CUT, StartupCheck
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.simulation.disk import SimulatedStore
@@ -108,6 +110,26 @@ def test_a_copied_or_moved_store_is_reported_once_as_possibly_stale(clean: bool)
 
     assert start(store, place="there").loss_reason == COPIED
     assert start(store, generation=2, place="there").loss_reason == ""
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "reason"),
+    [
+        pytest.param("7:100.25", "8:100.25", "", id="remount"),
+        pytest.param("7:100", "7:100.25", "", id="upgrade"),
+        pytest.param("7:100", "8:100.25", "", id="upgrade and remount"),
+        pytest.param("7:100", "7:101.25", COPIED, id="upgrade of a copy"),
+        pytest.param("7:100.25", "7:100.26", COPIED, id="copy within a second"),
+        pytest.param("7:100", "8:100", COPIED, id="copy without an exact time"),
+        pytest.param("7:100.25", "7:0", COPIED, id="copy to a file system without times"),
+    ],
+)
+def test_an_exact_creation_time_identifies_a_store_whatever_its_inode(before, after, reason):
+    assert start(store_of(place=before), place=after).loss_reason == reason
+
+
+def test_the_location_is_stored_as_earlier_releases_compute_it():
+    assert msgpack.decode(store_of(place="7:100.25").get(startup_check.KEY))[4] == "7:100"
 
 
 def test_a_copy_known_to_be_stale_is_reported_as_stale() -> None:

@@ -3,10 +3,12 @@
 Each process fsyncs its generation, the machine's boot ID, the location of the store and, on shutdown, a clean-stop
 mark. The store's generation is written before the membership's, so a lower one identifies a copy from before a later
 start. A more recent copy is identified by its location. A killed process loses nothing, but a power cut can lose writes
-that were not fsynced. The engine itself reports a truncated log.
+that were not fsynced. The engine itself reports a truncated log, and a power cut that left the boot ID unchanged.
 
 One case is not detected: a copy from after the last start that is restored in place, such as a disk snapshot.
 """
+
+from collections.abc import Callable
 
 from msgspec import Struct, msgpack
 
@@ -32,6 +34,7 @@ class _SavedSession(Struct, array_like=True):
     old_copy: int = 0  # The number of the last stale-copy report from other members.
     place: str = ""  # The last known location of the store.
     fsyncs_always: bool = False  # The process revealed no unsynced write. Release 0.2 ignores and erases this field.
+    place_fraction: str = ""  # See `split_place`. Releases before 0.7 ignore and erase this field.
 
 
 class StartupCheck:
@@ -50,7 +53,8 @@ class StartupCheck:
         self.loss_reason = self._find_loss(generation, machine, place, had_data)  # Why writes may be missing, or empty.
         self._session.generation = max(self._session.generation, generation + 1)
         self._session.machine, self._session.clean = machine, False
-        self._session.place = place or self._session.place
+        if place:
+            self._session.place, self._session.place_fraction = split_place(place)
         self._session.fsyncs_always = store.durability == "always"
         store.delete(LOST_WRITES_KEY)  # `Partitions` stores the reason for the recovery in the same commit.
         self._stage()
@@ -82,7 +86,7 @@ class StartupCheck:
             return OLD_STORE
         if self._damage:
             place = self._damage.place or place
-        if place and session.place and place != session.place:
+        if place and session.place and not _is_same_place(session, place):
             return COPIED
         if self._damage and not self._damage.is_confined:
             return LOST_WRITES
@@ -92,6 +96,29 @@ class StartupCheck:
 
     def _stage(self) -> None:
         self._store.put(KEY, msgpack.encode(self._session), synced=True)
+
+
+def split_place(place: str) -> tuple[str, str]:
+    """Split "INODE:SECONDS.FRACTION" at the dot. Releases before 0.7 take a stored fraction for another location."""
+    whole, _, fraction = place.partition(".")
+    return whole, fraction
+
+
+def _is_same_place(session: _SavedSession, place: str) -> bool:
+    """Compare only the creation times if the file system has exact ones, because a remount can renumber the inodes."""
+    whole, fraction = split_place(place)
+    fractions = {fraction, session.place_fraction} - {""}
+    if not fractions:
+        return whole == session.place
+    return len(fractions) == 1 and whole.partition(":")[2] == session.place.partition(":")[2]
+
+
+def power_cut_report(read: Callable[[bytes], bytes | None]) -> tuple[bytes, bytes]:
+    """Return the key and value with which an engine reports the loss of unsynced writes. `read` reads its store."""
+    saved = read(KEY)
+    session = msgpack.decode(saved, type=_SavedSession) if saved else _SavedSession()
+    session.machine = ""  # An unknown boot ID counts as a reboot.
+    return KEY, msgpack.encode(session)
 
 
 def trust(store: Store) -> None:
