@@ -70,7 +70,7 @@ class Voters(Service):
                 f"{len(missing.incomplete)} partitions have no voting majority because too few owners have complete "
                 "data: run zdynamo bucket recover"
             )
-        if behind := self._replica.votes.not_voting(placement):
+        if behind := set(self._replica.votes.not_voting(placement)).difference(missing.incomplete):
             yield f"cannot vote in {len(behind)} partitions until it has caught up on linearizable buckets"
 
     def _missing_majorities(self, placement: Placement, now: Now) -> MissingMajorities:
