@@ -1,7 +1,7 @@
 """Counters, sets and maps in a dump: the expiry of their elements, and the updates that restore them."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain, cycle
 from typing import Any
 
@@ -9,11 +9,13 @@ import xxhash
 
 from zdynamo.backup.jsonl import Stored
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
+from zdynamo.client.api.validation import make_delete, make_touch
 from zdynamo.client.values import Value, decode_value
 from zdynamo.core.records.convergent import ENTRY, name_hash
+from zdynamo.core.records.lifetimes import end_of
 from zdynamo.core.records.markers import REQUEST_BYTES
 from zdynamo.errors import Refused
-from zdynamo.protocol.client import Explained, Found, Modify
+from zdynamo.protocol.client import Delete, Explained, Found, Modify, Touch
 from zdynamo.protocol.cluster import DataType
 
 VALUE_TYPES: dict[DataType, tuple[tuple[type, ...], str]] = {
@@ -25,6 +27,7 @@ VALUE_TYPES: dict[DataType, tuple[tuple[type, ...], str]] = {
 # than `TTL_TOLERANCE` are replaced by the longest of them.
 EXACT_TTLS_MAX = 100
 TTL_TOLERANCE = 0.01
+COUNTER_TOLERANCE_MS = 5_000  # Allows for the duration of a request, in this load or an earlier one.
 
 
 def has_mixed_expiries(found: Found) -> bool:
@@ -58,8 +61,8 @@ def element_expiries(found: Found, explained: Explained) -> list[int]:
 
 
 def replacing_updates(
-    stored: Stored, data_type: DataType, value: Any, ttls_ms: Sequence[int | None], current: Value
-) -> list[Modify]:
+    stored: Stored, data_type: DataType, value: Any, ttls_ms: Sequence[int], current: Value, now_ms: int
+) -> Sequence[Modify | Touch | Delete]:
     """Return the updates that change a key from `current` to `value`. Elements with the same TTL share an update.
 
     `ttls_ms` has one TTL for the whole value, or one for each element. An element with a negative TTL is omitted.
@@ -72,17 +75,13 @@ def replacing_updates(
     if type(value) not in types:
         raise Refused(f"bucket {bucket!r} is a {data_type} bucket: the value must be {expected}")
     if data_type == "counter":
-        if value == current.value:
-            return []
-        # Two loads that read the same state use the same ID, so that the difference counts once.
-        name = b"load-" + xxhash.xxh3_64_hexdigest(current.context).encode() if current else b"load"
-        return [make_counter_add(key, bucket, amount=value - (current.value or 0), id=name, ttl_ms=ttls_ms[0])]
+        return list(_counter_updates(stored, value, ttls_ms[0], current, now_ms))
     try:
         groups = _by_ttl(element_names(value), ttls_ms)
         kept = set(chain.from_iterable(groups.values()))
         removed = [name for name in current.value or () if name not in kept]
         updates = []
-        for ttl_ms, names in (groups or ({None: []} if removed else {})).items():
+        for ttl_ms, names in (groups or ({0: []} if removed else {})).items():
             if data_type == "set":
                 updates.append(make_set_update(key, bucket, add=names, remove=removed, ttl_ms=ttl_ms))
             else:
@@ -94,22 +93,46 @@ def replacing_updates(
     return updates
 
 
-def _by_ttl(names: list[Any], ttls_ms: Sequence[int | None]) -> dict[int | None, list[Any]]:
+def _counter_updates(
+    stored: Stored, total: int, ttl_ms: int, current: Value, now_ms: int
+) -> Iterator[Modify | Touch | Delete]:
+    """Yield the requests that give a counter a total and a TTL.
+
+    A touch can neither shorten a TTL nor save a counter that is about to expire, so such counters are created again.
+    Two loads that read the same state use the same increment ID, so that the difference counts once.
+    """
+    key, bucket = stored.key, stored.bucket
+    creation = make_counter_add(key, bucket, amount=total, id=b"load", ttl_ms=ttl_ms)
+    remaining_ms = end_of(current.expires_ms or 0) - now_ms
+    if not current:
+        yield creation
+    elif not COUNTER_TOLERANCE_MS < remaining_ms <= end_of(ttl_ms) + COUNTER_TOLERANCE_MS:
+        yield make_delete(key, bucket)
+        yield creation
+    else:
+        if current.expires_ms:
+            yield make_touch(key, bucket, ttl_ms=ttl_ms)
+        if total != current.value:
+            name = b"load-" + xxhash.xxh3_64_hexdigest(current.context).encode()
+            yield make_counter_add(key, bucket, amount=total - current.value, id=name, ttl_ms=ttl_ms)
+
+
+def _by_ttl(names: list[Any], ttls_ms: Sequence[int]) -> dict[int, list[Any]]:
     if len(ttls_ms) not in (1, len(names)):
         raise Refused(f"element_expires_ms has {len(ttls_ms)} times for {len(names)} elements: correct or remove it")
-    groups: dict[int | None, list[Any]] = {}
-    extended = _extended(sorted({ttl_ms for ttl_ms in ttls_ms if ttl_ms and ttl_ms > 0}, reverse=True))
+    groups: dict[int, list[Any]] = {}
+    extended = _extended(sorted({ttl_ms for ttl_ms in ttls_ms if ttl_ms > 0}, reverse=True))
     for name, ttl_ms in zip(names, cycle(ttls_ms)):
-        if ttl_ms is None or ttl_ms >= 0:
+        if ttl_ms >= 0:
             groups.setdefault(extended.get(ttl_ms, ttl_ms), []).append(name)
     return groups
 
 
-def _extended(descending_ms: list[int]) -> dict[int | None, int]:
+def _extended(descending_ms: list[int]) -> dict[int, int]:
     """Return the replacement of each TTL, or nothing if there are few enough to load exactly."""
     if len(descending_ms) <= EXACT_TTLS_MAX:
         return {}
-    extended: dict[int | None, int] = {}
+    extended: dict[int, int] = {}
     longest_ms = descending_ms[0]
     for ttl_ms in descending_ms:
         if longest_ms > ttl_ms * (1 + TTL_TOLERANCE):

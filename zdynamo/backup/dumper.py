@@ -22,11 +22,7 @@ EXPLAINED_KEYS = 16  # Per batch. The response describes every element on every 
 class BucketDump:
     """The export of one bucket. Invariant: every key before `cursor` is in a batch that the caller has consumed."""
 
-    def __init__(
-        self, client: LoopClient, bucket: str, prefix: bytes, after: str, r: int, *, lists_expiries: bool
-    ) -> None:
-        """Start the listing. Lines have `element_expires_ms`, which release 0.3 cannot load, if `lists_expiries`."""
-        self._lists_expiries = lists_expiries
+    def __init__(self, client: LoopClient, bucket: str, prefix: bytes, after: str, r: int) -> None:
         self.cursor = after
         self.bucket = bucket
         self.count = 0  # The lines that `batches` has yielded.
@@ -57,7 +53,7 @@ class BucketDump:
         responses = await client.ask_many([make_get(key, bucket, r=self._r, pr=self._r) for key in keys])
         outcomes = zip(keys, responses, strict=True)
         found = {key: answer_of(outcome, Found) for key, outcome in outcomes if not isinstance(outcome, Absent)}
-        mixed = [key for key, each in found.items() if self._lists_expiries and has_mixed_expiries(each)]
+        mixed = [key for key, each in found.items() if has_mixed_expiries(each)]
         expiries: dict[bytes, list[int]] = {}
         for start in range(0, len(mixed), EXPLAINED_KEYS):
             part = mixed[start : start + EXPLAINED_KEYS]

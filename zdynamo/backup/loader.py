@@ -21,7 +21,7 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import Value, decode_value, value_of
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.protocol.client import ANY_VERSION, Absent, Found, Modified, Modify, Mutate, Mutated, Put
+from zdynamo.protocol.client import ANY_VERSION, Absent, Delete, Found, Modified, Mutate, Mutated, Put, WriteRequest
 from zdynamo.protocol.cluster import DATA_TYPES, DataType
 
 BATCH_LINES = 200
@@ -38,8 +38,6 @@ WRONG_TYPE = (
     "loading stopped because the key is a {type}, but {bucket} is not a {type} bucket: "
     "run zdynamo bucket create {name} --conflict {type}, or choose a {type} bucket with --bucket"
 )
-
-Write = Put | Mutate | Modify
 
 
 class Line(Struct):
@@ -201,15 +199,15 @@ async def _write(client: LoopClient, batch: list[Line], buckets: Mapping[str, Bu
     valid = [(line, line.stored, _kind_of(line.stored.bucket, buckets)) for line in batch if line.stored]
     gets = [make_get(stored.key, stored.bucket) for _, stored, kind in valid if kind != "linearizable"]
     reads = iter(await client.ask_many([*gets]))
-    rounds: defaultdict[int, list[tuple[Line, Write]]] = defaultdict(list)  # Each has at most one write per key.
-    puts: Sequence[Write]
+    rounds: defaultdict[int, list[tuple[Line, WriteRequest]]] = defaultdict(list)  # Each has one write per key.
+    puts: Sequence[WriteRequest]
     now_ms = time.time_ns() // 1_000_000
     for line, stored, kind in valid:
         try:
             if kind == "linearizable":
                 puts = _single_put(stored, now_ms)
             elif kind in DATA_TYPES:
-                puts = _updates(stored, kind, value_of(next(reads)), now_ms)
+                puts = _updates(stored, kind, value_of(next(reads)), now_ms, buckets[stored.bucket].expiry_ms)
             else:
                 read = next(reads)
                 puts = list(
@@ -225,15 +223,21 @@ async def _write(client: LoopClient, batch: list[Line], buckets: Mapping[str, Bu
         await _send(client, [each for each in writes if not each[0].error], time.time_ns() // 1_000_000 - now_ms)
 
 
-async def _send(client: LoopClient, writes: list[tuple[Line, Write]], elapsed_ms: int) -> None:
+async def _send(client: LoopClient, writes: list[tuple[Line, WriteRequest]], elapsed_ms: int) -> None:
     """Send writes whose TTLs were computed `elapsed_ms` ago, and record each failure in its line."""
-    puts = (replace(put, ttl_ms=max(1, put.ttl_ms - elapsed_ms)) if put.ttl_ms > 0 else put for _, put in writes)
+    puts = (_aged(put, elapsed_ms) for _, put in writes)
     for (line, _), outcome in zip(writes, await client.ask_many([*puts]), strict=True):
         try:
             if not isinstance(outcome, Mutated | Modified):
                 context_of(outcome)
         except ZdynamoError as error:
             line.error = str(error)
+
+
+def _aged(write: WriteRequest, elapsed_ms: int) -> WriteRequest:
+    if isinstance(write, Delete) or write.ttl_ms <= 0:
+        return write
+    return replace(write, ttl_ms=max(1, write.ttl_ms - elapsed_ms))
 
 
 def _single_put(stored: Stored, now_ms: int) -> list[Mutate]:
@@ -248,24 +252,28 @@ def _single_put(stored: Stored, now_ms: int) -> list[Mutate]:
     return [replace(put, version=ANY_VERSION) for put in puts]
 
 
-def _updates(stored: Stored, data_type: DataType, current: Value, now_ms: int) -> list[Modify]:
+def _updates(
+    stored: Stored, data_type: DataType, current: Value, now_ms: int, bucket_ttl_ms: int
+) -> Sequence[WriteRequest]:
     """Return the updates for a counter, set or map, if any are needed. Raises: Refused, Malformed."""
     for kind, value, expires_ms in _at_most_one(stored, data_type, now_ms):
-        ttls_ms = [_ttl_ms(at, now_ms) for at in stored.element_expires_ms or [expires_ms]]
-        return replacing_updates(stored, data_type, decode_value(kind, value), ttls_ms, current)
+        ttls_ms = [
+            _ttl_ms(at, now_ms) if at >= 0 else bucket_ttl_ms for at in stored.element_expires_ms or [expires_ms]
+        ]
+        return replacing_updates(stored, data_type, decode_value(kind, value), ttls_ms, current, now_ms)
     return []
 
 
 def _puts(stored: Stored, context: bytes, now_ms: int) -> Iterator[Put]:
     """Yield a put for each unexpired sibling. They share one context, so they become siblings again."""
     for content_type, value, expires_ms in _unexpired(stored, now_ms):
-        ttl_ms = _ttl_ms(expires_ms, now_ms)
+        ttl_ms = _ttl_ms(expires_ms, now_ms) if expires_ms >= 0 else None
         yield make_put(stored.key, (content_type, value), stored.bucket, context=context, ttl_ms=ttl_ms)
 
 
-def _ttl_ms(expires_ms: int, now_ms: int) -> int | None:
-    """Return None for the bucket's default, 0 for no expiry, and a negative TTL if the time has come."""
-    return None if expires_ms < 0 else (expires_ms - now_ms or -1) if expires_ms else 0
+def _ttl_ms(expires_ms: int, now_ms: int) -> int:
+    """Return 0 for no expiry, and a negative TTL if the time has come."""
+    return (expires_ms - now_ms or -1) if expires_ms else 0
 
 
 def _at_most_one(stored: Stored, bucket_kind: str, now_ms: int) -> list[tuple[str, bytes, int]]:

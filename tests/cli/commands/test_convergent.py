@@ -199,6 +199,27 @@ def test_loading_replaces_the_current_value(cluster, db, data_type, value, chang
         assert db.get("replaced", bucket=f"{data_type}s").value == value
 
 
+@pytest.mark.parametrize(("old_hours", "hours"), [(1, 2), (2, 1), (0, 1), (1, 0)])
+def test_loading_gives_an_existing_counter_the_ttl_of_its_line(cluster, db, old_hours, hours):
+    key = f"retimed/{old_hours}/{hours}"
+    write(db, "counter", key, 5, ttl_ms=old_hours * 3_600_000)
+    write(db, "counter", f"{key}/model", 1, ttl_ms=hours * 3_600_000)
+
+    load(cluster, json.dumps({"key": key, "value": 7, "ttl_ms": hours * 3_600_000}) + "\n", "--bucket=counters")
+
+    loaded, model = (db.get(name, bucket="counters") for name in (key, f"{key}/model"))
+    assert (loaded.value, loaded.expires_ms) == (7, pytest.approx(model.expires_ms, abs=60_000))
+
+
+def test_the_dump_of_one_bucket_keeps_the_expiry_of_each_member(cluster, db):
+    write(db, "set", "roles", ["user"])
+    write(db, "set", "roles", ["admin"], ttl_ms=3_600_000)
+
+    admin, user = json.loads(dump(cluster, "sets", "roles"))["element_expires_ms"]
+
+    assert admin > user == 0
+
+
 def test_a_set_beyond_the_limit_fails_only_its_own_line(cluster, db):
     sizes = {"oversized/1": 1001, "oversized/2": 1}
     lines = [json.dumps({"key": key, "value": list(range(size))}) + "\n" for key, size in sizes.items()]

@@ -133,7 +133,7 @@ def test_an_invalid_line_names_its_field(line, message) -> None:
 def test_only_a_set_with_many_ttls_has_them_extended_to_share_updates(members, updates, tolerance) -> None:
     ttls_ms = [10_000 + number for number in range(members)]
 
-    made = replacing_updates(Stored("b", b"k", []), "set", list(range(members)), ttls_ms, Value([], b""))
+    made = replacing_updates(Stored("b", b"k", []), "set", list(range(members)), ttls_ms, Value([], b""), now_ms=0)
 
     given = {member: update.ttl_ms for update in made for member in msgpack.decode(update.value)[0]}
     assert len(made) == updates

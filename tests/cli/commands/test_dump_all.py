@@ -41,8 +41,8 @@ def source():
         yield cluster
 
 
-def lines_of(cluster):
-    done = cluster.run("dump", "--all", *PATIENT)
+def lines_of(cluster, *arguments):
+    done = cluster.run("dump", "--all", *PATIENT, *arguments)
     assert done.returncode == 0, done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]
 
@@ -160,3 +160,7 @@ def test_a_token_that_can_read_no_bucket_fails(tmp_path):
 
     assert done.returncode == 1
     assert "cannot read any" in done.stderr
+
+
+def test_a_read_quorum_does_not_exclude_linearizable_buckets(source):
+    assert "locks" in {line.get("bucket") for line in lines_of(source, "-r", "1") if "key" in line}

@@ -47,9 +47,9 @@ def dump(
 ) -> None:
     """Export a bucket, or the whole cluster, as JSON Lines.
 
-    Prints each key with its siblings, types and expiry times, in the format that `zdynamo load` reads. Only --all keeps
-    a separate expiry time for each element of a set or map. Keys are read at different times, so a dump is not a
-    point-in-time snapshot. With -r 1, one surviving owner per partition suffices, except in linearizable buckets.
+    Prints each key with its siblings, types and expiry times, in the format that `zdynamo load` reads. Keys are read at
+    different times, so a dump is not a point-in-time snapshot. With -r 1, one surviving owner per partition suffices.
+    Linearizable buckets always use a majority, so --all applies -r only to the others.
 
     Example: zdynamo dump --bucket carts > carts.json
 
@@ -100,11 +100,12 @@ async def _write_all_keys(
     from zdynamo.backup.dumper import BucketDump
 
     remaining = [each.name for each in buckets if each.state == "active" or each.keys]
+    linearizable = {each.name for each in buckets if each.consistency == "linearizable"}
     failures: dict[str, RequestError] = {}
     written = 0
     for index, name in enumerate(remaining):
         try:
-            source = BucketDump(client, name, prefix, after="", r=r, lists_expiries=True)
+            source = BucketDump(client, name, prefix, after="", r=0 if name in linearizable else r)
             written += await _print_keys(source, marks, throttle=throttle)
         except Unreachable as error:
             failures |= dict.fromkeys(remaining[index:], error)
@@ -124,7 +125,7 @@ async def write_keys(
     """Print the dump of one bucket and return its key count. On RequestError, print a resume cursor and re-raise."""
     from zdynamo.backup.dumper import BucketDump
 
-    source = BucketDump(client, bucket, prefix, after, r, lists_expiries=False)
+    source = BucketDump(client, bucket, prefix, after, r)
     try:
         with _marked_output(resumes=bool(after)) as marks:
             return await _print_keys(source, marks, throttle=throttle)
