@@ -2,13 +2,16 @@
 
 import asyncio
 import json
+import re
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
+from functools import cache
 from typing import Any, NamedTuple, TypeVar
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.http.app_state import AppState
-from zdynamo.http.server import application
+from zdynamo.http.framework.openapi import ErrorDetails, document
+from zdynamo.http.server import OPERATIONS, application
 from zdynamo.http.tracing import RequestSpans
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -37,6 +40,7 @@ class HttpResponse(NamedTuple):
         assert self.headers["content-type"] == "application/json"
         error = self.json["error"]
         assert set(self.json) == {"error"} and error["code"] and "\n" not in error["message"]
+        assert set(error) <= set(ErrorDetails.__struct_fields__), "OpenAPI must declare each field"
         return dict(error)
 
     @property
@@ -71,13 +75,32 @@ class Http:
         headers: dict[str, str] | None = None,
     ) -> HttpResponse:
         """Send a request. `path` is the raw request target, including the query. A list body is sent in chunks."""
-        return self.run(ask(self.app, method, path, body, headers or {}))
+        response = self.run(ask(self.app, method, path, body, headers or {}))
+        assert not undeclared_headers(method, path, response), "OpenAPI must declare each header"
+        return response
 
     def get(self, path: str, **headers: str) -> HttpResponse:
         return self.ask("GET", path, headers=headers)
 
     def put(self, path: str, body: bytes = b"", **headers: str) -> HttpResponse:
         return self.ask("PUT", path, body, headers)
+
+
+@cache
+def _documented_paths() -> dict[re.Pattern[str], Any]:
+    paths = json.loads(document(OPERATIONS))["paths"]
+    return {re.compile(path.replace("{bucket}", "[^/]+").replace("{key}", ".+")): item for path, item in paths.items()}
+
+
+def undeclared_headers(method: str, path: str | bytes, response: HttpResponse) -> set[str]:
+    """Return the API's own headers that a response has, and that the OpenAPI document omits for its status."""
+    target = (path if isinstance(path, str) else path.decode("latin-1")).partition("?")[0]
+    sent = {name for name in response.headers if name.startswith(("zdynamo-", "etag", "retry-after", "www-"))}
+    for pattern, item in _documented_paths().items():
+        if pattern.fullmatch(target) and method.lower() in item:
+            declared = item[method.lower()]["responses"].get(str(response.status), {}).get("headers", ())
+            return sent - {name.lower() for name in declared}
+    return set()
 
 
 async def ask(app: Any, method: str, path: str | bytes, body: Any, headers: dict[str, str]) -> HttpResponse:

@@ -31,6 +31,7 @@ COMMON_RESPONSES = {
     503: "Quorum not met (`needed`, `got`), temporarily refused (`Retry-After`) or unreachable; nothing was written.",
     504: "Timed out, or too few replicas acknowledged (`outcome_unknown`). A write may be stored, even later.",
 }
+COMMON_HEADERS = {401: ("WWW-Authenticate",), 429: ("Retry-After",), 503: ("Retry-After",)}
 PLACES = {  # Schemas of path parameters.
     "key": {"type": "string", "minLength": 1, "maxLength": 4096},
     "bucket": {"type": "string", "minLength": 1, "maxLength": 255},
@@ -44,6 +45,8 @@ class ErrorDetails(Struct):
     message: str
     needed: int | UnsetType = UNSET
     got: int | UnsetType = UNSET
+    reason: str | UnsetType = UNSET
+    holder: dict[str, Any] | UnsetType | None = UNSET
     retry_after_ms: int | UnsetType = UNSET
     context: str | UnsetType = UNSET
     version: int | UnsetType = UNSET
@@ -93,6 +96,8 @@ def _operation(described: Operation, components: dict[str, Any]) -> dict[str, An
     for status, response in responses.items():
         if status >= "400":
             response["content"] = {JSON: {"schema": _schema(ErrorAnswer, components)}}
+    for code, names in COMMON_HEADERS.items():
+        responses[str(code)].setdefault("headers", {}).update(_response_headers(names))
     return {
         "operationId": described.name,
         "summary": described.about,
@@ -106,8 +111,12 @@ def _answer(answer: Answer, components: dict[str, Any]) -> dict[str, Any]:
     return {
         "description": answer.about,
         "content": {kind: {"schema": _schema(shape, components)} for kind, shape in answer.content.items()},
-        "headers": {name: {"schema": {"type": "string"}} for name in answer.headers},
+        "headers": _response_headers(answer.headers),
     }
+
+
+def _response_headers(names: Iterable[str]) -> dict[str, Any]:
+    return {name: {"schema": {"type": "string"}} for name in names}
 
 
 def _body(body: Body, components: dict[str, Any]) -> dict[str, Any]:

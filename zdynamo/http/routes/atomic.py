@@ -12,6 +12,7 @@ from zdynamo.http.framework.parameters import TIMEOUT, TTL, Query
 from zdynamo.http.framework.problems import VERSION
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
+from zdynamo.http.routes.conditions import CONTEXT_HEADERS
 from zdynamo.protocol.client import Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
@@ -41,7 +42,9 @@ class Appended(Struct):
     {
         200: Answer("The new value.", {JSON: Incremented}, (VERSION,)),
         409: Answer("The value is not an integer, or the result would overflow 64 bits (`wrong_type`)."),
-        412: Answer("The result would be below `minimum` or above `maximum`. The value is unchanged."),
+        412: Answer(
+            "The result would be below `minimum` or above `maximum`. The value is unchanged.", {}, CONTEXT_HEADERS
+        ),
     },
     query=(BY, MINIMUM, MAXIMUM, CREATION_TTL, TIMEOUT),
 )

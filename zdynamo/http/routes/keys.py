@@ -14,7 +14,7 @@ from zdynamo.errors import SiblingsFound
 from zdynamo.http.framework.media import is_document, stored_body, stored_json
 from zdynamo.http.framework.operation import Answer, Body, Header, operation
 from zdynamo.http.framework.parameters import EXACT, KEEP_TTL, PR, PW, TIMEOUT, TTL, Query, R, W
-from zdynamo.http.framework.problems import CONTEXT, EXPIRES, VERSION, Problem, context_headers, malformed, not_found
+from zdynamo.http.framework.problems import CONTEXT, VERSION, Problem, context_headers, malformed, not_found
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, BareResponse, JsonResponse
 from zdynamo.http.routes.conditions import (
@@ -22,6 +22,8 @@ from zdynamo.http.routes.conditions import (
     IF_VERSION,
     READ_ANSWERS,
     READ_HEADERS,
+    TAGGED_HEADERS,
+    VALUE_HEADERS,
     WRITE_ANSWERS,
     WRITE_HEADERS,
     change_value,
@@ -32,7 +34,6 @@ from zdynamo.http.routes.conditions import (
     put_value,
 )
 from zdynamo.http.routes.siblings import (
-    DATA_TYPE,
     MULTIPART,
     Siblings,
     choices_response,
@@ -81,9 +82,9 @@ class Touched(Struct):
     "GET",
     PATH,
     {
-        200: Answer("The value, with its content type.", {"*/*": {}}, (*CONTEXT_HEADERS, "ETag", EXPIRES, DATA_TYPE)),
+        200: Answer("The value, with its content type.", {"*/*": {}}, VALUE_HEADERS),
         300: Answer(
-            "Siblings. Resolve them with a PUT that has this context.", {JSON: Siblings, MULTIPART: {}}, CONTEXT_HEADERS
+            "Siblings. Resolve them with a PUT that has this context.", {JSON: Siblings, MULTIPART: {}}, TAGGED_HEADERS
         ),
         404: Answer("The key has no value. The context includes its tombstone, if any.", {}, CONTEXT_HEADERS),
         **READ_ANSWERS,
@@ -113,7 +114,7 @@ def read_response(client: LoopClient, bucket: str, outcome: Outcome, accept: str
 @operation(
     "PUT",
     PATH,
-    {204: Answer("Stored by W replicas.", {}, CONTEXT_HEADERS), **WRONG_TYPE, **WRITE_ANSWERS},
+    {204: Answer("Stored by W replicas.", {}, TAGGED_HEADERS), **WRONG_TYPE, **WRITE_ANSWERS},
     query=(W, PW, TTL, KEEP_TTL, TIMEOUT, CONVERT, IF_VERSION, EXPIRES_AT),
     headers=WRITE_HEADERS,
     body=Body("The value, of any media type. JSON, UTF-8 text and MessagePack are validated.", {}),
@@ -217,7 +218,12 @@ async def expire(request: Request) -> Response:
 @operation(
     "DELETE",
     PATH,
-    {204: Answer("Deleted.", {}, CONTEXT_HEADERS), 404: Answer("The key had no value."), **WRONG_TYPE, **WRITE_ANSWERS},
+    {
+        204: Answer("Deleted.", {}, CONTEXT_HEADERS),
+        404: Answer("The key had no value.", {}, CONTEXT_HEADERS),
+        **WRONG_TYPE,
+        **WRITE_ANSWERS,
+    },
     query=(R, W, TIMEOUT, IF_VERSION),
     headers=WRITE_HEADERS,
 )

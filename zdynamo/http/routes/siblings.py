@@ -11,14 +11,12 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import MSGPACK, encode_value, ends_ms
 from zdynamo.errors import Malformed, MergeFunctionError
 from zdynamo.http.framework.media import data_of, json_of, needs_json, parse_accept, response_type
-from zdynamo.http.framework.problems import CONTEXT, EXPIRES, Problem, context_headers
+from zdynamo.http.framework.problems import CONTEXT, DATA_TYPE, EXPIRES, STORED_TYPE, Problem, context_headers
 from zdynamo.http.framework.responses import JSON, BareResponse, JsonResponse
 from zdynamo.http.routes.conditions import entity_tag
 from zdynamo.protocol.client import Found, SiblingValue
 
 MULTIPART = "multipart/mixed"
-STORED_TYPE = "zdynamo-stored-type"  # Sent with a value that was converted to JSON.
-DATA_TYPE = "zdynamo-type"  # Sent with the value of a counter, set or map.
 SANDBOX_HEADERS = {  # Prevents stored HTML from running with this server's origin.
     "x-content-type-options": "nosniff",
     "content-security-policy": "sandbox; default-src 'none'",

@@ -14,8 +14,10 @@ from zdynamo.http.framework.problems import malformed, not_found
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.http.routes.conditions import (
+    CONTEXT_HEADERS,
     READ_ANSWERS,
     READ_HEADERS,
+    TAGGED_HEADERS,
     WRITE_ANSWERS,
     WRITE_HEADERS,
     change_value,
@@ -117,9 +119,9 @@ async def store(request: Request) -> Response:
     "GET",
     "/kvstore/{key}",
     {
-        200: Answer("The value.", {JSON: FoundValue}),
-        300: Answer("Siblings from concurrent writes. A POST resolves them.", {JSON: FoundSiblings}),
-        404: Answer("The key has no value."),
+        200: Answer("The value.", {JSON: FoundValue}, TAGGED_HEADERS),
+        300: Answer("Siblings from concurrent writes. A POST resolves them.", {JSON: FoundSiblings}, TAGGED_HEADERS),
+        404: Answer("The key has no value.", {}, CONTEXT_HEADERS),
         **READ_ANSWERS,
     },
     headers=READ_HEADERS,
