@@ -4,6 +4,7 @@ from itertools import permutations
 
 import pytest
 
+from zdynamo import DELETE
 from zdynamo.client.api.bulk_delete import CLOCK_WAIT_MS
 from zdynamo.protocol.client import Delete, Modify, Put, SurveyKeys, Touch
 from zdynamo.protocol.peer import Forward
@@ -90,6 +91,10 @@ def delete_with_context(db):
     db.delete(KEY, context=db.get(KEY).context)
 
 
+def delete_by_update(db):
+    db.update(KEY, lambda _: DELETE)
+
+
 def touch(hours):
     return lambda db: db.touch(KEY, ttl_ms=hours * HOUR_MS)
 
@@ -125,6 +130,7 @@ SEQUENCES = {  # The bucket's conflict setting, the write with a late attempt, t
     "lww put, put": ("lww", put("old"), put("new"), ["new"]),
     "lww put, delete": ("lww", put("old"), delete, []),
     "lww context delete, put": ("lww", delete_with_context, put("new"), ["new"]),
+    "lww conditional delete, put": ("lww", delete_by_update, put("new"), ["new"]),
     "set add, remove": ("set", set_update(add=["y"]), set_update(remove=["y"]), [["x"]]),
     "set remove, add": ("set", set_update(remove=["x"]), set_update(add=["x"]), [["x"]]),
     "set delete, add": ("set", delete, set_update(add=["y"]), [["y"]]),

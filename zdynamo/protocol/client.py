@@ -92,6 +92,8 @@ class Put(Struct, array_like=True, tag=1, frozen=True):
     issued_ms: int = 0  # as in `Mutate`; required in a linearizable bucket
     confirms_retries: bool = False  # if sent twice, the call succeeds only through a retry; set from feature level 4
     owners_only: bool = False  # as in `Get`
+    r: int = 0  # for the read that a condition or a kept expiry needs; ignored before release 0.7
+    pr: int = 0  # like `r`
 
 
 class Delete(Struct, array_like=True, tag=2, frozen=True):
@@ -112,6 +114,9 @@ class Delete(Struct, array_like=True, tag=2, frozen=True):
     confirms_retries: bool = False  # as in `Put`
     cutoff_ms: int = 0  # if not 0, keep a key that has a value written after this Unix time (feature level 4)
     owners_only: bool = False  # as in `Get`
+    pr: int = 0  # this and the following fields are ignored before release 0.7
+    pw: int = 0
+    condition: Literal["", "unchanged"] = ""  # as in `Put`
 
 
 class Touch(Struct, array_like=True, tag=11, frozen=True):
@@ -135,6 +140,9 @@ class Touch(Struct, array_like=True, tag=11, frozen=True):
     issued_ms: int = 0  # as in `Put`
     confirms_retries: bool = False  # as in `Put`
     owners_only: bool = False  # as in `Get`
+    pr: int = 0  # this and the following fields are ignored before release 0.7
+    pw: int = 0
+    condition: Literal["", "extends"] = ""  # "extends" touches only if every value then has this TTL (feature level 6)
 
 
 @final
@@ -195,6 +203,8 @@ class Modify(Struct, array_like=True, tag=19, frozen=True):
     token: bytes = b""
     confirms_retries: bool = False  # as in `Put`
     owners_only: bool = False  # as in `Get`
+    r: int = 0  # for the read that some updates need; ignored before release 0.7
+    pr: int = 0  # like `r`
 
     @property
     def is_repeatable(self) -> bool:
@@ -236,6 +246,7 @@ class ListKeys(Struct, array_like=True, tag=5, frozen=True):
     end: bytes = b""  # if not empty, list only lower keys
     reverse: bool = False  # list in descending order, so that `after` selects lower keys
     with_values: bool = False
+    pr: int = 0  # the lowest number of owners to read, whatever `r` is; ignored before release 0.7
 
 
 class SurveyKeys(Struct, array_like=True, tag=26, frozen=True):
@@ -249,6 +260,7 @@ class SurveyKeys(Struct, array_like=True, tag=26, frozen=True):
     prefix: bytes = b""
     r: int = 0
     token: bytes = b""
+    pr: int = 0  # as in `ListKeys`
 
 
 class PollChanges(Struct, array_like=True, tag=18, frozen=True):
@@ -557,6 +569,7 @@ def digest_of_result(found: Found) -> int:
     return xxhash.xxh3_64_intdigest(msgpack.encode((found.context, values)))
 
 
+ConditionalRequest = Put | Delete | Touch  # If it has a `condition`, the first live owner coordinates it.
 WriteRequest = Put | Delete | Touch | Mutate | Modify
 DataRequest = Get | WriteRequest
 ClientRequest = (

@@ -139,7 +139,7 @@ class Run(ABC):
                 self._check_availability()
             self.violations += [*self.check(), *self._late_detections(), *cluster_invariants.trees_match(simulation)]
             self.violations += self._zones.violations if self._zones else []
-            self._check_healed_cost()
+            self._check_healed()
             self.violations += [*cluster_invariants.answered_once(simulation), *cluster_invariants.no_crash(simulation)]
         operations = Counter(self.outcomes())
         if self.backup.made and not self.violations:
@@ -225,7 +225,7 @@ class Run(ABC):
         self.violations += phase.violations
         self.coverage.update(phase.counts)
 
-    def _check_healed_cost(self) -> None:
+    def _check_healed(self) -> None:
         """Check that the faults have left no lasting cost, unless the run's nodes refuse concurrent requests."""
         # [exemption: low-limits]
         if not self.violations and self.simulation.limits.requests_max == NodeLimits().requests_max:

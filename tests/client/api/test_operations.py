@@ -101,11 +101,11 @@ def test_an_option_without_a_field_of_its_own_is_translated(handle, operation, e
     ("operation", "read", "expected"),
     [
         (partial(update, ttl_ms=70), FOUND, {"ttl_ms": 70, "condition": "unchanged", "context": b"seen"}),
-        (partial(update, resolver=max), FOUND, {"condition": "", "context": b"seen"}),
+        (partial(update, resolver=max), FOUND, {"condition": "unchanged", "r": 1}),  # The bucket may use lww.
         (partial(update, resolver=max), VERSIONED, {"condition": "unchanged"}),
         (partial(update, ttl_ms=70, keep_ttl=True), FOUND, {"ttl_ms": KEEP_TTL}),
         (partial(update, ttl_ms=70, keep_ttl=True), Absent(bytes(16), b""), {"ttl_ms": 70, "condition": "absent"}),
-        (partial(update, function=lambda _: DELETE), FOUND, {"context": b"seen", "r": 1}),
+        (partial(update, function=lambda _: DELETE), FOUND, {"condition": "unchanged", "context": b"seen", "r": 1}),
         (partial(expire, ttl_ms=70), FOUND, {"ttl_ms": 70, "condition": "unchanged", "value": b"old"}),
         (partial(expire, ttl_ms=0), FOUND, {"ttl_ms": 0, "r": 1}),
     ],

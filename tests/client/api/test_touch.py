@@ -1,6 +1,5 @@
 """Expiry, `touch`, `expire` and `keep_ttl` through the client API."""
 
-from contextlib import nullcontext
 from datetime import timedelta
 
 import pytest
@@ -110,10 +109,8 @@ def test_a_smaller_r_does_not_lower_the_pr_of_a_set_bucket(zdynamo_simulation) -
 
 
 @pytest.mark.zdynamo(nodes=5, partitions=4, buckets={"sloppy": {"conflict": "set"}, **STRICT_TYPES})
-@pytest.mark.parametrize(
-    ("bucket", "outcome"), [("sloppy", nullcontext()), ("set", pytest.raises(errors.QuorumNotMet))]
-)
-def test_only_a_strict_bucket_needs_owners_to_report_a_set_absent(zdynamo_simulation, bucket, outcome) -> None:
+@pytest.mark.parametrize("bucket", ["sloppy", "set"])
+def test_only_owners_can_report_a_set_absent(zdynamo_simulation, bucket) -> None:
     cluster = zdynamo_simulation
     db = cluster.client()
     db.set_update("k", add=["tea"], bucket=bucket)
@@ -121,8 +118,10 @@ def test_only_a_strict_bucket_needs_owners_to_report_a_set_absent(zdynamo_simula
     for owner in cluster.owners("k", bucket=bucket):
         cluster.kill(owner)
 
-    with outcome:
-        assert not db.delete("k", bucket=bucket)
+    with pytest.raises(errors.QuorumNotMet):
+        db.delete("k", bucket=bucket)
+    with pytest.raises(errors.QuorumNotMet):
+        db.touch("k", ttl_ms=0, bucket=bucket)
 
 
 @pytest.mark.zdynamo(partitions=4, buckets=STRICT_TYPES)

@@ -46,6 +46,15 @@ def test_a_write_with_a_false_condition_changes_nothing(http, route):
     assert http.get(KEY) == before
 
 
+def test_only_one_of_a_put_and_a_delete_with_the_same_tag_succeeds(http):
+    headers = {"if-match": overwrite(http).headers["etag"]}
+
+    async def race():
+        return await asyncio.gather(*(ask(http.app, *WRITES[route], headers) for route in ("put", "delete")))
+
+    assert sorted(response.status for response in http.run(race())) == [204, 412]
+
+
 @pytest.mark.parametrize("route", SINGLE_KEY)
 def test_a_write_with_a_true_condition_is_applied(http, route):
     for template in ("*", "{etag}", '"other", {etag}', "{zdynamo-context}"):

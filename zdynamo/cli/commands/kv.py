@@ -299,8 +299,8 @@ def expire(
 ) -> None:
     """Set, shorten or remove a key's TTL.
 
-    Outside a linearizable bucket, a TTL other than 0 rewrites the value, or fails for a data type, so prefer `touch`
-    to extend a TTL. The exit code is 3 if the key has no value.
+    Outside a linearizable bucket, shortening or adding a TTL rewrites the value. A counter, set or map accepts
+    only 0. The exit code is 3 if the key has no value.
 
     Example: zdynamo expire session/17 --ttl 1m
     """

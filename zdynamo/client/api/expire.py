@@ -1,16 +1,20 @@
 """The steps of `expire`.
 
 Replicas of an eventually consistent bucket merge two expiry times of one version by keeping the later one. A shorter
-TTL therefore needs a new version.
+TTL therefore needs a new version. A longer one must not have one, because it would survive a concurrent delete. Only a
+node knows the cluster's time, so a conditional touch decides which case applies.
 """
+
+from msgspec.structs import replace
 
 from zdynamo import errors
 from zdynamo.client.api.linearizable import make_expire
-from zdynamo.client.api.update import Steps, Update
-from zdynamo.client.api.validation import make_put, make_touch
+from zdynamo.client.api.update import Steps, StepsTo, Update
+from zdynamo.client.api.validation import UNSENT, make_touch
 from zdynamo.client.engine.outcomes import answer_of, changed_by, context_of
 from zdynamo.client.values import encode_value, value_of
-from zdynamo.protocol.client import Absent, Found, Mutated
+from zdynamo.protocol.client import Absent, DescribeCluster, Found, Mutated, Topology
+from zdynamo.protocol.levels import CONDITIONAL_TOUCH_LEVEL
 from zdynamo.protocol.linearizable import version_in
 
 
@@ -25,16 +29,28 @@ class Expire(Update):
         found = answer_of(outcome, Found)
         if version_in(found.context) is not None:
             return bool(answer_of((yield self._call(make_expire(key, bucket, ttl_ms=ttl_ms))), Mutated).result)
+        touch = make_touch(key, bucket, ttl_ms=ttl_ms, r=self._r, w=self._w)
         if not ttl_ms:
-            if changed_by((yield self._call(make_touch(key, bucket, ttl_ms=0, r=self._r, w=self._w)))):
+            if changed_by((yield self._call(touch))):
                 return True
             if found.kind:  # It expires within the clock skew.
                 return False
         elif found.kind:
             raise errors.WrongType(f"the TTL of a {found.kind} can only be extended or removed: use touch")
-        put = make_put(key, self._stored(found), bucket, w=self._w, ttl_ms=ttl_ms, if_context=found.context)
+        may_extend = not ttl_ms or all(sibling.expires_ms for sibling in found.siblings)
+        if may_extend and (yield from self._feature_level()) >= CONDITIONAL_TOUCH_LEVEL:
+            extension = replace(touch, context=found.context, condition="extends")
+            if changed_by((yield self._call(extension))):
+                return True
+        put = self._put_encoded(self._stored(found), ttl_ms=ttl_ms, if_context=found.context)
         context_of((yield self._call(put)))
         return True
+
+    def _feature_level(self) -> StepsTo[int]:
+        topology = self._topology()
+        if topology is None:
+            topology = answer_of((yield self._call(DescribeCluster(UNSENT, ""))), Topology)
+        return topology.level.active
 
     def _stored(self, found: Found) -> tuple[str, bytes]:
         """Return the content type and the bytes of the only value, or of the merged siblings."""

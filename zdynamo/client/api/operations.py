@@ -228,8 +228,8 @@ def expire(
 ) -> StepsTo[bool]:
     """Set, shorten or remove a key's TTL.
 
-    In a linearizable bucket, the change is atomic and keeps the version. In other buckets, a TTL other than zero
-    rewrites the value conditionally, as `update` does, so prefer `touch` to extend a TTL.
+    In a linearizable bucket, the change is atomic and keeps the version. In other buckets, extending or removing a TTL
+    creates no version. Shortening or adding one rewrites the value conditionally, as `update` does.
 
     Args:
         key: The key, as str or bytes.
@@ -244,7 +244,7 @@ def expire(
 
     Raises:
         WrongType: The key is a counter, set or map, and `ttl_ms` is not zero. Use `touch`.
-        SiblingsFound: There are siblings, and the bucket has no merge function.
+        SiblingsFound: Siblings would have to be rewritten, and the bucket has no merge function.
         RequestError: The request failed. `Client` lists the subclasses.
 
     Example:
@@ -258,6 +258,7 @@ def expire(
         bucket=bucket,
         resolver=resolver,
         merges=resolver.can_merge,
+        topology=lambda: resolver.driver.newest_topology,
         chance=self._jitter,
         now_ms=self._now_ms,
         deadline_ms=self._within_ms(deadline_ms),
@@ -282,9 +283,9 @@ def update(
 ) -> StepsTo[V | D]:
     """Read a value, apply `function`, and write the result back.
 
-    With a resolver or a bucket merge function, concurrent writes are merged and no acknowledged write is lost, except
-    in an lww bucket. Otherwise a new value is written conditionally, and the update restarts if the key has changed. In
-    a linearizable bucket, the update is always conditional and atomic.
+    With a resolver or a bucket merge function, concurrent values are merged if the bucket keeps siblings. Every other
+    write, including a delete, is conditional, and the update restarts if the key has changed. In a linearizable bucket,
+    the update is atomic.
 
     Args:
         key: The key, as str or bytes.
@@ -318,6 +319,7 @@ def update(
         bucket=bucket,
         resolver=resolver or by_bucket,
         merges=lambda: resolver is not None or by_bucket.can_merge(),
+        keeps_siblings=by_bucket.keeps_siblings,
         chance=self._jitter,
         now_ms=self._now_ms,
         deadline_ms=self._within_ms(deadline_ms),

@@ -3,8 +3,9 @@
 With a resolver, an update overwrites the values that it read, and concurrent writes remain as siblings. The update then
 reads, merges and rewrites the siblings until one value remains, so no acknowledged write is lost.
 
-Without a resolver, the write is conditional and the update restarts if the key has changed. Two simultaneous
-conditional writes may both succeed. The update then raises SiblingsFound.
+Any write that cannot be merged is conditional, and the update restarts if the key has changed. That applies without a
+resolver, under last-write-wins, and to a delete, because a resolver never sees a tombstone. During a failure, two
+conditional writes may both succeed. If they leave siblings and there is no resolver, the update raises SiblingsFound.
 
 In a linearizable bucket, the write is always conditional and exact, and there are no siblings to merge.
 
@@ -18,6 +19,7 @@ from functools import reduce
 from typing import Any, Never, Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 from typing_extensions import TypeVar
 
 from zdynamo import errors
@@ -28,7 +30,7 @@ from zdynamo.client.engine.outcomes import Outcome, context_of, raw_outcome
 from zdynamo.client.values import Resolver, Value, encode_value, siblings_found, value_of
 from zdynamo.errors import MergeFunctionError
 from zdynamo.merge.marking import MergeFunction, check_synchronous, load_merge_function
-from zdynamo.protocol.client import ClientRequest, Get, Put
+from zdynamo.protocol.client import ClientRequest, Get, Put, Topology
 
 PAUSE_MS = 10.0  # Maximum delay before the first retry. It doubles with each retry.
 PAUSE_MAX_MS = 320.0
@@ -80,6 +82,8 @@ class Update:
         chance: Callable[[], float],
         now_ms: Callable[[], int],
         deadline_ms: int,
+        keeps_siblings: Callable[[], bool] = lambda: True,
+        topology: Callable[[], Topology | None] = lambda: None,
         r: int | None = None,
         w: int | None = None,
         ttl_ms: Duration | None = None,
@@ -89,8 +93,9 @@ class Update:
     ) -> None:
         """Validate the arguments and start the deadline.
 
-        `merges` returns whether the resolver can merge, and raises if the merge function is unusable. It is called
-        after a read and before the put is sent. `chance` returns a random number in [0, 1).
+        `merges` returns whether the resolver can merge, and raises if the merge function is unusable. Like
+        `keeps_siblings`, it is called between a read and its put. `chance` returns a random number in [0, 1).
+        `topology` returns the newest topology that the client has.
         """
         check_synchronous("the function", function)
         check_synchronous("the resolver", resolver)
@@ -99,6 +104,8 @@ class Update:
         self._function = function
         self._resolver = resolver
         self._merges = merges
+        self._keeps_siblings = keeps_siblings
+        self._topology = topology
         self._read = read
         self._encode = encode
         self._jitter = chance
@@ -148,18 +155,22 @@ class Update:
 
     def _write(self, changed: Any, found: Value) -> ClientRequest:
         if changed is DELETE:
-            return make_delete(self._key, self._bucket, context=found.context or None, r=self._r, w=self._w)
+            delete = make_delete(self._key, self._bucket, context=found.context or None, r=self._r, w=self._w)
+            return replace(delete, condition="unchanged")
         if not found.context:  # The key has no recorded history.
             return self._put(changed, found, if_absent=True)
         return (
             self._put(changed, found, context=found.context)
-            if found.version is None and self._merges()
+            if found.version is None and self._merges() and self._keeps_siblings()
             else self._put(changed, found, if_context=found.context)
         )
 
     def _put(self, value: Any, found: Value, **options: Any) -> Put:
         options |= {"keep_ttl": True} if self._keeps_ttl and found.exists else {"ttl_ms": self._ttl_ms}
-        return make_put(self._key, self._encode(value), self._bucket, w=self._w, **options)
+        return self._put_encoded(self._encode(value), **options)
+
+    def _put_encoded(self, stored: tuple[str, bytes], **options: Any) -> Put:
+        return replace(make_put(self._key, stored, self._bucket, w=self._w, **options), r=self._get.r)
 
     def _resolve_siblings(self, written: Any) -> Steps:
         """Merge the acknowledged write with concurrent writes, as far as the deadline and availability allow."""
@@ -239,6 +250,10 @@ class BucketResolver(Struct, frozen=True):
     def can_merge(self) -> bool:
         """Return True if the bucket has a merge function. Raises: MergeFunctionError if it is unusable."""
         return self._function() is not None
+
+    def keeps_siblings(self) -> bool:
+        """Return True if the bucket is known to keep concurrent values."""
+        return self.driver.newest_topology is not None and self._conflict != "lww"
 
     def _function(self) -> MergeFunction | None:
         conflict = self._conflict

@@ -3,7 +3,7 @@
 from msgspec import DecodeError, Raw, Struct, msgpack
 
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, FirstNode, Routes
-from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Modify, Mutate, Put
+from zdynamo.protocol.client import ClientRequest, ConditionalRequest, DataRequest, ListKeys, Modify, Mutate, Put
 from zdynamo.protocol.request_types import WRITE_REQUESTS
 
 HEDGED_NAMES_MAX = 8  # A set or map remembers each name of a retried update, so larger updates wait for the timeout.
@@ -32,12 +32,12 @@ def retry_policy(request: ClientRequest, routes: Routes, value_bytes: int, *, is
     may_hedge = (routes.has_receipts and routes.topology is not None) or not (is_write or is_linearizable)
     may_resend = True
     needs_confirmation = is_write and routes.has_receipts and not is_linearizable
-    if type(request) is Put and not is_linearizable:
+    if isinstance(request, ConditionalRequest) and not is_linearizable:
         if request.condition:  # A second coordinator allows a second winner.
             first_node = "first_owner"
             is_comparable &= routes.topology is None  # The bucket may yet prove to be linearizable.
-        elif not (request.context or request.bucket in routes.lww):  # Two coordinators would create siblings.
-            first_node = "first_near_unless_pipelining"
+        elif type(request) is Put and not (request.context or request.bucket in routes.lww):
+            first_node = "first_near_unless_pipelining"  # Two coordinators would create siblings.
     elif type(request) is Modify:
         may_resend = request.is_repeatable  # An increment without an ID would count twice.
         may_hedge &= is_comparable and _has_few_names(request)

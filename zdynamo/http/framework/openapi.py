@@ -47,6 +47,7 @@ class ErrorDetails(Struct):
     got: int | UnsetType = UNSET
     reason: str | UnsetType = UNSET
     holder: dict[str, Any] | UnsetType | None = UNSET
+    problems: list[str] | UnsetType = UNSET
     retry_after_ms: int | UnsetType = UNSET
     context: str | UnsetType = UNSET
     version: int | UnsetType = UNSET

@@ -6,12 +6,13 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec.structs import replace
 from starlette.responses import Response
 
 from zdynamo.admin.json_values import version_fields
 from zdynamo.client.api.convergent import NO_CHANGES
 from zdynamo.client.api.linearizable import make_compare_and_delete, make_compare_and_set
-from zdynamo.client.api.validation import make_delete, make_get, make_put
+from zdynamo.client.api.validation import copies_or_default, make_delete, make_get, make_put
 from zdynamo.client.base import DEADLINE_MS
 from zdynamo.client.engine.outcomes import NOT_STARTED, Outcome, answer_of
 from zdynamo.errors import Overloaded, ZdynamoError
@@ -168,9 +169,12 @@ def _request(
     """Build the request for an operation. Raises: Problem or Refused, which rejects the entire bulk request."""
     op, key, version = operation.op, operation.key, operation.if_version
     _check_fields(operation, where)
+    quorums: dict[str, Any] = {
+        name: copies_or_default(name, request.query.get(name)) for name in ("r", "pr", "w", "pw")
+    }
     if operation.update is not UNSET:
         try:
-            return make_modify(operation.update, data_types[key], key, request)
+            return replace(make_modify(operation.update, data_types[key], key, request), **quorums)
         except (TypeError, ValueError) as error:
             raise malformed(f"{where}: {error}") from None
     context = None if operation.context is UNSET else parse_context(operation.context, f"{where}.context")
@@ -182,11 +186,11 @@ def _request(
     if op == "delete" and version is not UNSET:
         return make_compare_and_delete(key, bucket, version=version)
     if op == "delete":
-        return make_delete(key, bucket, context=context, r=r, w=w)
+        return replace(make_delete(key, bucket, context=context), **quorums)
     stored, keep_ttl = stored_json(operation.value), keeps_ttl(request)
     if version is not UNSET:
         return make_compare_and_set(key, stored, bucket, version=version, ttl_ms=ttl_ms, keep_ttl=keep_ttl)
-    return make_put(key, stored, bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms, keep_ttl=keep_ttl)
+    return replace(make_put(key, stored, bucket, context=context, ttl_ms=ttl_ms, keep_ttl=keep_ttl), **quorums)
 
 
 def _check_fields(operation: KeyOperation, where: str) -> None:

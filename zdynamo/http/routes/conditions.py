@@ -96,8 +96,10 @@ async def change_value(request: Request, message: Delete | Touch) -> Done:
         if if_absent:
             raise condition_failed(current.context)
         checked = replace(message, context=current.context)
+        if isinstance(checked, Delete):
+            checked = replace(checked, condition="unchanged")
         outcome = await request.client.ask(checked, request.remaining_ms(), skips_queue=True)
-        if isinstance(outcome, ConditionFailed):  # Only a linearizable bucket detects a write made after the check.
+        if isinstance(outcome, ConditionFailed):
             continue
         done = answer_of(outcome, Done)
         if done.changed or version_in(done.context) is None:

@@ -26,6 +26,7 @@ from zdynamo.simulation.checks.history import History, Key, Operation
 from zdynamo.simulation.checks.participants import Participants
 from zdynamo.simulation.checks.trace import Versions, format_trace
 from zdynamo.simulation.disk import Disk
+from zdynamo.simulation.eventual.races import Races
 from zdynamo.simulation.eventual.workload import BURST, LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
 from zdynamo.simulation.faults.clocks import undetectable_errors
 from zdynamo.simulation.faults.kinds import KINDS
@@ -179,6 +180,16 @@ class RandomRun(Run):
             has_short_contexts=not self.simulation.limits.whole_context_bytes,
             answers_late_ms=0,  # Simulated client timers are exact.
         )
+
+    def _check_healed(self) -> None:
+        super()._check_healed()
+        if not self.violations and self._until(CONVERGED, CONVERGENCE_MS):
+            races = Races(self.simulation, Random(f"races of {self.plan.seed}"))
+            races.begin()
+            self._until([races.scripts.finished], CONVERGENCE_MS)
+            races.close()
+            self.violations += races.violations
+            self.coverage.update(races.coverage)
 
     def _add_observations(self, operation: Operation) -> None:
         """Record the attempts and the quorums of a call, which its client cannot see."""

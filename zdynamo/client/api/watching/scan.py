@@ -35,15 +35,17 @@ class Scan:
 
     def __init__(self, scope: Scope, topology: Topology, known: Iterable[bytes]) -> None:
         self._partitions = partitions = topology.constants.partitions
-        r = scope.r and max(scope.r, scope.pr)
-        self._first_page = ListKeys(UNSENT, "", 0, scope.bucket, 0, scope.key, r=r, with_digests=True)
+        # The `r` of a listing overrides its bucket's `pr`, but a watch must list as strictly as it reads.
+        pr = scope.pr or next((each.pr for each in topology.buckets if scope.r and each.name == scope.bucket), 0)
+        r = scope.r and max(scope.r, pr)  # For the nodes that ignore `pr`.
+        self._first_page = ListKeys(UNSENT, "", 0, scope.bucket, 0, scope.key, r=r, pr=pr, with_digests=True)
         self.queue: deque[ListKeys | SurveyKeys] = deque()
         is_group = scope.partition(topology.layout) is not None
         if is_group:
             self.queue.append(replace(self._first_page, partition=GROUP))
         elif topology.level.active >= SURVEY_LEVEL:
             firsts = range(0, partitions, SURVEY_PARTITIONS)
-            self.queue += [SurveyKeys(UNSENT, "", 0, scope.bucket, first, scope.key, r) for first in firsts]
+            self.queue += [SurveyKeys(UNSENT, "", 0, scope.bucket, first, scope.key, r, pr=pr) for first in firsts]
         else:
             self.queue += [replace(self._first_page, partition=each) for each in range(partitions)]
         self.failed: list[ListKeys | SurveyKeys] = []

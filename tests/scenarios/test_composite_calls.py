@@ -1,0 +1,109 @@
+"""`update`, `expire` and watches keep the guarantees of the requests that they consist of."""
+
+from functools import partial
+from random import Random
+
+import pytest
+
+from zdynamo import DELETE
+from zdynamo.client.api import operations
+from zdynamo.simulation.eventual.races import Races
+from zdynamo.simulation.eventual.workload import LATEST
+from zdynamo.testkit import simulate
+
+HOUR_MS = 3_600_000
+
+
+def start(seed=0):
+    return simulate(seed=seed, partitions=4, buckets={LATEST: {"conflict": "lww"}})
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_racing_calls_end_as_one_of_their_orders_would(seed):
+    cluster = start(seed)
+    races = Races(cluster.simulation, Random(seed))
+
+    races.begin()
+    cluster.run_until(lambda: not any(races.scripts.finished(cluster.simulation)))
+
+    assert races.violations == []
+    assert races.coverage["races of two successful calls"] > races.coverage["races"] / 2
+
+
+def test_extending_a_ttl_creates_no_version_even_for_siblings_that_a_faster_clock_has_just_renewed():
+    cluster = start()
+    fast = cluster.owners("key")[1]
+    cluster.skew_clock(fast, 200)
+    cluster.run(3_000)
+    db = cluster.client(via=fast)
+    absent = db.get("key").context
+    for value in "ab":
+        db.put("key", value, context=absent, ttl_ms=HOUR_MS)
+    before = db.get("key")
+
+    assert db.expire("key", HOUR_MS) and db.expire("key", 2 * HOUR_MS)
+
+    after = db.get("key")
+    assert after.context == before.context
+    assert after.expires_ms == pytest.approx(before.expires_ms + HOUR_MS, abs=1_000)
+
+
+def test_an_extension_that_meets_a_delete_on_one_owner_does_not_rewrite_the_value():
+    cluster = start()
+    _, second, _ = cluster.owners("key")
+    db = cluster.client()
+    db.put("key", "session", ttl_ms=HOUR_MS, w=3)
+    steps = operations.expire(db, "key", 2 * HOUR_MS, r=3)
+    found = db._wait(next(steps))
+    cluster.isolate(second)
+    cluster.client(via=second).delete("key", context=found.context, w=1)
+    cluster.heal()
+
+    touched = db._wait(steps.send(found))
+    cluster.kill(second)
+
+    assert not touched.changed
+    assert not db.get("key")
+
+
+def test_an_update_with_a_resolver_merges_a_concurrent_value_instead_of_restarting():
+    cluster = start()
+    db, other = cluster.client(), cluster.client()
+    db.put("key", 1)
+
+    assert db.update("key", lambda _: other.put("key", 5) and 2, resolver=sum) == 7
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bucket", ["default", LATEST])
+def test_eight_clients_that_count_references_on_one_key_all_succeed(bucket):
+    cluster = start()
+    resolver = max if bucket == LATEST else None
+    finished = []
+
+    def count(change, total):
+        return (total or 0) + change or DELETE
+
+    def hold_references(db):
+        for change in (1, -1) * 10:
+            yield from operations.update(db, "key", partial(count, change), bucket=bucket, resolver=resolver)
+        finished.append(db)
+
+    for db in [cluster.client() for _ in range(8)]:
+        db._run_in_background(hold_references(db))
+    cluster.run_until(lambda: len(finished) == 8)
+
+    assert not db.get("key", bucket=bucket)
+
+
+def test_the_quorums_of_a_call_apply_to_all_its_requests():
+    cluster = start()
+    db = cluster.client()
+    cluster.stop("c")
+    with db.watch(prefix="none", pr=3) as watch:
+        event = watch.next(200)
+    cluster.stop("b")
+
+    assert event is None or event.type == "stale"
+    assert db.update("key", lambda _: 1, r=1, w=1) == 1
+    assert db.expire("key", HOUR_MS, r=1, w=1)

@@ -1,0 +1,149 @@
+"""Races of `update`, `expire` and deletes on a healed cluster, where each must end as some order of its calls would.
+
+The clients delay some of their writes, which are then retried, and arrive after their calls have returned.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from itertools import compress, product
+from random import Random
+
+from zdynamo.client.api.expire import Expire
+from zdynamo.client.api.update import DELETE, BucketResolver, Function, Pause, Steps, Update
+from zdynamo.client.api.validation import make_delete, make_get, make_put
+from zdynamo.client.engine.outcomes import changed_by
+from zdynamo.client.values import Value, encode_value, value_of
+from zdynamo.errors import RequestError, SiblingsFound
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.client import ClientRequest, WriteRequest
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.eventual.workload import LATEST
+from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS, Scripts, ask, until_answered
+from zdynamo.simulation.simulator import START_WALL_MS, Simulation
+from zdynamo.simulation.virtual_driver import VirtualDriver
+
+HOUR_MS = 3_600_000  # The initial TTL of each key.
+ROUNDS = 3  # Of each race, in each bucket.
+START_MS_MAX = 20  # The calls of a race start within this time.
+LATE_RATIO = 0.1  # The share of writes that are delayed.
+LATE_MS = 1_200  # Longer than a client waits before it retries a conditional write.
+
+
+class Racer(VirtualDriver):
+    """A client that delays some first attempts of its writes. A key's value is the list of the users in a room."""
+
+    def send(self, address: str, messages: list[ClientRequest]) -> None:
+        for message in messages:
+            is_late = isinstance(message, WriteRequest) and message.attempt == 1 and self._random.random() < LATE_RATIO
+            self.simulation.at(self.simulation.time_ms + is_late * LATE_MS, super().send, address, [message])
+
+    def join(self, bucket: str, key: bytes) -> Steps:
+        return self._update(bucket, key, lambda users: [*(users or ()), "bob"])
+
+    def leave(self, bucket: str, key: bytes) -> Steps:
+        return self._update(bucket, key, lambda users: [user for user in users or () if user != "ann"] or DELETE)
+
+    def extend(self, bucket: str, key: bytes) -> Steps:
+        return self._update(bucket, key, list, Expire, ttl_ms=3 * HOUR_MS)
+
+    def shorten(self, bucket: str, key: bytes) -> Steps:
+        return self._update(bucket, key, list, Expire, ttl_ms=HOUR_MS // 4)
+
+    def delete(self, bucket: str, key: bytes) -> Steps:
+        return ask(make_delete(key, bucket), changed_by)
+
+    def _update(
+        self, bucket: str, key: bytes, function: Function, kind: type[Update] = Update, ttl_ms: int = HOUR_MS
+    ) -> Steps:
+        resolver = BucketResolver(self, bucket)
+        return kind(
+            key,
+            function,
+            bucket=bucket,
+            resolver=resolver,
+            merges=lambda: bucket == LATEST,  # As with a resolver, to which last-write-wins leaves nothing to merge.
+            keeps_siblings=resolver.keeps_siblings,
+            topology=lambda: self.newest_topology,
+            chance=self._random.random,
+            now_ms=lambda: self.simulation.time_ms,
+            deadline_ms=DEFAULT_DEADLINE_MS,
+            ttl_ms=ttl_ms,
+            keep_ttl=True,
+        ).steps()
+
+
+RacingCall = Callable[[Racer, str, bytes], Steps]
+State = tuple[list[list[str]], int]  # The siblings of a key, and its TTL rounded to hours.
+ABSENT: State = ([], 0)
+# The state after each call alone, and after each pair of calls in either order.
+RESULTS: dict[tuple[RacingCall, ...], State] = {
+    (): ([["ann"]], 1),
+    (Racer.join,): ([["ann", "bob"]], 1),
+    (Racer.leave,): ABSENT,
+    (Racer.extend,): ([["ann"]], 3),
+    (Racer.shorten,): ([["ann"]], 0),
+    (Racer.delete,): ABSENT,
+    (Racer.leave, Racer.join): ([["bob"]], 1),
+    (Racer.join, Racer.join): ([["ann", "bob", "bob"]], 1),
+    (Racer.extend, Racer.join): ([["ann", "bob"]], 3),
+    (Racer.extend, Racer.delete): ABSENT,
+    (Racer.shorten, Racer.leave): ABSENT,
+}
+
+
+class Races:
+    """The races of one run. Each has its own key."""
+
+    def __init__(self, simulation: Simulation, random: Random) -> None:
+        self.scripts = Scripts(simulation)
+        self.violations: list[Violation] = []
+        self.coverage: Counter[str] = Counter()
+        self._simulation = simulation
+        self._random = random
+        names = tuple(sorted(simulation.nodes))
+        self._racers = [Racer(simulation, names, random=random) for _ in range(2)]
+        self._referee = VirtualDriver(simulation, names, random=random)
+
+    def begin(self) -> None:
+        pairs = [calls for calls in RESULTS if len(calls) == len(self._racers)]
+        for calls, bucket, number in product(pairs, (DEFAULT_BUCKET, LATEST), range(ROUNDS)):
+            key = f"race-{calls[0].__name__}-{calls[1].__name__}-{number}".encode()
+            self.scripts.start(self._race(calls, (bucket, key)), self._referee)
+
+    def close(self) -> None:
+        self.scripts.abandon()
+        for driver in (self._referee, *self._racers):
+            driver.close()
+
+    def _race(self, calls: tuple[RacingCall, ...], place: Key) -> Steps:
+        bucket, key = place
+        yield from until_answered(make_put(key, encode_value(["ann"]), bucket, ttl_ms=HOUR_MS))
+        applied: list[set[bool]] = [set() for _ in calls]  # For each call, whether it may have taken effect or not.
+        for racer, call, possibilities in zip(self._racers, calls, applied, strict=True):
+            self.scripts.start(self._run(partial(call, racer, bucket, key), possibilities), racer)
+        while not all(applied):
+            yield Pause(START_MS_MAX)
+        yield Pause(LATE_MS)
+        state = self._state_of(value_of((yield from until_answered(make_get(key, bucket)))))
+        expected = [RESULTS[tuple(compress(calls, chosen))] for chosen in product(*applied)]
+        self.coverage["races"] += 1
+        self.coverage["races of two successful calls"] += all(each == {True} for each in applied)
+        if state not in expected:
+            description = f"{key.decode()} in {bucket} has the values and TTL {state}, but its calls allow {expected}"
+            self.violations.append(Violation("races-serialize", description, place))
+
+    def _run(self, call: Callable[[], Steps], applied: set[bool]) -> Steps:
+        yield Pause(self._random.randrange(START_MS_MAX))
+        try:
+            yield from call()
+            applied.add(True)
+        except SiblingsFound:  # The final state shows them.
+            applied.add(True)
+        except RequestError as error:
+            applied |= {False, error.may_be_applied}
+
+    def _state_of(self, found: Value) -> State:
+        now_ms = START_WALL_MS + self._simulation.time_ms + self._simulation.shared_clock_offset_ms
+        return found.siblings, round((found.expires_ms - now_ms) / HOUR_MS) if found else 0
