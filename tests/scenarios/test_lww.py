@@ -147,3 +147,28 @@ def test_a_nearly_full_disk_stores_no_tombstone_for_an_absent_key():
 
     assert db.delete("k") is False
     assert all_is_gone(cluster.simulation)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("precedes_receipt", [True, False])
+def test_a_late_attempt_undoes_a_delete_only_if_it_crosses_a_partition_before_its_receipt(precedes_receipt):
+    cluster = lww_cluster(nodes=4)
+    simulation = cluster.simulation
+    connections = simulation.order_connections()
+    majority = cluster.owners("k", bucket=BUCKET)[:2]
+    minority = [name for name in cluster.names if name not in majority]
+    login, logout = (cluster.client(beside=side[0]).bucket(BUCKET) for side in (minority, majority))
+    login.get("k")
+    cluster.run(100)
+    delayed = login._virtual_driver.host, majority[0]
+    connections.stall(delayed)
+    simulation.at(cluster.time_ms + 2, cluster.split, minority, majority)
+
+    login.put("k", "session")  # The first attempt stays in flight, and the minority stores the retry.
+    logout.delete("k")
+    cluster.heal()
+    cluster.run(0 if precedes_receipt else 10_000)
+    connections.resume(delayed)
+    cluster.run(1_000)
+
+    assert logout.get("k", pr=3).exists == precedes_receipt

@@ -3,7 +3,7 @@
 import pytest
 
 from zdynamo.client.values import Value
-from zdynamo.simulation.sequential.oracle import DEFAULT, MAPS, NEVER, SETS, Expiry, Oracle
+from zdynamo.simulation.sequential.oracle import COUNTERS, DEFAULT, MAPS, NEVER, SETS, Doubt, Expiry, Oracle
 
 KEY = (DEFAULT, b"key")
 SOON = Expiry(100, 110)
@@ -97,3 +97,34 @@ def test_a_range_must_return_exactly_the_known_keys_of_its_group(returned, wrong
     violation = oracle.judge_range(DEFAULT, b"g/", {f"g/{name}".encode(): Value(["v"], b"") for name in returned})
 
     assert (violation and violation.key[1]) == wrong
+
+
+def put(value):
+    return lambda oracle, key: oracle.put(key, value, NEVER)
+
+
+def modify(*removed, **written):
+    return lambda oracle, key: oracle.modify(key, written, removed, NEVER)
+
+
+@pytest.mark.parametrize(
+    ("bucket", "first", "last", "must_appear", "right", "wrong"),
+    [
+        (DEFAULT, put("a"), put("b"), True, [["b"], ["a", "b"]], [["a"], [], ["b", "c"]]),
+        (DEFAULT, put("a"), put("b"), False, [["a"], ["b"]], [[], ["c"]]),
+        (DEFAULT, put("a"), Oracle.delete, True, [[]], [["a"]]),
+        (COUNTERS, put(3), put(7), False, [[3], [7]], [[], [4], [11]]),
+        (COUNTERS, put(3), Oracle.delete, True, [[], [2], [3]], [[4]]),
+        (SETS, modify(x=1, y=1), modify("x", z=2), True, [[["y", "z"]], [["x", "y", "z"]]], [[["y"]], [["z"]]]),
+        (MAPS, modify(x=1), modify(x=2), True, [[{"x": 2}]], [[{"x": 1}], [{"x": 2, "y": 2}], []]),
+    ],
+)
+def test_a_write_without_a_majority_leaves_old_or_new_elements(bucket, first, last, must_appear, right, wrong):
+    oracle = Oracle()
+    key = bucket, b"key"
+    first(oracle, key)
+    doubt = Doubt([oracle.elements(key)], must_appear)
+
+    last(oracle, key)
+
+    assert [each for each in right + wrong if oracle.judge_doubtful(key, Value(each, b""), doubt)] == wrong

@@ -72,6 +72,7 @@ def test_a_few_seeds_judge_most_keys_use_every_fault_and_retry_every_type_of_wri
 
     totals = sum((result.coverage for result in results), Counter())
     assert totals["keys without a majority"] < totals["keys"] / 2
+    assert totals["last calls with one right result"] > totals["last calls judged"] * 3 / 4
     counted = {name for result in results for name in +result.coverage}
     assert {fault.name for result in results for fault in result.faults} == set(SEQUENTIAL_FAULTS)
     assert {

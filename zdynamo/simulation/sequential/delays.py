@@ -37,6 +37,12 @@ def until_burst_ms(now_ms: int, random: Random) -> int:
     return BURST_INTERVAL_MS - now_ms % BURST_INTERVAL_MS + random.randint(0, BURST_MS)
 
 
+def clock_error_ms(simulation: Simulation) -> int:
+    """Return the largest difference between the clocks of two nodes, including one that has yet to join."""
+    errors_ms = (0, *simulation.clock_skew_ms.values())
+    return max(errors_ms) - min(errors_ms)
+
+
 class Delays:
     """Injects and logs the faults named in `allowed`. Each pause and stall ends on its own."""
 

@@ -36,12 +36,25 @@ class Element(NamedTuple):
     expiry: Expiry
 
 
+Elements = dict[str, Element]  # The state of a key.
+
+
+class Doubt(NamedTuple):
+    """The last write of a key, if it has failed or has lacked a majority."""
+
+    earlier: list[Elements]  # The states that may remain or return.
+    must_appear: bool  # It was acknowledged, and neither a late attempt nor a clock error can undo it.
+
+
 class Oracle:
     """The state of a store that executes each call exactly once, before it returns."""
 
     def __init__(self) -> None:
-        self._keys: defaultdict[Key, dict[str, Element]] = defaultdict(dict)
+        self._keys: defaultdict[Key, Elements] = defaultdict(dict)
         self.unknown: set[Key] = set()  # Keys that a range may return in any state.
+
+    def elements(self, key: Key) -> Elements:
+        return dict(self._keys[key])
 
     def put(self, key: Key, value: Any, expiry: Expiry) -> None:
         self._keys[key] = {WHOLE: Element(value, expiry)}
@@ -102,6 +115,39 @@ class Oracle:
             error = f"expires {expires_ms - latest_ms} ms too late" if found.expires_ms else "has lost its TTL"
             return Violation("last-ttl", f"{value} {error}", key)
         return None
+
+    def judge_doubtful(self, key: Key, found: Value, doubt: Doubt) -> Violation | None:
+        """Return a violation unless each element finally has its value from before or after the doubtful write.
+
+        If the write must appear, it can only have missed earlier siblings, or the elements of a counter, set or map.
+        """
+        bucket, _ = key
+        after = self._keys[key]
+        shown = _values_by_element(bucket, found)
+        for name in sorted(set(shown).union(after, *doubt.earlier)):
+            *olds, new = (_value_in(bucket, each, name) for each in (*doubt.earlier, after))
+            allowed = {*olds, new}
+            if bucket == COUNTERS and None in (*olds[1:], new):  # A delete can miss any of the increments.
+                allowed.update(range(1, sum(filter(None, allowed)) + 1))
+            values = shown.get(name, [None])
+            may_be_missed = not doubt.must_appear or (new is None and bucket in (SETS, MAPS, COUNTERS))
+            if not allowed.issuperset(values) or not (new in values or may_be_missed):
+                what = f"{name or 'the value'} is finally {values}, after a write from {olds[-1]} to {new}"
+                return Violation("last-write", what, key)
+        return None
+
+
+def _values_by_element(bucket: str, found: Value) -> dict[str, list[Any]]:
+    if bucket in (SETS, MAPS):
+        return {name: [name if bucket == SETS else found.value[name]] for name in found.value or ()}
+    return {WHOLE: found.siblings or [None]}
+
+
+def _value_in(bucket: str, elements: Elements, name: str) -> Any:
+    """Return the value of an element, or None if it is absent. The value of a member is its name."""
+    if name not in elements:
+        return None
+    return name if bucket == SETS else elements[name].value
 
 
 def _last_of(expiries: list[Expiry]) -> Expiry:

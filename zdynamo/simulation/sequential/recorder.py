@@ -4,9 +4,11 @@ from collections import defaultdict
 
 from msgspec.structs import replace
 
+from zdynamo.client.api.update import Steps
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.receipts import DATE_BYTES
 from zdynamo.core.records.record import Sibling, decode_record
+from zdynamo.errors import RequestError, SiblingsFound
 from zdynamo.protocol.client import DataRequest, Get
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
@@ -27,9 +29,23 @@ class Recorder:
         self._traced_requests: set[bytes] = set()
         self._calls: defaultdict[Key, list[str]] = defaultdict(list)
         self.lines: list[Line] = []
+        self.retried: set[Key] = set()  # The keys with a write that a client or node has sent again.
         self._result = result
         self.coverage = result.coverage
         self.coverage.update({"keys retired": 0, "write retries": 0})
+
+    def record(self, key: Key, host: str, kind: str, steps: Steps, **arguments: object) -> Steps:
+        """Perform and record one call, and return its result."""
+        begin_ms = self._simulation.time_ms
+        shown = "".join(f" {name}={value}" for name, value in arguments.items() if value)
+        self.on_call_started(key, host, kind + shown)
+        try:
+            result = yield from steps
+        except (RequestError, SiblingsFound) as error:
+            self.on_call_ended(key, kind, begin_ms, outcome=type(error).__name__)
+            raise
+        self.on_call_ended(key, kind, begin_ms, outcome="ok")
+        return result
 
     def on_call_started(self, key: Key, host: str, description: str) -> None:
         self._calls[key].append(f"{description} by {host} at {self._simulation.time_ms}")
@@ -57,6 +73,8 @@ class Recorder:
     def on_attempt(self, sender: str, target: str, request: DataRequest) -> None:
         """Record a request that a client sends or a node forwards."""
         attempt = getattr(request, "attempt", 1)
+        if attempt > 1:
+            self.retried.add((request.bucket, request.key))
         if sender in self._simulation.nodes:
             self.coverage["writes forwarded"] += not isinstance(request, Get)
         elif attempt > 1:

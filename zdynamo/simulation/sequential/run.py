@@ -1,7 +1,8 @@
-"""A seeded run that checks one guarantee, with production settings and routing.
+"""A seeded run that checks calls that do not overlap, with production settings and routing.
 
 If the calls on a key do not overlap, all succeed, and their clients reach a connected majority of the key's owners,
-every read returns exactly the last write, however long any attempt is delayed.
+every read returns exactly the last write, however long any attempt is delayed. Without that majority, the last put
+or delete of an `lww` key still wins (`last_call.py`).
 
 Runs have 3 to 9 nodes and the default quorums. A few instead have `pr` = `pw` = 2, and clients whose requests
 non-owners must forward. Each connection delivers in order. A run has some of these faults:
@@ -15,7 +16,7 @@ non-owners must forward. Each connection delivers in order. A run has some of th
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import permutations
 from random import Random
@@ -40,6 +41,7 @@ from zdynamo.simulation.run_base import (
 )
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.sequential.delays import DELAY_FAULTS, SKEW, Delays
+from zdynamo.simulation.sequential.last_call import LastCallSession
 from zdynamo.simulation.sequential.oracle import COUNTERS, DEFAULT, GROUPS, LWW, MAPS, SETS, Oracle
 from zdynamo.simulation.sequential.outages import OUTAGE_FAULTS, Outages
 from zdynamo.simulation.sequential.reach import Reach
@@ -59,11 +61,13 @@ NODES = (3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9)
 CLIENTS = 3
 SESSIONS = 20
 OUTAGE_SESSIONS = 8
+LAST_CALL_SESSIONS = 4
 CLIENT_CLOCK_ERRORS_MS = (0, -30, 30, -100, 100, -2_000, 2_000, -100_000, 100_000)
 MESSAGE_DELAYS_MS = ((1, 2), (1, 3), (1, 5))
 POLL_MS = 100
 SETTLING_MS = 1_500  # Late attempts take effect, and short TTLs pass, within this time after the last fault.
 FINISHING_MS = 600_000  # Time allowed for the last calls, and for the final reads.
+CONVERGED = (cluster_invariants.ready, cluster_invariants.hints_drained)  # The owners then have every write.
 RETIRED_RATIO_MAX = 0.1  # A run fails if calls that reached a majority failed on a larger share of its keys.
 
 
@@ -109,7 +113,11 @@ class SequentialRun(ProductionRun):
         checker = Checker(Oracle(), self._recorder, self._reach, may_be_sloppy=has_fallbacks and not self._is_strict)
         clients = [self._connect(is_limited=number % 2 == 0) for number in range(CLIENTS)]
         count = OUTAGE_SESSIONS if self._has_outages else SESSIONS
-        sessions = [Session(f"key{each}", clients, self._connect, checker, self._fork()) for each in range(count)]
+        sidecars = [self._new_client(self._names, beside=name) for name in self._names]
+        sessions: list[Session | LastCallSession] = [
+            *(Session(f"key{each}", clients, self._connect, checker, self._fork()) for each in range(count)),
+            *(LastCallSession(f"last{each}", sidecars, checker, self._fork()) for each in range(LAST_CALL_SESSIONS)),
+        ]
         for session in sessions:
             self._scripts.start(session.work(until_ms), session)
         client_links = sorted(between((client.host for client in clients), self._names))
@@ -119,7 +127,7 @@ class SequentialRun(ProductionRun):
         if not self._until(self._scripts.finished, FINISHING_MS):
             return
         simulation.run(max(0, self._reach.healed_at_ms - simulation.time_ms) + SETTLING_MS)
-        if not self._until(cluster_invariants.ready, FINISHING_MS):
+        if not all(self._until(audit, FINISHING_MS) for audit in CONVERGED):
             return
         for session in sessions:
             self._scripts.start(session.read_finally(), session)
@@ -135,6 +143,9 @@ class SequentialRun(ProductionRun):
         is_confined = is_limited and self._has_outages and self._random.random() < CONFINED_RATIO
         beside = self._random.choice(self._names) if is_confined else ""
         reached = self._random.sample(self._names, 2) if is_forwarded else self._names
+        return self._new_client(reached, beside=beside)
+
+    def _new_client(self, reached: Sequence[str], *, beside: str) -> VirtualDriver:
         error_ms = self._random.choice(CLIENT_CLOCK_ERRORS_MS)
         client = VirtualDriver(
             self.simulation,

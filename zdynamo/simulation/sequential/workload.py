@@ -28,7 +28,7 @@ from zdynamo.protocol.client import DescribeCluster, Modified, Topology
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS, ask, with_results
-from zdynamo.simulation.sequential.delays import SKEW_MS_MAX, until_burst_ms
+from zdynamo.simulation.sequential.delays import SKEW_MS_MAX, clock_error_ms, until_burst_ms
 from zdynamo.simulation.sequential.oracle import (
     COUNTERS,
     DEFAULT,
@@ -38,6 +38,8 @@ from zdynamo.simulation.sequential.oracle import (
     MAPS,
     NEVER,
     SETS,
+    Doubt,
+    Elements,
     Expiry,
     Oracle,
 )
@@ -65,6 +67,8 @@ KEYS_PER_GROUP = 10
 LISTING_MS = (0, 400, 800)  # Until a bulk deletion reaches the key. Late attempts can arrive meanwhile.
 CUTOFF_ERROR_MS = 2 * SKEW_MS_MAX + 2  # The difference between two clocks, and their rounding.
 UNREPEATABLE = "increment without an ID"
+RETIRED = "keys retired"
+NO_MAJORITY = "keys without a majority"
 
 
 class WrongRead(Exception):
@@ -72,7 +76,7 @@ class WrongRead(Exception):
 
 
 class NoMajority(Exception):
-    """Faults have kept the client of a call from a connected majority of the key's owners."""
+    """Faults have kept the client of a read from a connected majority of the key's owners."""
 
 
 class Checker(NamedTuple):
@@ -82,6 +86,10 @@ class Checker(NamedTuple):
     recorder: Recorder
     reach: Reach
     may_be_sloppy: bool  # False if the cluster has no fallbacks, or if its buckets exclude them.
+
+    def may_have_late_attempt(self, key: Key, since_ms: int) -> bool:
+        """Return True if a write of the key was retried, and a fault since its first call can have delayed it."""
+        return key in self.recorder.retried and self.reach.healed_at_ms >= since_ms
 
 
 class KeyUser:
@@ -98,7 +106,11 @@ class KeyUser:
         self._context = b""  # From the last put or a later get, if any.
         self._call_count = 0
         self._begin_ms = 0  # When the latest call started.
-        self._is_judged = True
+        self._ordered_from_ms = 0  # A write that starts from then on has a later timestamp than the previous one.
+        self._may_have_late_attempt = partial(checker.may_have_late_attempt, key, self._simulation.time_ms)
+        self._earlier: list[Elements] = []  # The state before the latest write, and any that an attempt can restore.
+        self._doubt: Doubt | None = None
+        self._is_wrong = False
         self.client = clients[0]  # The client of the latest call.
 
     def work(self) -> Steps:
@@ -109,24 +121,24 @@ class KeyUser:
         return self._judged(self._get(r=self._simulation.n))
 
     def _judged(self, steps: Steps) -> Steps:
-        """Perform the steps, but make no call after a failed call, a call without a majority, or a violation."""
-        if not self._is_judged:
+        """Perform the steps until a read fails, lacks a majority or is wrong. Report one violation per key."""
+        if self._is_wrong:
             return
-        self._is_judged = False
         try:
             yield from steps
         except WrongRead as error:
-            self._recorder.on_violation(*error.args)
+            self._report(*error.args)
         except SiblingsFound:
-            self._recorder.on_violation(Violation("last-write", "a call raised SiblingsFound", self._key))
+            self._report(Violation("last-write", "a call raised SiblingsFound", self._key))
         except RequestError:
-            self._recorder.coverage["keys retired"] += 1
+            self._recorder.coverage[RETIRED] += 1
         except NoMajority:
-            self._recorder.coverage["keys without a majority"] += 1
-        else:
-            self._is_judged = True
-            return
+            self._recorder.coverage[NO_MAJORITY] += 1
+
+    def _report(self, violation: Violation) -> None:
+        self._is_wrong = True
         self._oracle.unknown.add(self._key)
+        self._recorder.on_violation(violation)
 
     def _write_repeatedly(self) -> Steps:
         random = self._random
@@ -137,6 +149,8 @@ class KeyUser:
         for number in range(random.choice(HOT_WRITES_PER_KEY if is_hot else WRITES_PER_KEY)):
             write = random.choice(writes) if number else writes[0]
             yield from write()
+            if self._doubt:
+                return
             yield Pause(random.randint(0, think_ms))
             if random.random() < read_ratio:
                 is_range = self._bucket in GROUPED and random.random() < RANGE_RATIO
@@ -170,9 +184,10 @@ class KeyUser:
         return [self._put, *self._random.sample(others, self._random.choice((0, 1, 1, 2, 3, len(others))))]
 
     def _get(self, r: int | None = None) -> Steps:
-        found = yield from self._call("get", ask(make_get(self._name, self._bucket, r=r), value_of))
+        found = yield from self._read("get", ask(make_get(self._name, self._bucket, r=r), value_of))
         self._recorder.coverage["gets judged"] += 1
-        if violation := self._oracle.judge(self._key, found):
+        judge = partial(self._oracle.judge_doubtful, doubt=self._doubt) if self._doubt else self._oracle.judge
+        if violation := judge(self._key, found):
             raise WrongRead(violation)
         self._context = found.context
 
@@ -180,7 +195,7 @@ class KeyUser:
         """Read the key's group, which also has earlier keys of the session."""
         group = group_of(self._name)
         steps = fetch_range(make_range(group, self._bucket, limit=RANGE_KEYS), DEFAULT_DEADLINE_MS)
-        page = yield from self._call("range", with_results(steps))
+        page = yield from self._read("range", with_results(steps))
         self._recorder.coverage["ranges judged"] += 1
         values = {name: value_of(found) for name, found in page.found.items()}
         if violation := self._oracle.judge_range(self._bucket, group, values):
@@ -195,7 +210,7 @@ class KeyUser:
         value = f"v{self._call_count}"
         ttl_ms = None if keep_ttl else self._random.choice(self._ttls_ms) or None
         put = make_put(self._name, encode_value(value), self._bucket, ttl_ms=ttl_ms, keep_ttl=keep_ttl, **options)
-        self._context = yield from self._call(kind, ask(put, context_of), value=value, ttl_ms=ttl_ms)
+        self._context = yield from self._write(kind, ask(put, context_of), value=value, ttl_ms=ttl_ms)
         self._oracle.put(self._key, value, self._oracle.expiry(self._key) if keep_ttl else self._expiry(ttl_ms))
 
     def _put_with_context(self) -> Steps:
@@ -210,7 +225,7 @@ class KeyUser:
             yield from self._put("put if unchanged", if_context=context)
 
     def _delete(self, kind: str = "delete", context: bytes | None = None) -> Steps:
-        yield from self._call(kind, ask(make_delete(self._name, self._bucket, context=context), changed_by))
+        yield from self._write(kind, ask(make_delete(self._name, self._bucket, context=context), changed_by))
         self._oracle.delete(self._key)
         self._context = b""
 
@@ -228,7 +243,7 @@ class KeyUser:
     def _delete_prefix(self) -> Steps:
         deletion = yield from self._begin_deletion()
         yield Pause(self._random.choice(LISTING_MS))
-        yield from self._call("bulk deletion", deletion)
+        yield from self._write("bulk deletion", deletion)
         self._oracle.delete(self._key)
         self._context = b""
 
@@ -237,14 +252,15 @@ class KeyUser:
         deletion = yield from self._begin_deletion()
         yield Pause(CUTOFF_ERROR_MS)
         yield from write()
-        yield from self._call("bulk deletion that began earlier", deletion)
+        if not self._doubt:
+            yield from self._write("bulk deletion that began earlier", deletion)
 
     def _increment(self) -> Steps:
         amount = 1 + self._call_count
         id = self._random.choice((None, str(amount)))
         modify = make_counter_add(self._name, COUNTERS, amount=amount, id=id)
         steps = ask(modify, partial(answer_of, expected=Modified))
-        yield from self._call("increment" if id else UNREPEATABLE, steps, amount=amount)
+        yield from self._write("increment" if id else UNREPEATABLE, steps, amount=amount)
         self._oracle.put(self._key, (self._oracle.value(self._key) or 0) + amount, NEVER)
 
     def _update(self) -> Steps:
@@ -255,19 +271,19 @@ class KeyUser:
             return (value or "") + suffix
 
         ttl_ms = self._random.choice(self._ttls_ms)
-        yield from self._call("update", self._steps_of(Update, append, ttl_ms), suffix=suffix, ttl_ms=ttl_ms)
+        yield from self._write("update", self._steps_of(Update, append, ttl_ms), suffix=suffix, ttl_ms=ttl_ms)
         self._oracle.put(self._key, append(self._oracle.value(self._key)), self._expiry(ttl_ms))
         self._context = b""
 
     def _touch(self) -> Steps:
         ttl_ms = self._random.choice(TTLS_MS)
         touch = make_touch(self._name, self._bucket, ttl_ms=ttl_ms)
-        yield from self._call("touch", ask(touch, changed_by), ttl_ms=ttl_ms)
+        yield from self._write("touch", ask(touch, changed_by), ttl_ms=ttl_ms)
         self._oracle.touch(self._key, self._expiry(ttl_ms))
 
     def _expire(self, ttl_ms: int | None = None) -> Steps:
         ttl_ms = ttl_ms or self._random.choice(TTLS_MS)
-        yield from self._call("expire", self._steps_of(Expire, lambda value: value, ttl_ms), ttl_ms=ttl_ms)
+        yield from self._write("expire", self._steps_of(Expire, lambda value: value, ttl_ms), ttl_ms=ttl_ms)
         self._oracle.expire(self._key, self._expiry(ttl_ms))
         self._context = b""
 
@@ -283,33 +299,56 @@ class KeyUser:
         else:
             modify = make_map_update(self._name, MAPS, fields=written, remove=removed, ttl_ms=ttl_ms)
         steps = ask(modify, partial(answer_of, expected=Modified))
-        yield from self._call(f"{modify.kind} update", steps, write=written, remove=removed, ttl_ms=ttl_ms)
+        yield from self._write(f"{modify.kind} update", steps, write=written, remove=removed, ttl_ms=ttl_ms)
         self._oracle.modify(self._key, written, removed, self._expiry(ttl_ms))
 
+    def _read(self, kind: str, steps: Steps) -> Steps:
+        """Perform a read and return its result. Raise NoMajority if the manual lets it fail or be stale."""
+        try:
+            result = yield from self._call(kind, steps)
+        except RequestError:
+            if self._has_majority(kind):
+                raise
+            raise NoMajority from None
+        if self._may_be_sloppy and not self._has_majority(kind):  # [exemption: stale-read]
+            raise NoMajority
+        return result
+
+    def _write(self, kind: str, steps: Steps, **arguments: object) -> Steps:
+        """Perform a write, and return its result or None. If it fails or lacks a majority, it is the key's last."""
+        is_exposed = self._may_have_late_attempt()
+        if not is_exposed:
+            self._earlier.clear()
+        self._earlier.append(self._oracle.elements(self._key))
+        is_ordered = self._bucket not in (LWW, MAPS) or self._simulation.time_ms >= self._ordered_from_ms
+        try:
+            result = yield from self._call(kind, steps, **arguments)
+        except (RequestError, SiblingsFound) as error:
+            has_majority = self._has_majority(kind)
+            if isinstance(error, SiblingsFound) and (has_majority or not self._may_be_sloppy):
+                raise
+            self._doubt_last_write(RETIRED if has_majority else NO_MAJORITY, must_appear=False)
+            return None
+        self._ordered_from_ms = self._simulation.time_ms + clock_error_ms(self._simulation)
+        if self._may_be_sloppy and not self._has_majority(kind):  # [exemption: disjoint-quorums]
+            self._doubt_last_write(NO_MAJORITY, must_appear=is_ordered and not is_exposed)
+        return result
+
     def _call(self, kind: str, steps: Steps, **arguments: object) -> Steps:
-        """Perform and record one call on a random client, and return its result."""
+        """Return the steps that perform and record one call on a random client."""
         self.client = self._random.choice(self._clients)
         self._call_count += 1
         self._begin_ms = self._simulation.time_ms
-        shown = "".join(f" {name}={value}" for name, value in arguments.items() if value)
-        self._recorder.on_call_started(self._key, self.client.host, kind + shown)
-        try:
-            result = yield from steps
-        except (RequestError, SiblingsFound) as error:
-            self._recorder.on_call_ended(self._key, kind, self._begin_ms, outcome=type(error).__name__)
-            if self._may_be_sloppy or isinstance(error, RequestError):
-                self._require_majority(kind)
-            raise
-        self._recorder.on_call_ended(self._key, kind, self._begin_ms, outcome="ok")
-        if self._may_be_sloppy:
-            self._require_majority(kind)
-        return result
+        return self._recorder.record(self._key, self.client.host, kind, steps, **arguments)
 
-    def _require_majority(self, kind: str) -> None:
-        """Raise NoMajority if the manual lets the latest call fail, or lets fallbacks complete it."""
-        # [exemption: disjoint-quorums]
-        if not self._reach.has_majority(self.client.host, self._key, self._begin_ms, can_move=kind != UNREPEATABLE):
-            raise NoMajority
+    def _has_majority(self, kind: str) -> bool:
+        """Return False if the manual lets the latest call fail, or lets fallbacks complete it."""
+        return self._reach.has_majority(self.client.host, self._key, self._begin_ms, can_move=kind != UNREPEATABLE)
+
+    def _doubt_last_write(self, reason: str, *, must_appear: bool) -> None:
+        self._recorder.coverage[reason] += 1
+        self._doubt = Doubt(self._earlier, must_appear)
+        self._oracle.unknown.add(self._key)
 
     def _steps_of(self, operation: type[Update], function: Function, ttl_ms: int) -> Steps:
         return operation(
