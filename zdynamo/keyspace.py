@@ -70,6 +70,11 @@ def partition_range(partition: int, after: bytes = b"") -> tuple[bytes, bytes]:
     return start, (partition + 1).to_bytes(PREFIX_BYTES, "big")
 
 
+def after_all_keys(partition: int) -> bytes:
+    """Return a cursor that lies in a partition, after all its storage keys."""
+    return partition.to_bytes(PREFIX_BYTES, "big") + b"\xff\xff"  # No bucket name starts with 0xFF.
+
+
 def bucket_range(partition: int, bucket: bytes) -> tuple[bytes, bytes]:
     """Return the half-open range of a bucket's storage keys in a partition. Its start is their common prefix."""
     prefix = partition.to_bytes(PREFIX_BYTES, "big") + bytes((len(bucket),)) + bucket

@@ -113,7 +113,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "linearizable buckets are unavailable in {{ $value }} partitions because owners lost their data"
-          action: Stop the lock holders, and run zdynamo bucket recover.
+          action: Reattach any missing disks first. Then stop the lock holders, and run zdynamo bucket recover.
 
       - alert: ZdynamoBucketUnavailable
         expr: sum by (instance) (zdynamo_buckets_unavailable) > 0
@@ -272,6 +272,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has salvaged its store {{ $value }} times in 30 days"
           action: Replace the disk. After three salvages in a day, the node refuses the next one.
+
+      - alert: ZdynamoStartedEmpty
+        expr: zdynamo_partitions_emptied > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} started empty while other owners had lost data, so keys may be missing"
+          action: Reattach the disks or restore backups, as in docs/operations/reattach-disks.md. Otherwise this ends after 24 hours.
 
       - alert: ZdynamoDamagedStoreKept
         expr: zdynamo_store_damaged_kept > 0

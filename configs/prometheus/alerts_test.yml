@@ -117,6 +117,20 @@ tests:
           - {labels: '{alertname="ZdynamoRedisGatewayDown", severity="ticket"}', value: 1}
           - {labels: '{alertname="ZdynamoRedisIsolated", severity="ticket"}', value: 1}
 
+  - name: owners that started empty page until their disks return
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x10}
+      - {series: 'zdynamo_partitions_emptied{instance="a"}', values: 0 9x4 0x4}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoStartedEmpty", severity="page"}', value: 1}
+      - expr: *firing
+        eval_time: 8m
+        exp_samples: []
+
   - name: salvages, a kept store and an overdue scrub open tickets, and a blocked scrub pages
     interval: 1m
     input_series:

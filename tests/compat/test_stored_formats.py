@@ -65,7 +65,10 @@ STORED_FIELDS = {
     Record: "clock siblings",
     VersionVector: "entries cloud",
     Sibling: "dot time expires_ms tombstone content_type value request gone",
-    partitions.SavedPartition: "round state reason transfers quarantined_to told_round taken_under left_over unproven",
+    partitions.SavedPartition: (
+        "round state reason transfers quarantined_to told_round taken_under left_over unproven "
+        "loss_at_ms is_unshared emptied_at_ms has_stale_registers"
+    ),
     relocation._SavedGrouping: "grouped unchecked",
     partitions.Transfer: "after sure whole taken durable",
     partitions._NodeState: "cluster layout owned reason rounds_lost",

@@ -404,8 +404,8 @@ PEER: dict[PeerMessage, str] = {
         80, 7, b"\x00\x01\x07defaultkey", 262144, 3, 300, ((b"last", 2**64 - 1),)
     ): "980d5007c40d00010764656661756c746b6579ce0004000003cd012c9192c4046c617374cfffffffffffffffff",
     PartitionPage(
-        80, 7, True, 3, ((b"\x00\x01\x07defaultkey", b"record"),), True, 300, True, 25, b"last"
-    ): "9b0e5007c3039192c40d00010764656661756c746b6579c4067265636f7264c3cd012cc319c4046c617374",
+        80, 7, True, 3, ((b"\x00\x01\x07defaultkey", b"record"),), True, 300, True, 25, b"last", 9
+    ): "9c0e5007c3039192c40d00010764656661756c746b6579c4067265636f7264c3cd012cc319c4046c61737409",
     ReapAsk(
         81, 7, 300, 3, ((b"\x00\x01\x07defaultkey", 2**64 - 1),)
     ): "960f5107cd012c039192c40d00010764656661756c746b6579cfffffffffffffffff",
@@ -494,8 +494,8 @@ PEER: dict[PeerMessage, str] = {
     LayoutStatusRequest(5): "922a05",
     LayoutStatusResponse(5, 17, 4, 300): "982b051104cd012cc2c2c2",
     CompareRecords(
-        87, 7, 300, ((b"\x00\x01\x07defaultkey", 2**64 - 1),)
-    ): "952c5707cd012c9192c40d00010764656661756c746b6579cfffffffffffffffff",
+        87, 7, 300, ((b"\x00\x01\x07defaultkey", 2**64 - 1),), 9
+    ): "962c5707cd012c9192c40d00010764656661756c746b6579cfffffffffffffffff09",
     RecordsCompared(87, 3, (0, 300)): "942d57039200cd012c",
 }
 GOSSIP: dict[Gossip, str] = {

@@ -55,6 +55,7 @@ from zdynamo.core.linearizable.catch_up import CatchUp
 from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.linearizable.recovery import Recovery
 from zdynamo.core.linearizable.requests import LinearizableRequests
+from zdynamo.core.linearizable.stale_registers import StaleRegisters
 from zdynamo.core.listing.router import ListingRouter
 from zdynamo.core.peers.clock_monitor import ClockMonitor
 from zdynamo.core.peers.fencing import FENCED, Fence
@@ -79,6 +80,7 @@ from zdynamo.core.tombstone_gc.reindexing import Reindexing
 from zdynamo.core.tombstone_gc.relocation import Relocation
 from zdynamo.core.transfer.cleanup import PartitionCleanup
 from zdynamo.core.transfer.fetch import PartitionTransfers
+from zdynamo.core.transfer.losses import Losses
 from zdynamo.core.transfer.progress import LayoutProgress
 from zdynamo.protocol import layouts, peer
 from zdynamo.protocol.background import PartitionPage, PassMessage, RecordsSwapped, SwapRecords
@@ -163,17 +165,21 @@ class Node:
             replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._peer_timeouts,
             self._response_times, self._handshakes.is_complete,
         )  # fmt: skip
-        transfers, self._reindexing = PartitionTransfers(context, self._startup), Reindexing(context)
+        losses = Losses(context)
+        self._stale_registers = StaleRegisters(context)
+        cleanup = PartitionCleanup(context, losses)
+        transfers = PartitionTransfers(context, self._startup, losses, followers=(self._stale_registers, cleanup))
+        self._reindexing = Reindexing(context)
         eligibility = HintEligibility(context, transfers.on_peer_round)
         request_path = self._build_request_path(context, dots, transfers.on_peer_round, random)
-        handoff, cleanup = Handoff(context, handoff_timer), PartitionCleanup(context)
+        handoff = Handoff(context, handoff_timer)
         self._reaper = Reaper(
             context, reaping_timer, self._dispatcher.heal, self._proposer, transfers.on_peer_round, random
         )
         components = [
             *(self._handshakes, self.clock_monitor, self._peer_timeouts.round_trips),
             *(self._peer_timeouts, self._response_times),
-            transfers,
+            *(transfers, losses, self._stale_registers),
             eligibility,
             scrub := Scrub(context, now),
             Salvages(context),
@@ -209,7 +215,7 @@ class Node:
         self._proposer = Proposer(context, random)
         linearizable = LinearizableRequests(context, self._proposer)
         dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round, linearizable.begin)
-        catch_up = CatchUp(context, on_peer_round)
+        catch_up = CatchUp(context, on_peer_round, self._stale_registers)
         return [
             replica_handlers, dispatcher, dispatcher.direct_reads, self._proposer, Acceptor(context, on_peer_round),
             catch_up, Recovery(context, catch_up), Voters(context),

@@ -1,9 +1,13 @@
 """Peer messages for background work: partition transfers, tombstone GC and anti-entropy."""
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import Meta, Struct
 
 # Consecutive ranges of the records that a node has: the last storage key of each, and the digest of its records.
 RangeDigests = tuple[tuple[bytes, int], ...]
+# The wall time of a partition's latest loss (see `core/transfer/losses.py`), or 0. Releases before 0.7 ignore it.
+LossTime = Annotated[int, Meta(ge=0, le=2**53)]
 
 
 class FetchPartition(Struct, array_like=True, tag=13, frozen=True):
@@ -31,6 +35,7 @@ class PartitionPage(Struct, array_like=True, tag=14, frozen=True):
     durable: bool = False  # The sender has all data from before its round began, but may have lost later writes.
     rest_ms: int = 0  # Requested delay before the next fetch, to give the sender's clients priority.
     reached: bytes = b""  # Each record up to this storage key is in this page, or in a range that matched.
+    loss_at_ms: LossTime = 0
 
 
 class ReapAsk(Struct, array_like=True, tag=15, frozen=True):
@@ -156,12 +161,13 @@ class RecordsSwapped(Struct, array_like=True, tag=35, frozen=True):
 
 
 class CompareRecords(Struct, array_like=True, tag=44, frozen=True):
-    """Ask an owner which of these records it lacks an identical, durable copy of, before a former owner drops them."""
+    """Ask an owner which of these records it lacks an identical, durable copy of."""
 
     request: int
     partition: int
     layout: int  # The sender's layout number.
     items: tuple[tuple[bytes, int], ...]  # storage key, digest of the record
+    loss_at_ms: LossTime = 0
 
 
 class RecordsCompared(Struct, array_like=True, tag=45, frozen=True):
@@ -179,7 +185,7 @@ class RoundsRequest(Struct, array_like=True, tag=36, frozen=True):
 class RoundsResponse(Struct, array_like=True, tag=37, frozen=True):
     """The sender's tombstone GC round numbers, indexed by partition."""
 
-    rounds: tuple[int, ...]  # -1 if the sender does not own the partition or may have lost its round.
+    rounds: tuple[int, ...]  # -1 if the sender may have lost the round. Before 0.7, also if it is no owner.
 
 
 TransferMessage = FetchPartition | PartitionPage | CompareRecords | RecordsCompared

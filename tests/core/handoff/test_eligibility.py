@@ -137,15 +137,18 @@ def test_only_owners_can_report_the_round_of_a_partition() -> None:
     assert send_hint(node) == [Send("b", ReplicaRefused(7, "recovering"))]
 
 
-def test_an_owner_reports_the_rounds_of_its_partitions() -> None:
+@pytest.mark.parametrize("lost", [True, False])
+def test_a_node_reports_the_rounds_of_its_partitions_and_the_others_unless_it_has_lost_them(lost) -> None:
     node = NodeOfFive()
+    node.node.replica.partitions.mark_rounds(lost=lost)
     node.node.replica.partitions[node.partition].begin_round(4)
 
     ((_, answer),) = sent(node.receive("b", RoundsRequest()), RoundsResponse)
 
     rounds = answer.rounds  # type: ignore[attr-defined]
     assert rounds[node.partition] == 4
-    assert [partition for partition, round in enumerate(rounds) if round >= 0] == node.owned
+    known = [partition for partition, round in enumerate(rounds) if round >= 0]
+    assert known == (node.owned if lost else list(range(len(rounds))))
 
 
 def test_the_highest_reported_round_wins() -> None:

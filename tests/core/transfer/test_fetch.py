@@ -693,7 +693,8 @@ def test_a_node_reports_buckets_settled_without_proof(sure: str, buckets: tuple[
         lambda peer, asked: PartitionPage(asked.request, asked.partition, peer in sure, 5, (), last=True, layout=1)
     )
 
-    assert [notice.rpartition(": ")[2] for notice in node.notices] == ([f"{told})"] if told else [])
+    notices = [notice for notice in node.notices if not notice.startswith("sharing")]
+    assert [notice.rpartition(": ")[2] for notice in notices] == ([f"{told})"] if told else [])
 
 
 def test_staleness_is_detected_from_a_page_a_request_a_rejection_or_a_read() -> None:
@@ -859,15 +860,20 @@ def fallback_with_hint(round: int = 0, **of: MemoryStore) -> NodeOfFive:
 
 
 def until_settled(node: NodeOfFive) -> None:
+    """Let the owners respond as settled until the fallback has recovered."""
     for _ in range(100):
-        node.advance(100)
+        requests = sent(node.advance(100), FetchPartition)
+        while requests:
+            owner, asked = requests.pop()
+            page = PartitionPage(asked.request, asked.partition, True, asked.round, (), last=True, layout=asked.layout)
+            requests += sent(node.receive(owner, page), FetchPartition)
         if not node.node.replica.partitions.recovering:
             return
     raise AssertionError("it does not come to an end")
 
 
 def test_a_stale_hinted_record_is_dropped_with_its_hint() -> None:
-    """The key may have been reaped since. Dropping the record is equivalent to losing this disk."""
+    """The key may have been reaped since."""
     node = fallback_with_hint()
 
     effects = node.receive(node.others[1], ReplicaRefused(0, "nothing"), _hint_for_another_key(node, round=5))
@@ -913,11 +919,8 @@ def test_a_stale_record_is_dropped_even_if_it_was_moved_in_the_same_turn() -> No
 
     node.node.step(FromPeer(Frame(CLUSTER, peer, 1, "a", 1, (page,))), node.now)
     node.step(Tick())
-    for _ in range(100):
-        for peer, asked in fetches(node.advance(100)):
-            node.receive(peer, PartitionPage(asked.request, asked.partition, True, 5, (), last=True, layout=1))
+    until_settled(node)
 
-    assert node.node.replica.partitions.recovering == []
     assert node.store.get(node.key) is None
     assert quarantined(node) == []
 
@@ -955,11 +958,12 @@ def test_a_fallback_keeps_its_own_writes_when_it_learns_the_round() -> None:
 
     again = node.receive(fallback, ReplicaRefused(held.request, "stale round", 5))  # type: ignore[attr-defined]
     done = node.receive(fallback, ReplicaStored(held.request))  # type: ignore[attr-defined]
-    until_settled(node)
+    node.advance(100)
 
     ((_, resent),) = sent(again, StoreHint)
     assert (resent.round, resent.record) == (5, held.record)  # type: ignore[attr-defined]
     assert len(responses(done)) == 1
+    assert node.node.replica.partitions[node.partition].state == "quarantined"  # It waits for the owners.
     assert node.store.get(node.key) is not None
     assert node.node.replica.hints.targets_of(node.key)
 
@@ -1053,6 +1057,14 @@ def test_no_page_is_served_to_a_node_with_another_layout() -> None:
     page = page_of(node, FetchPartition(9, 0, b"", PAGE_BYTES, 0, 2))
 
     assert page == PartitionPage(9, 0, False, 0, (), last=False, layout=1)
+
+
+def test_a_request_under_another_layout_logs_the_quarantine_that_it_causes() -> None:
+    node = LoneNode()
+
+    effects = node.receive("b", FetchPartition(9, 0, b"", PAGE_BYTES, round=2, layout=2))
+
+    assert names_noted(effects) == ["partition.quarantined"]
 
 
 def test_a_page_from_another_layout_is_ignored() -> None:

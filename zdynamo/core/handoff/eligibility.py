@@ -20,7 +20,7 @@ from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, ROUND_MAX
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.cluster import NodeId
 
-UNKNOWN_ROUND = -1  # Reported if this node does not own the partition or may have lost its round.
+UNKNOWN_ROUND = -1  # Reported if this node may have lost the partition's round.
 
 
 class HintEligibility(Service):
@@ -74,10 +74,11 @@ class HintEligibility(Service):
         return effects
 
     def on_request(self, sender: NodeId, message: RoundsRequest, placement: Placement, now: Now) -> list[Effect]:
-        """Respond with the known tombstone GC rounds of the partitions that this node owns."""
+        """Respond with the tombstone GC rounds that this node knows."""
         rounds = tuple(
             partition.round
-            if placement.me in owners and (partition := self._partitions[number]).knows_round
+            if (partition := self._partitions[number]).knows_round
+            and (placement.me in owners or self._partitions.can_store_hints(number))
             else UNKNOWN_ROUND
             for number, owners in enumerate(placement.writers)
         )
@@ -90,6 +91,8 @@ class HintEligibility(Service):
             return []
         effects: list[Effect] = []
         for number, (owners, round) in enumerate(zip(placement.writers, message.rounds, strict=True)):
+            if placement.me in owners and sender not in owners:  # All owners may have lost the round.
+                effects += self._on_peer_round(sender, number, round, placement)
             if sender not in owners or not UNKNOWN_ROUND < round <= ROUND_MAX:
                 continue
             if self._verified is not None:

@@ -19,6 +19,7 @@ from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
+from zdynamo.core.linearizable.stale_registers import StaleRegisters
 from zdynamo.core.records.terms import term_after_loss
 from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.replica.handlers import OnPeerRound
@@ -73,7 +74,9 @@ class Copier(Job):
         failed: set[NodeId] = set()
         while self._votes.is_admitted(self.placement) and not self._votes.is_complete(number):
             self._restart_after_jump(copy)
-            owners, needed = self._sources(number, self.placement)
+            if number in self._catch_up.forced and not self._catch_up.stale_registers.release(number, self.now):
+                return
+            owners, needed = self._sources(copy, self.placement)
             sources = [peer for peer in owners if peer not in copy.finished | failed and self._has_handshake(peer)]
             is_writable = self._partitions[number].state != "quarantining" and self._store.disk_space == "enough"
             if len(copy.finished) >= needed:  # A sole survivor needs no source.
@@ -114,14 +117,16 @@ class Copier(Job):
         buckets = sorted(self._buckets.register_buckets)
         return intersect(self._votes.gaps(number), (bucket_range(number, bucket) for bucket in buckets))
 
-    def _sources(self, number: int, placement: Placement) -> tuple[tuple[NodeId, ...], int]:
-        """Return the live owners to copy a partition from, and the number of complete copies needed."""
+    def _sources(self, copy: Copy, placement: Placement) -> tuple[tuple[NodeId, ...], int]:
+        """Return the live nodes to copy a partition from, and the number of complete copies needed."""
+        number = copy.partition
         if self._votes.gaps(number) and not self._register_gaps(number):
             return (), 0
         if number not in self._catch_up.forced:
             return placement.readers_up[number], majority_of(placement.readers[number])
         remaining = set(placement.writers[number]).difference(placement.view.removed, [placement.me])
-        return placement.writers_up[number], len(remaining)
+        live = placement.others_up(placement.layout_members)  # A former owner may have the last copy of a register.
+        return live, len(remaining.union(live, copy.finished))
 
     def _complete(self, number: int) -> None:
         if number in self._catch_up.forced:  # End the term that a survivor may hold.
@@ -141,7 +146,8 @@ class Copier(Job):
     def _merge(self, source: NodeId, page: RegisterPage, copy: Copy, placement: Placement) -> bool:
         """Stage a page. Return False if a record could not be stored."""
         number = copy.partition
-        if self._store.disk_space == "none" or self._partitions[number].is_stale_round(page.round):
+        has_copy = page.records or source in placement.writers[number]
+        if self._store.disk_space == "none" or (has_copy and self._partitions[number].is_stale_round(page.round)):
             return False
         self._partitions[number].begin_round(page.round)
         self._votes.promise(number, page.promised)
@@ -164,9 +170,10 @@ class Copier(Job):
 class CatchUp(Service):
     """Requests this node's readmission, queues its incomplete partitions for the copiers, and serves pages to peers."""
 
-    def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
+    def __init__(self, context: NodeContext, on_peer_round: OnPeerRound, stale_registers: StaleRegisters) -> None:
         super().__init__(context)
         self._votes = self._replica.votes
+        self.stale_registers = stale_registers
         self._timer = context.timers.add(self._on_timer)
         self._votes.on_new_voter_id = lambda: self._timer.by(0)
         self._create_copier = partial(Copier, context, self, on_peer_round)
@@ -200,7 +207,7 @@ class CatchUp(Service):
         return effects
 
     def force(self, partitions: list[int], term: int, now: Now) -> int:
-        """Complete partitions from all remaining owners, even non-voters. Return how many were not forced before."""
+        """Complete partitions from all remaining members, even non-voters. Return how many were not forced before."""
         started = len(set(partitions).difference(self.forced))
         self.forced |= dict.fromkeys(partitions, term)
         if started:
@@ -250,8 +257,8 @@ class CatchUp(Service):
         if message.gaps and number in placement.read_here and (gaps := self._votes.gaps(number)):
             is_current = self._votes.is_admitted(placement) and placement.view.is_verified
             is_source = is_current and not intersect(gaps, message.gaps)
-        if message.is_forced and 0 <= number < placement.partitions:
-            is_source = self._partitions[number].state != "quarantining"
+        if message.is_forced and 0 <= number < placement.partitions and message.layout == placement.layout:
+            is_source = self.stale_registers.release(number, now)
         if message.layout != placement.layout or not is_source:
             return [Send(sender, RegisterPage(message.request))]
         stored = scan_buckets(self._store, number, self._buckets.register_buckets, message.after)

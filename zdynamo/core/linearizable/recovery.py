@@ -1,7 +1,8 @@
 """Handles `zdynamo bucket recover`, which restores the majority of partitions that have too few complete owners.
 
-Each incomplete owner copies the registers and promises of all remaining owners, whether or not they vote, and then
-votes again. Every new majority includes such an owner, so it has all writes that survive anywhere.
+Each incomplete owner copies the registers and promises of all remaining owners and live members, whether or not they
+vote, and then votes again. This includes quarantined registers (`stale_registers.py`). Every new majority includes such
+an owner, so it has all writes that survive anywhere.
 
 The lost stores may have granted terms that no survivor has seen. The owner therefore promises a much higher
 term (`term_after_loss`), which keeps versions and fencing tokens increasing.

@@ -9,7 +9,7 @@ comparing     Records are fetched from the other owners and merged.
 quarantining  A stale copy is being moved into quarantine. Nothing is fetched.
 quarantined   Like comparing, with a stale copy in quarantine.
 dropping      Enough owners have sent all their records, so the stale copy is being deleted.
-restoring     Too few owners had a trusted copy, so the stale copy is being merged back.
+restoring     The owners may lack some of its writes, so the stale copy is being merged back.
 
 A non-owner may store hinted records, which can also be stale. A former owner keeps its leftover records until the
 owners confirm that they have them.
@@ -71,14 +71,19 @@ class SavedPartition(Struct, array_like=True):
     taken_under: int = 0
     left_over: bool = False
     unproven: str = ""
+    # Releases before 0.7 ignore and erase the following fields.
+    loss_at_ms: int = 0
+    is_unshared: bool = False
+    emptied_at_ms: int = 0
+    has_stale_registers: bool = False
 
 
 class Partition:
     """The state of one partition. Change it only through its methods, which stage the persistent fields."""
 
     __slots__ = (
-        "_store", "left_over", "number", "owned", "quarantined_to", "reason", "round", "state", "taken_under",
-        "told_round", "transfers", "tree", "unproven",
+        "_store", "emptied_at_ms", "has_stale_registers", "is_unshared", "left_over", "loss_at_ms", "number", "owned",
+        "quarantined_to", "reason", "round", "state", "taken_under", "told_round", "transfers", "tree", "unproven",
     )  # fmt: skip
 
     def __init__(self, store: Store, number: int, saved: SavedPartition | None = None) -> None:
@@ -91,15 +96,29 @@ class Partition:
         self.state: State = saved.state
         self.reason = saved.reason  # Why the partition is not settled.
         self.transfers = saved.transfers  # By source owner.
-        self.quarantined_to = saved.quarantined_to  # The stale copy is quarantined up to this storage key.
+        self.quarantined_to = saved.quarantined_to  # The last storage key that has entered or left the quarantine.
         self.told_round = saved.told_round  # The peer's round that showed the local copy to be stale.
         self.taken_under = saved.taken_under  # The layout under which this node is taking over the partition, or 0.
         self.unproven = saved.unproven  # Why writes may be missing although the partition is settled.
         self.left_over = saved.left_over  # Records may remain from when this node was an owner.
+        self.loss_at_ms = saved.loss_at_ms  # The wall time of the latest known loss (see `transfer/losses.py`), or 0.
+        self.is_unshared = saved.is_unshared  # The other owners may have lost records that this copy has.
+        self.emptied_at_ms = saved.emptied_at_ms  # When this store, which started empty, settled after a loss, or 0.
+        self.has_stale_registers = saved.has_stale_registers  # See `linearizable/stale_registers.py`.
 
     @property
     def is_settled(self) -> bool:
         return self.state == "settled"
+
+    @property
+    def is_stale(self) -> bool:
+        """True while a stale copy is entering the quarantine, is in it, or is leaving it."""
+        return self.state not in ("settled", "comparing")
+
+    @property
+    def has_owned_records(self) -> bool:
+        """True if this node may store records as a present or former owner, and not only as a fallback."""
+        return self.owned or self.left_over
 
     @property
     def knows_round(self) -> bool:
@@ -110,6 +129,10 @@ class Partition:
     def register_digest(self) -> int | None:
         """The digest of the partition's registers (see `merkle.py`), or None if it is unknown."""
         return self.tree.register_digest if self.tree else None
+
+    def has_records(self) -> bool:
+        """Return True if the partition has a record in the store, or may have one in quarantine."""
+        return self.is_stale or self.has_stale_registers or any(self._store.scan(*partition_range(self.number)))
 
     def own(self) -> None:
         """Mark this node as an owner. Records left from an earlier ownership become part of its copy again."""
@@ -189,8 +212,8 @@ class Partition:
         self._save()
 
     def advance_quarantine(self, key: bytes) -> None:
-        """Record that quarantining has reached this storage key and is not yet complete."""
-        assert self.state == "quarantining", f"partition {self.number} is not being quarantined"
+        """Record that the move into or out of quarantine has reached this storage key, and is not yet complete."""
+        assert self.is_stale, f"partition {self.number} has no stale copy"
         self.quarantined_to = key
         self._save()
 
@@ -209,11 +232,33 @@ class Partition:
         self.reason, self.transfers, self.told_round = "", {}, 0
         self._save(synced=True)
 
+    def record_loss(self, at_ms: int, *, is_unshared: bool) -> None:
+        """Record the latest loss, and whether this copy must be pushed to the other owners because of it."""
+        self.loss_at_ms = at_ms
+        self.is_unshared |= is_unshared
+        self._save()
+
+    def mark_shared(self) -> None:
+        """Record that the owners have all records of this copy."""
+        self.is_unshared = False
+        self._save()
+
+    def mark_emptied(self, at_ms: int) -> None:
+        """Record that this store started empty, and could not recover every write."""
+        self.emptied_at_ms = at_ms
+        self._save()
+
+    def mark_stale_registers(self, *, remain: bool) -> None:
+        """Record whether registers remain in quarantine."""
+        self.has_stale_registers = remain
+        self._save()
+
     def _save(self, *, synced: bool = False) -> None:
         """Stage the persistent fields."""
         saved = SavedPartition(
             self.round, self.state, self.reason, self.transfers, self.quarantined_to, self.told_round, self.taken_under,
-            self.left_over, self.unproven,
+            self.left_over, self.unproven, self.loss_at_ms, self.is_unshared, self.emptied_at_ms,
+            self.has_stale_registers,
         )  # fmt: skip
         self._store.put(KEY + self.number.to_bytes(PREFIX_BYTES, "big"), msgpack.encode(saved), synced=synced)
 
@@ -280,7 +325,7 @@ class Partitions(dict[int, Partition]):
     @property
     def stale_count(self) -> int:
         """The number of partitions that are recovering from a stale copy."""
-        return sum(partition.state not in ("settled", "comparing") for partition in self.values())
+        return sum(partition.is_stale for partition in self.values())
 
     def adopt(self, placement: Placement, before: Placement | None = None) -> str:
         """Apply a layout's ownership. Return the reason if all owned partitions must now recover, or else ""."""
@@ -292,7 +337,7 @@ class Partitions(dict[int, Partition]):
         was_owned = set(known.owned)
         owned = tuple(index for index, owners in enumerate(placement.writers) if placement.me in owners)
         for number in was_owned.union(index for index, partition in self.items() if partition.owned).difference(owned):
-            self[number].leave(has_records=next(self._store.scan(*partition_range(number)), None) is not None)
+            self[number].leave(has_records=self[number].has_records())
         for number in owned:
             self[number].own()
             if self[number].unproven and known.layout != placement.layout:  # New owners may have the data.

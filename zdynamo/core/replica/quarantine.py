@@ -52,17 +52,20 @@ class Quarantine:
         else:
             partition.advance_quarantine(moved_to)
 
-    def pop_batch(self, partition: Partition) -> list[tuple[bytes, bytes]]:
-        """Remove and return one batch of quarantined (storage key, stored copy) pairs, or [] if none remain."""
-        start, end = partition_range(partition.number)
+    def read_batch(self, partition: Partition, after: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the next batch of quarantined (storage key, stored copy) pairs, or [] if none follows `after`."""
+        start, end = partition_range(partition.number, after)
         batch: Slice[tuple[bytes, bytes]] = Slice()
-        removed: list[tuple[bytes, bytes]] = []
+        entries: list[tuple[bytes, bytes]] = []
         for key, stored in batch.limit(self._store.scan(KEY + start, KEY + end)):
-            removed.append((key[len(KEY) :], stored[ROUND_BYTES:]))
+            entries.append((key[len(KEY) :], stored[ROUND_BYTES:]))
             batch.bytes += len(stored)
-            self._store.delete(key)
-            self._store.garbage[OWN_KEYS] += len(stored)
-        return removed
+        return entries
+
+    def remove(self, key: bytes, stored: bytes) -> None:
+        """Stage the removal of an entry that `read_batch` has returned."""
+        self._store.delete(KEY + key)
+        self._store.garbage[OWN_KEYS] += ROUND_BYTES + len(stored)
 
     def _move(self, partition: Partition, key: bytes) -> None:
         """Move a copy into quarantine, unless it was already moved in this tombstone GC round."""

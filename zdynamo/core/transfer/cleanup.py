@@ -10,10 +10,9 @@ its records at that stage.
 
 from collections import Counter
 from collections.abc import Iterator
-from itertools import islice
 
 from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
-from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
+from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS, SCAN_PAUSE_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Effect, Now, Send
@@ -21,22 +20,22 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tasks.job import UNNUMBERED, Job
 from zdynamo.core.transfer.countdown import Countdown
-from zdynamo.keyspace import is_in_partition, partition_range
+from zdynamo.core.transfer.losses import Losses
+from zdynamo.core.transfer.push import PAGE_RECORDS, PushJob
+from zdynamo.keyspace import is_in_partition
 from zdynamo.protocol.background import CompareRecords, RecordsCompared
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import ReplayHint, ReplicaStored
-
-PAGE_RECORDS = 256
-PAGE_BYTES = 2**20  # Record bytes per page. The last record may exceed it.
 
 
-class PartitionCleanup(Job):
+class PartitionCleanup(PushJob):
     """Hands off the records of partitions that this node no longer owns, one page at a time."""
 
-    def __init__(self, context: NodeContext) -> None:
+    delivered_counter = "leftovers.returned"
+
+    def __init__(self, context: NodeContext, losses: Losses) -> None:
         super().__init__(context)
+        self._losses = losses
         self.pages_completed = 0
         self._countdown = Countdown("leftovers.remaining_ms")
         self._after: dict[int, bytes] = {}  # The last confirmed or skipped storage key of each partition.
@@ -77,8 +76,9 @@ class PartitionCleanup(Job):
             await self.wait_for_throttle()
             if not partition.is_settled:
                 return
-            owners = self._reachable_targets(partition.number)
-            digests, last_key = self._read_page(partition, records_max=PAGE_RECORDS if owners else 1)
+            owners = self._reachable(_targets(partition.number, self.placement))
+            after = self._after.get(partition.number, b"")
+            digests, last_key = self._read_page(partition, after=after, records_max=PAGE_RECORDS if owners else 1)
             if not last_key:
                 self._finish_partition(partition)
             if not last_key or not owners:
@@ -96,57 +96,6 @@ class PartitionCleanup(Job):
                 self._update_remaining(self.placement, self.now)
             self._after[partition.number] = last_key
             await self.sleep(0 if digests else SCAN_PAUSE_MS)
-
-    def _reachable_targets(self, number: int) -> list[NodeId]:
-        others = self.placement.others_up(_targets(number, self.placement))
-        return sorted(owner for owner in others if self._has_handshake(owner))
-
-    def _read_page(self, partition: Partition, records_max: int) -> tuple[dict[bytes, int], bytes]:
-        """Return the digests of the next records to hand off, and the last key read, which is empty if none remains."""
-        digests: dict[bytes, int] = {}
-        key = b""
-        size = 0
-        records = self._store.scan(*partition_range(partition.number, self._after.get(partition.number, b"")))
-        for key, stored in islice(records, records_max):
-            if partition.owned or not self._replica.hints.targets_of(key):
-                digests[key] = digest_of(stored[BIRTH_BYTES:])
-            else:  # Hinted handoff delivers this record first.
-                self._throttle.spend((RECORD_BYTES + len(stored)) // SCAN_DISCOUNT)
-            size += len(key) + len(stored)
-            if size >= PAGE_BYTES:
-                break
-        return digests, key
-
-    async def _compare(
-        self, owners: list[NodeId], partition: Partition, digests: dict[bytes, int]
-    ) -> dict[NodeId, RecordsCompared]:
-        self._throttle.spend(len(digests) * RECORD_BYTES // SCAN_DISCOUNT)
-        request = CompareRecords(UNNUMBERED, partition.number, self.placement.layout, tuple(digests.items()))
-        comparisons = self.send(owners, request, RecordsCompared)
-        await self.wait_for_responses()
-        return comparisons
-
-    async def _deliver_differing(self, keys: list[bytes], comparisons: dict[NodeId, RecordsCompared]) -> Counter[bytes]:
-        """Send each owner the records that differ there. Return how many owners have durably stored each record."""
-        copies: Counter[bytes] = Counter()
-        deliveries = []
-        for owner, compared in comparisons.items():
-            differs = set(compared.differs)
-            for index, key in enumerate(keys):
-                if index in differs:
-                    deliveries.append((key, self._deliver(owner, key)))
-                else:
-                    copies[key] += 1
-        await self.wait_for_responses()
-        return copies + Counter(key for key, acknowledgement in deliveries if acknowledgement)
-
-    def _deliver(self, owner: NodeId, key: bytes) -> dict[NodeId, ReplicaStored]:
-        record = self._replica.fetch(key)
-        self._throttle.spend(RECORD_BYTES + len(record))
-        self._counters["leftovers.returned"] += 1
-        timeout_ms = self._response_times.timeout_ms([owner], ReplicaStored, TIMEOUT_MS)
-        request = ReplayHint(UNNUMBERED, timeout_ms, self._partitions.of(key).round, key, record)
-        return self.send([owner], request, ReplicaStored, key=key, size=len(record))
 
     def _drop_confirmed(
         self, partition: Partition, digests: dict[bytes, int], copies: Counter[bytes], hint_count: int
@@ -174,8 +123,9 @@ class PartitionCleanup(Job):
         self._after.pop(partition.number, None)
         if partition.owned:
             self._handed_off.add(partition.number)
-        elif next(self._store.scan(*partition_range(partition.number)), None) is None:
+        elif not partition.has_records():
             partition.clear_leftovers()
+            partition.mark_shared()
 
     def _update_remaining(self, placement: Placement, now: Now) -> list[int]:
         """Return the partitions to hand off, and record their number for the estimate of the remaining time."""
@@ -192,6 +142,7 @@ class PartitionCleanup(Job):
             return []
         if placement.me not in placement.writers[number] or len(message.items) > PAGE_RECORDS:
             return []
+        self._losses.on_peer_loss(self._partitions[number], message.loss_at_ms, now)
         self._store.syncs.require()
         local = self._replica.copies([key for key, _ in message.items])
         is_settled = self._partitions[number].is_settled  # Otherwise the copy may be quarantined later.

@@ -11,12 +11,12 @@ Only pages sent under the layout that assigns the partition, or a later one, cou
 the new owners.
 
 An owner whose tombstone GC round is more than one behind a peer's has a stale replica. Its records are quarantined, and
-then dropped after the transfers, or restored if too few other owners are settled. The threshold depends on each
-bucket's W, so a partition may be partly dropped and partly restored.
+then dropped after the transfers, or restored if the owners may lack them (`proof.py`). That depends on each bucket's W,
+so a partition may be partly dropped and partly restored. A non-owner needs the same proof for its stale records.
 """
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -26,14 +26,26 @@ from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS, TIMEOUT_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send
-from zdynamo.core.replica.partitions import Partition, Transfer
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.hybrid_clock import wall_ms_of
+from zdynamo.core.records.record import decode_stored
+from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.replica.startup_check import OLD_DIRECTORY, POWER_CUT, StartupCheck
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.tasks.job import Job
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.countdown import Countdown
+from zdynamo.core.transfer.losses import Losses
 from zdynamo.core.transfer.pages import PageMerger, empty_page, page_for
+from zdynamo.core.transfer.proof import (
+    can_discard_hint,
+    can_discard_stale,
+    completed_transfers,
+    has_all_writes,
+    is_loss,
+)
 from zdynamo.core.transfer.ranges import digest_ranges
-from zdynamo.keyspace import partition_range
+from zdynamo.keyspace import after_all_keys, partition_range
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 
@@ -56,9 +68,14 @@ class PartitionTransfers(Service):
     A partition has at most one request in flight. Several partitions are fetched concurrently only from distant owners.
     """
 
-    def __init__(self, context: NodeContext, startup_check: StartupCheck) -> None:
+    def __init__(
+        self, context: NodeContext, startup_check: StartupCheck, losses: Losses, followers: Sequence[Job]
+    ) -> None:
+        """`followers` are woken when a stale copy has left the quarantine, to handle the records that were kept."""
         super().__init__(context)
         self._startup_check = startup_check
+        self._losses = losses
+        self._followers = followers
         self._timer = context.timers.add(self._advance)
         self._delays = self._congestion.delays
         self._owned = 0  # partitions
@@ -73,9 +90,10 @@ class PartitionTransfers(Service):
         self._merger = PageMerger(context)
         self._countdown = Countdown("transfers.remaining_ms")
         self._settled = 0  # Partitions settled since the queue was last empty.
-        self._unproven = 0  # Partitions that this process settled without enough settled sources.
-        self._unproven_logged = 0  # The value of `_unproven` at the last warning.
+        self._unproven: set[int] = set()  # Partitions that this process settled without enough settled sources.
+        self._newly_unproven = 0  # How many of them settled since the last warning.
         self._unproven_buckets: set[str] = set()  # An empty name stands for all unconfigured buckets.
+        self._restored: set[int] = set()  # Recovering partitions that have kept stale records because of a loss.
 
     def handlers(self) -> Handlers:
         return {FetchPartition: self.on_fetch, PartitionPage: self.on_page}
@@ -136,7 +154,7 @@ class PartitionTransfers(Service):
             return []
         effects = self.on_peer_round(sender, message.partition, message.round, placement)
         if message.layout != placement.layout:
-            return [Send(sender, empty_page(message, placement))]
+            return [*effects, Send(sender, empty_page(message, placement))]
         page = page_for(message, placement, self._replica, self._limits.page_bytes, self._throttle.transfers)
         if page is None:
             return effects
@@ -160,6 +178,7 @@ class PartitionTransfers(Service):
         partition = self._partitions[number]
         if partition.state in ("comparing", "quarantined"):
             partition.begin_round(message.round)
+            self._losses.on_peer_loss(partition, message.loss_at_ms, now)
             should_pause, events = self._merger.merge(sender, message, partition, placement)
             effects += events
             if should_pause:
@@ -193,7 +212,7 @@ class PartitionTransfers(Service):
             yield f"{count} are being compared with other owners ({reasons}){waiting}"
         if self._unproven:
             yield (
-                f"{self._unproven} partitions were recovered from too few up-to-date owners: "
+                f"{len(self._unproven)} partitions were recovered from too few up-to-date owners: "
                 f"acknowledged writes may be missing, or deleted keys may reappear (buckets: {self._unproven_names()})"
             )
 
@@ -219,19 +238,19 @@ class PartitionTransfers(Service):
             if pause_ms or space == "none":
                 self._timer.by(now_ms + (RETRY_MS if space == "none" else pause_ms))
                 return effects
-            proven = self._proven(partition, placement)
-            if partition.state == "quarantined" and proven is not None:
-                may_drop = proven or self._is_enough(partition, placement, self._buckets.w_min, is_stale=True)
+            is_fetched = self._is_fetched(partition, placement)
+            if partition.state == "quarantined" and is_fetched:
+                may_drop = can_discard_stale(partition, placement, self._buckets.w_min)
                 partition.advance("dropping" if may_drop else "restoring")
             if partition.state in ("quarantining", "restoring") and space == "little":  # Both rewrite every record.
                 self._timer.by(now_ms + RETRY_MS)
                 self._requeue(partition)
             elif partition.state not in ("comparing", "quarantined"):
-                self._move_quarantine(partition, placement)
+                self._move_quarantine(partition, placement, now)
                 self._timer.by(now_ms + self._throttle.transfers.pause_ms(now_ms))
                 return effects
-            elif proven is not None:
-                effects += self._settle(partition, placement)
+            elif is_fetched:
+                effects += self._settle(partition, placement, now)
             elif peer := self._choose_source(partition, placement, now):
                 effects += self._request_page(peer, partition, now)
             else:
@@ -274,7 +293,8 @@ class PartitionTransfers(Service):
 
     def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> list[Effect]:
         self._requests += 1
-        number, after = partition.number, partition.transfer_from(peer).after
+        number = partition.number
+        after = partition.transfer_from(peer).after if partition.owned else after_all_keys(number)  # Only for proof.
         page_bytes = self._throttle.transfers.page_bytes(self._limits.page_bytes, now.monotonic_ms)
         stored = self._store.scan(*partition_range(number, after))
         ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle.transfers)
@@ -284,59 +304,46 @@ class PartitionTransfers(Service):
         request = FetchPartition(self._requests, number, after, page_bytes, partition.round, self._layout, ranges)
         return self._response_times.send([peer], request, PartitionPage, now.monotonic_ms)
 
-    def _proven(self, partition: Partition, placement: Placement) -> bool | None:
-        """Return True if the completed transfers include every bucket's acknowledged writes.
-
-        Otherwise return None while transfers are outstanding, and False once all are complete. A fallback's stale
-        replica needs no proof: it is discarded as if the disk were lost.
-        """
-        if not partition.owned or self._is_enough(partition, placement, self._buckets.w_min):
+    def _is_fetched(self, partition: Partition, placement: Placement) -> bool:
+        """Return True if the completed transfers include every bucket's acknowledged writes, or no source is left."""
+        needs_sources = partition.owned or partition.is_stale
+        if not needs_sources or has_all_writes(partition, placement, self._buckets.w_min):
             return True
         owners = [each for each in placement.readers[partition.number] if each in placement.members]  # Skip removed.
-        return False if all(partition.transfer_from(each).whole for each in owners if each != placement.me) else None
+        return all(partition.transfer_from(each).whole for each in owners if each != placement.me)
 
-    def _is_enough(self, partition: Partition, placement: Placement, w: int, *, is_stale: bool = False) -> bool:
-        """Return True if the transfers from non-recovering owners include every write that `w` replicas acknowledged.
-
-        With `is_stale`, check only that the sources have the quarantined writes. A source then counts even if this node
-        skipped some of its records, or if it lost later writes in a power failure.
-        """
-        if partition.taken_under and not is_stale:
-            before = partition.transfer_from(placement.predecessor(partition.number) or "")
-            if before.whole and before.sure and before.taken:
-                return True
-        owners = len(placement.readers[partition.number])
-        others = [transfer for transfer in _other_transfers(partition, placement) if transfer.whole]
-        sources = sum(each.sure or each.durable if is_stale else each.sure and each.taken for each in others)
-        return sources > owners - min(w, owners)
-
-    def _settle(self, partition: Partition, placement: Placement) -> list[Effect]:
-        """Mark a partition as recovered once its transfers are complete and its quarantine is empty."""
-        settings = self._buckets.rules
+    def _settle(self, partition: Partition, placement: Placement, now: Now) -> list[Effect]:
+        """Mark a partition as recovered once its transfers are complete and its stale copy has left the quarantine."""
         unproven = {
-            each.name for each in settings if partition.owned and not self._is_enough(partition, placement, each.w)
+            each.name
+            for each in self._buckets.rules
+            if partition.number in self._restored
+            or (partition.owned and not has_all_writes(partition, placement, each.w))
         }
+        self._restored.discard(partition.number)
+        self._losses.on_recovered(partition, now, is_loss=is_loss(partition, placement, self._buckets.w_min))
         if unproven:
             self._store.damaged_stores.keep()
+            self._unproven.add(partition.number)
+            self._newly_unproven += 1
         self._queue.remove(partition)
         self.taking_over -= bool(partition.taken_under)
-        alone = partition.owned and not any(each.whole for each in _other_transfers(partition, placement))
+        alone = partition.owned and not completed_transfers(partition, placement)
         partition.settle(proven=not alone)
         if self._replica.observer:
             self._replica.observer.on_recovered(partition.number)
         self._settled += 1
-        self._unproven += bool(unproven)
         self._unproven_buckets |= unproven
         self._update_gauges()
         if self._queue:
             return []
         effects: list[Effect] = [LogEvent("partitions.settled", {"count": self._settled})]
-        if self._unproven > self._unproven_logged:
+        if self._newly_unproven:
             reason = "too few other owners were up to date: acknowledged writes may be missing"
-            count, buckets = self._unproven - self._unproven_logged, self._unproven_names()
+            count, buckets = self._newly_unproven, self._unproven_names()
             fields: dict[str, object] = {"count": count, "buckets": buckets, "reason": reason}
             effects.append(LogEvent("partitions.settled_unproven", fields, "warning"))
-        self._settled, self._unproven_logged = 0, self._unproven
+        self._settled = self._newly_unproven = 0
         return effects
 
     def _unproven_names(self) -> str:
@@ -345,21 +352,39 @@ class PartitionTransfers(Service):
         others = sorted({settings.name for settings in self._buckets.rules} - self._unproven_buckets)
         return f"all but {', '.join(others)}" if others else "all"
 
-    def _move_quarantine(self, partition: Partition, placement: Placement) -> None:
-        """Move one batch into or out of quarantine. Restore only the records of buckets with too few sources."""
+    def _move_quarantine(self, partition: Partition, placement: Placement, now: Now) -> None:
+        """Move one batch into or out of quarantine. Restore only the records that the owners may lack."""
         quarantine = self._replica.quarantine
         if partition.state == "quarantining":
             quarantine.move(partition)
             return
-        batch = quarantine.pop_batch(partition)
+        batch = quarantine.read_batch(partition, after=partition.quarantined_to)
         for key, stored in batch:
             self._throttle.transfers.spend(RECORD_BYTES + len(stored))
-            if stored and partition.state == "restoring":
-                w = self._buckets.of_key(key).w
-                if not self._is_enough(partition, placement, w, is_stale=True):
-                    self._replica.restore(key, stored)
-        if not batch:
-            partition.advance("comparing")
+            if stored and partition.has_owned_records and self._buckets.is_linearizable_key(key, active=True):
+                partition.mark_stale_registers(remain=True)
+                continue
+            quarantine.remove(key, stored)
+            if stored and partition.state == "restoring" and not self._can_discard(partition, key, stored, placement):
+                self._replica.restore(key, stored)
+                if partition.is_unshared:
+                    self._restored.add(partition.number)
+        if batch:
+            partition.advance_quarantine(batch[-1][0])
+            return
+        has_restored = partition.state == "restoring"
+        partition.advance("comparing")
+        if has_restored and not partition.owned:  # The hints of these records may be gone.
+            partition.leave(has_records=partition.has_records())
+        for job in self._followers:
+            job.wake(now)
+
+    def _can_discard(self, partition: Partition, key: bytes, stored: bytes, placement: Placement) -> bool:
+        w = self._buckets.of_key(key).w
+        if partition.has_owned_records:
+            return can_discard_stale(partition, placement, w)
+        written_ms = max(wall_ms_of(sibling.time) for sibling in decode_stored(stored[BIRTH_BYTES:]).siblings)
+        return can_discard_hint(partition, placement, w, written_ms - self._clock.skew_ms)
 
     def _requeue(self, partition: Partition) -> None:
         self._queue.remove(partition)
@@ -374,12 +399,6 @@ class PartitionTransfers(Service):
         for name, number in {"partitions.recovering": recovering, "partitions.taking_over": self.taking_over}.items():
             if number or name in self._counters:
                 self._counters[name] = number
-
-
-def _other_transfers(partition: Partition, placement: Placement) -> list[Transfer]:
-    """Return the state of the transfer from each other owner."""
-    owners = placement.readers[partition.number]
-    return [partition.transfer_from(owner) for owner in owners if owner != placement.me]
 
 
 def _missing_sources(partition: Partition, placement: Placement) -> list[NodeId]:

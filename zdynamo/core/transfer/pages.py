@@ -34,8 +34,10 @@ def page_for(
         return PartitionPage(message.request, number, settled, round, (), last=False, layout=placement.layout)
     stored = replica.store.scan(*partition_range(number, after))
     records, last, reached = read_page(stored, message.ranges, min(message.bytes_max, page_bytes), throttle)
-    layout, durable = placement.layout, partition.knows_round
-    return PartitionPage(message.request, number, settled, round, records, last, layout, durable, reached=reached)
+    return PartitionPage(
+        message.request, number, settled, round, records, last, placement.layout,
+        durable=partition.knows_round, reached=reached, loss_at_ms=partition.loss_at_ms,
+    )  # fmt: skip
 
 
 def empty_page(message: FetchPartition, placement: Placement) -> PartitionPage:

@@ -147,6 +147,10 @@ METRICS: dict[str, Metric] = {
     "partitions.taking_over": Metric(
         "partitions_taking_over", "Newly assigned partitions still being copied while other nodes serve reads."
     ),
+    "partitions.emptied": Metric(
+        "partitions_emptied", "Partitions that may lack keys because this node and other owners recently lost data."
+    ),
+    "partitions.unshared": Metric("partitions_unshared", "Partitions to push to owners that may have lost keys."),
     "partitions.left_over": Metric(
         "partitions_left_over", "Partitions that this node no longer owns but still has records for."
     ),
@@ -181,6 +185,7 @@ METRICS: dict[str, Metric] = {
     "partitions.quarantined": Metric("partitions_quarantined_total", "Stale partition copies that were quarantined."),
     "transfers.pages": Metric("transfer_pages_total", "Pages of records received in partition transfers."),
     "transfers.records": Metric("transfer_records_total", "Transferred records that were missing or stale here."),
+    "transfers.shared": Metric("transfer_shared_total", "Records pushed to owners that may have lost them."),
     "transfers.remaining_ms": Metric(*REMAINING, {"kind": "copy"}, per=1000),
     "linearizable.remaining_ms": Metric(*REMAINING, {"kind": "catch_up"}, per=1000),
     "leftovers.remaining_ms": Metric(*REMAINING, {"kind": "cleanup"}, per=1000),

@@ -1,0 +1,352 @@
+"""Data that survives on a detached disk or in a backup is served again, although its owners have run empty."""
+
+import pytest
+from support.scenarios import (
+    all_own,
+    cluster,
+    delete,
+    get,
+    owners,
+    put,
+    request_id,
+    send_request,
+    stored_record,
+    stored_values,
+    values,
+)
+
+from zdynamo.core.replica.quarantine import KEY as QUARANTINE
+from zdynamo.core.settings import NodeLimits
+from zdynamo.core.transfer import losses
+from zdynamo.protocol.client import (
+    Absent,
+    BucketChanged,
+    ChangeBucket,
+    DescribeNode,
+    Found,
+    Get,
+    Mutate,
+    Mutated,
+    RecoverPartitions,
+)
+from zdynamo.simulation.backups import as_rejoining
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.checks.register_invariants import all_vote
+from zdynamo.simulation.disk import Disk
+
+
+def small_cluster(names="abc", partitions=1, **limits):
+    """Start a cluster without anti-entropy, which would hide a missing push."""
+    limits = NodeLimits(reap_interval_ms=100, repair_interval_ms=0, **limits)
+    simulation = cluster(names=tuple(names), partitions=partitions, limits=limits)
+    simulation.tick_ms = 100
+    return simulation
+
+
+def partitions_of(simulation):
+    return [partition for node in simulation.nodes.values() for partition in node.node.replica.partitions.values()]
+
+
+def swap(simulation, disks, *, until_shared=True):
+    """Restart nodes with other disks, wait for their recovery, and return the disks that they had."""
+    before = {name: simulation.disks[name] for name in disks}
+    for name, disk in disks.items():
+        simulation.kill(name)
+        simulation.disks[name] = disk
+    for name in disks:
+        simulation.start(name, *sorted(simulation.disks.keys() - {name}))
+    simulation.run_until(lambda: not any(cluster_invariants.one_view(simulation)))
+    simulation.run_until(lambda: all(each.is_settled for each in partitions_of(simulation)))
+    if until_shared:
+        simulation.run_until(lambda: not any(each.is_unshared for each in partitions_of(simulation) if each.owned))
+    return before
+
+
+def run_empty(simulation, names):
+    return swap(simulation, {name: Disk() for name in names})
+
+
+def delete_and_reap(simulation, key):
+    delete(simulation, "a", key)
+    simulation.run_until(lambda: not any(stored_record(simulation, name, key) for name in simulation.disks))
+
+
+def advance_rounds(simulation):
+    keys = [b"session %d" % number for number in range(40)]
+    for key in {simulation.storage_key("default", key)[:2]: key for key in keys}.values():
+        put(simulation, "a", key, b"v")
+        delete_and_reap(simulation, key)
+
+
+def lose_a_write(simulation, key=b"k"):
+    """Write a key that c misses, and let a and b run empty until their disks are stale. Return those disks."""
+    simulation.network.isolate("c", "abc")
+    put(simulation, "a", key, b"v")
+    simulation.network.heal()
+    disks = run_empty(simulation, "ab")
+    advance_rounds(simulation)
+    assert type(get(simulation, "c", key, r=3)) is Absent
+    return disks
+
+
+def describe(simulation, name):
+    return send_request(simulation, name, DescribeNode(request_id(), ""))
+
+
+def alerting(simulation):
+    return [name for name in sorted(simulation.nodes) if describe(simulation, name).counters.get("partitions.emptied")]
+
+
+def test_a_returning_disk_gives_a_lost_key_to_all_owners_and_ends_its_alert():
+    simulation = small_cluster()
+    disks = lose_a_write(simulation)
+    put(simulation, "c", b"meanwhile", b"v")
+    assert alerting(simulation) == ["a", "b"]
+
+    swap(simulation, {"a": disks["a"]})
+
+    assert [stored_values(simulation, name, key) for name in "abc" for key in (b"k", b"meanwhile")] == [{b"v"}] * 6
+    assert alerting(simulation) == ["b"]
+    assert any("deleted keys may reappear" in notice for notice in describe(simulation, "a").notices)
+
+
+@pytest.mark.parametrize("name", ["c", pytest.param("a", marks=pytest.mark.slow)])
+def test_a_copy_that_was_made_after_a_loss_revives_no_deleted_key(name):
+    simulation = small_cluster()
+    run_empty(simulation, "ab")
+    put(simulation, "a", b"k", b"v", w=3)
+    stale = simulation.disks[name].copy()
+    delete_and_reap(simulation, b"k")
+
+    swap(simulation, {name: stale})
+
+    assert simulation.nodes[name].node.counters["partitions.quarantined"] == 1
+    assert type(get(simulation, "b", b"k", r=3)) is Absent
+
+
+@pytest.mark.slow
+def test_owners_that_all_start_empty_learn_their_round_from_other_members():
+    simulation = small_cluster("abcd", partitions=4)
+    advance_rounds(simulation)
+    victims = owners(simulation, b"k")
+    run_empty(simulation, victims)
+    put(simulation, "a", b"k", b"v", w=3)
+    stale = simulation.disks[victims[0]].copy()
+    delete_and_reap(simulation, b"k")
+
+    swap(simulation, {victims[0]: stale})
+
+    assert type(get(simulation, "b", b"k", r=3)) is Absent
+
+
+@pytest.mark.slow
+def test_a_loss_is_remembered_after_every_owner_has_been_replaced_in_turn():
+    simulation = small_cluster()
+    disks = lose_a_write(simulation)
+    for name in "abc":
+        run_empty(simulation, name)
+    assert alerting(simulation) == []
+
+    swap(simulation, {"b": disks["b"]})
+
+    assert values(get(simulation, "c", b"k")) == {b"v"}
+
+
+@pytest.mark.slow
+def test_a_disk_that_is_detached_again_before_it_has_shared_its_keys_keeps_them():
+    simulation = small_cluster()
+    disks = lose_a_write(simulation)
+    for name in "bc":
+        simulation.disks[name].store.disk_space = "little"
+    swap(simulation, {"a": disks["a"]}, until_shared=False)
+    simulation.run(2_000)
+    for name in "bc":
+        assert not stored_values(simulation, name, b"k")
+        simulation.disks[name].store.disk_space = "enough"
+    again = run_empty(simulation, "a")
+    advance_rounds(simulation)
+
+    swap(simulation, again)
+
+    assert values(get(simulation, "c", b"k")) == {b"v"}
+
+
+@pytest.mark.slow
+def test_a_loss_counts_although_a_wrong_clock_dated_an_earlier_one_in_the_future():
+    simulation = small_cluster("abcd", partitions=4)
+    for partition in partitions_of(simulation):
+        partition.record_loss(2**50, is_unshared=False)
+    put(simulation, "a", b"k", b"v", w=3)
+    name, disk = run_empty(simulation, owners(simulation, b"k")).popitem()
+    advance_rounds(simulation)
+
+    swap(simulation, {name: disk})
+
+    assert values(get(simulation, "a", b"k")) == {b"v"}
+
+
+@pytest.mark.slow
+def test_the_alert_survives_a_restart_and_then_expires(monkeypatch):
+    monkeypatch.setattr(losses, "ALERT_MS", 10_000)
+    simulation = small_cluster()
+    run_empty(simulation, "ab")
+
+    swap(simulation, {"a": simulation.disks["a"]})
+    after_restart = alerting(simulation)
+    simulation.run(10_000)
+
+    assert (after_restart, alerting(simulation)) == (["a", "b"], [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("w", [1, 2, 3])
+def test_a_new_cluster_a_join_one_lost_disk_and_a_blackout_are_no_loss(w):
+    simulation = small_cluster(partitions=4, w=w)
+    put(simulation, "a", b"k", b"v")
+    join(simulation)
+    run_empty(simulation, "b")
+    for name in simulation.disks:
+        simulation.cut_power(name)
+    swap(simulation, dict(simulation.disks))
+
+    assert alerting(simulation) == []
+    assert {partition.loss_at_ms for partition in partitions_of(simulation)} == {0}
+
+
+def join(simulation):
+    simulation.start("d", "a")
+    simulation.run_until(lambda: all_own(simulation) and not any(cluster_invariants.hints_drained(simulation)))
+
+
+def back_up(simulation, name):
+    return as_rejoining(simulation.disks[name].copy(), simulation.nodes[name].view)
+
+
+KEYS = [b"key %d" % number for number in range(12)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_the_backup_of_a_former_owner_returns_a_lost_key_but_no_deleted_one(is_lost):
+    simulation = small_cluster(partitions=4)
+    for key in KEYS:
+        put(simulation, "a", key, b"v", w=3)
+    backup = back_up(simulation, "a")
+    join(simulation)
+    key = next(key for key in KEYS if "a" not in owners(simulation, key))
+    if is_lost:
+        run_empty(simulation, "bcd")
+        advance_rounds(simulation)
+    else:
+        delete_and_reap(simulation, key)
+
+    swap(simulation, {"a": backup})
+    simulation.run_until(lambda: not any(each.left_over for each in partitions_of(simulation)))
+
+    assert values(get(simulation, "b", key, r=3)) == ({b"v"} if is_lost else set())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_a_stale_hint_is_kept_only_if_it_was_written_before_a_loss(is_lost):
+    simulation = small_cluster("abcd", partitions=4)
+    absent, *others = owners(simulation, b"k")
+    (fallback,) = set("abcd") - {absent, *others}
+    run_empty(simulation, others)
+    simulation.network.isolate(absent, "abcd")
+    simulation.run(5_000)
+    put(simulation, others[0], b"k", b"v", w=3, pw=2)
+    stale = simulation.disks[fallback].copy()
+    assert stored_values(simulation, fallback, b"k") == {b"v"}
+    simulation.network.heal()
+    if is_lost:
+        run_empty(simulation, [fallback, *others])
+        advance_rounds(simulation)
+    else:
+        delete(simulation, others[0], b"k")
+        simulation.run_until(lambda: not any(stored_record(simulation, name, b"k") for name in "abcd"))
+
+    swap(simulation, {fallback: stale})
+    simulation.run(3_000)
+
+    assert values(get(simulation, absent, b"k", r=3)) == ({b"v"} if is_lost else set())
+    assert stored_record(simulation, fallback, b"k") is None
+
+
+def create_stock(simulation):
+    request = ChangeBucket(request_id(), "", 10_000, "stock", "create", "linearizable")
+    assert type(send_request(simulation, "a", request)) is BucketChanged
+    simulation.run_until(lambda: not any(all_vote(simulation)))
+
+
+def increment(simulation, key):
+    request = Mutate(request_id(), "", 2_000, "stock", key, "increment", simulation.now("a").wall_ms, by=1)
+    assert type(send_request(simulation, "a", request)) is Mutated
+
+
+def read_stock(simulation, key):
+    return type(send_request(simulation, "b", Get(request_id(), "", 500, "stock", key)))
+
+
+def recover(simulation):
+    def request_recovery():
+        numbers = tuple(range(simulation.partitions))
+        for name, node in simulation.nodes.items():
+            send_request(simulation, name, RecoverPartitions(request_id(), "", node.view.layout.number, numbers))
+        return not any(all_vote(simulation))
+
+    simulation.run_until(request_recovery)
+
+
+def quarantined(simulation, name):
+    return len(list(simulation.disks[name].store.scan(QUARANTINE, QUARANTINE + b"\xff")))
+
+
+def test_a_stale_register_waits_for_the_operators_recovery_even_across_a_restart():
+    simulation = small_cluster()
+    create_stock(simulation)
+    simulation.network.isolate("c", "abc")
+    increment(simulation, b"milk")
+    disks = lose_a_write(simulation)
+    for _ in range(2):
+        swap(simulation, {"a": disks["a"]})
+    assert read_stock(simulation, b"milk") not in (Found, Absent)
+    assert quarantined(simulation, "a") == 1
+
+    recover(simulation)
+    simulation.kill("a")
+
+    assert read_stock(simulation, b"milk") is Found
+
+
+@pytest.mark.slow
+def test_a_majority_of_voters_discards_a_stale_register():
+    simulation = small_cluster()
+    create_stock(simulation)
+    increment(simulation, b"milk")
+    stale = simulation.disks["a"].copy()
+    advance_rounds(simulation)
+
+    swap(simulation, {"a": stale})
+    simulation.run(2_000)
+
+    assert simulation.nodes["a"].node.counters["partitions.quarantined"] == 1
+    assert quarantined(simulation, "a") == 0
+
+
+@pytest.mark.slow
+def test_a_recovery_includes_the_stale_registers_of_a_former_owner():
+    simulation = small_cluster(partitions=4)
+    create_stock(simulation)
+    for key in KEYS:
+        increment(simulation, key)
+    backup = back_up(simulation, "a")
+    join(simulation)
+    advance_rounds(simulation)
+    run_empty(simulation, "bcd")
+    swap(simulation, {"a": backup})
+    assert any(each.has_stale_registers and not each.owned for each in partitions_of(simulation))
+
+    recover(simulation)
+
+    assert {read_stock(simulation, key) for key in KEYS} == {Found}

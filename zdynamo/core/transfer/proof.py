@@ -1,0 +1,58 @@
+"""What the completed transfers of a partition prove: that no write is missing, or that a stale copy is not needed.
+
+Any N-W+1 owners include one that has acknowledged a given write, unless owners have lost it (`losses.py`).
+"""
+
+from zdynamo.core.replica.partitions import Partition, Transfer
+from zdynamo.core.replica.startup_check import POWER_CUT
+from zdynamo.core.ring.placement import Placement
+
+
+def completed_transfers(partition: Partition, placement: Placement) -> list[Transfer]:
+    """Return the transfers from other owners that have reached their last page."""
+    others = (owner for owner in placement.readers[partition.number] if owner != placement.me)
+    return [transfer for transfer in map(partition.transfer_from, others) if transfer.whole]
+
+
+def has_all_writes(partition: Partition, placement: Placement, w: int) -> bool:
+    """Return True if the transfers from settled owners include every write that `w` replicas acknowledged."""
+    if partition.taken_under and not partition.is_stale:
+        before = partition.transfer_from(placement.predecessor(partition.number) or "")
+        if before.whole and before.sure and before.taken:
+            return True
+    sources = sum(each.sure and each.taken for each in completed_transfers(partition, placement))
+    return sources >= _sources_needed(partition, placement, w)
+
+
+def can_discard_stale(partition: Partition, placement: Placement, w: int) -> bool:
+    """Return True if the owners have, or have replaced, every quarantined write that `w` replicas acknowledged."""
+    may_be_only_copy = partition.is_unshared or w == 1 < len(placement.readers[partition.number])
+    return not may_be_only_copy and _has_durable_sources(partition, placement, w)
+
+
+def can_discard_hint(partition: Partition, placement: Placement, w: int, written_ms: int) -> bool:
+    """Return True if the owners have not lost a hinted write. Fallbacks are not notified of losses, so times decide."""
+    predates_loss = partition.loss_at_ms > 0 and written_ms <= partition.loss_at_ms
+    return not predates_loss and _has_durable_sources(partition, placement, max(2, w))
+
+
+def is_loss(partition: Partition, placement: Placement, w_min: int) -> bool:
+    """Return True if this recovery may lack writes that a detached disk or a backup still has.
+
+    Buckets with W=1 do not count. Each of their recoveries is unproven, and `can_discard_stale` keeps their records.
+    """
+    if not partition.owned or partition.reason == POWER_CUT:
+        return False
+    w = max(2, w_min)
+    return not (has_all_writes(partition, placement, w) or _has_durable_sources(partition, placement, w))
+
+
+def _has_durable_sources(partition: Partition, placement: Placement, w: int) -> bool:
+    """Count a source even if this node skipped some of its records, or if it lost its last writes in a power cut."""
+    sources = sum(each.sure or each.durable for each in completed_transfers(partition, placement))
+    return sources >= _sources_needed(partition, placement, w)
+
+
+def _sources_needed(partition: Partition, placement: Placement, w: int) -> int:
+    owners = len(placement.readers[partition.number])
+    return owners - min(w, owners) + 1
