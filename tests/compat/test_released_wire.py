@@ -96,7 +96,8 @@ CLOSED = {
     "Addresses", "Bucket", "BucketDrop", "Clock", "ClusterBucket", "Constants", "FeatureLevel", "Layout",
     "LayoutMember", "MemberRecord", "Record", "Register", "Sibling", "VersionVector",
 }  # fmt: skip
-UPGRADED_KINDS = [kind for kind in RUNS if kind not in ("sequential", "latency")]  # Those start at the newest level.
+# The omitted kinds start at the newest level.
+UPGRADED_KINDS = [kind for kind in RUNS if kind not in ("sequential", "latency", "accidents")]
 each_release = pytest.mark.parametrize("version", RELEASES)
 
 

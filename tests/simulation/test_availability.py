@@ -127,7 +127,8 @@ def test_every_kind_of_call_is_checked_under_every_lasting_fault(fault):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [kind for kind in RUNS if kind not in ("sequential", "latency")])  # Own faults only.
+# The omitted kinds have their own faults.
+@pytest.mark.parametrize("kind", [kind for kind in RUNS if kind not in ("sequential", "latency", "accidents")])
 def test_every_kind_of_run_checks_availability(kind):
     result = run(plan(1, "long-isolate", kind=kind))
 

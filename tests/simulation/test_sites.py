@@ -67,7 +67,8 @@ def test_a_write_that_another_zone_has_stored_is_no_violation():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [kind for kind in RUNS if kind not in ("sequential", "latency")])  # Own faults only.
+# The omitted kinds have their own faults.
+@pytest.mark.parametrize("kind", [kind for kind in RUNS if kind not in ("sequential", "latency", "accidents")])
 def test_every_kind_of_run_survives_every_fault_of_a_site(kind):
     injected = set()
 

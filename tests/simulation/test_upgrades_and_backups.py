@@ -6,7 +6,8 @@ import pytest
 
 from zdynamo.simulation.runs import RUNS, RunPlan, run
 
-UPGRADED_KINDS = [kind for kind in RUNS if kind not in ("sequential", "latency")]  # Those start at the newest level.
+# The omitted kinds start at the newest level.
+UPGRADED_KINDS = [kind for kind in RUNS if kind not in ("sequential", "latency", "accidents")]
 
 
 @pytest.mark.slow

@@ -162,6 +162,10 @@ class SimulatedStore(MemoryStore):
         """The number of commits since the last fsync."""
         return len(self._unsynced)
 
+    def get_committed(self, key: bytes) -> bytes | None:
+        """Return the value without the staged changes."""
+        return self._get(key)
+
     def get_synced(self, key: bytes) -> bytes | None:
         """Return the value that a power cut would leave."""
         return next((commit.undo[key] for commit in self._unsynced if key in commit.undo), self._get(key))

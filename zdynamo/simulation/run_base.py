@@ -56,7 +56,7 @@ FUTURE_MS = 3_000
 # Some runs set these so low that nodes are right to refuse calls. Availability is checked with their defaults.
 REFUSING_LIMITS = ("requests_max", "hint_count_max", "receipt_ms", "receipts_max")
 
-RunKind = Literal["eventual", "linearizable", "convergent", "drops", "sequential", "latency"]
+RunKind = Literal["eventual", "linearizable", "convergent", "drops", "sequential", "latency", "accidents"]
 
 
 class RunPlan(Struct, frozen=True, kw_only=True):

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from zdynamo.simulation.accidents.run import AccidentRun
 from zdynamo.simulation.checks.digest import EffectsDigest
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.convergent.run import ConvergentRun
@@ -21,6 +22,7 @@ RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run | ProductionRun]] = {
     "drops": DropRun,
     "sequential": SequentialRun,
     "latency": LatencyRun,
+    "accidents": AccidentRun,
 }
 
 

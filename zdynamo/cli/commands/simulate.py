@@ -37,7 +37,7 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all, "
     "long-site-outage, long-site-isolate"
 )
-RUN_KINDS = ("eventual", "linearizable", "convergent", "drops", "sequential", "latency")
+RUN_KINDS = ("eventual", "linearizable", "convergent", "drops", "sequential", "latency", "accidents")
 PERCENTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999, "max": 1}
 CONSISTENCIES = ("mixed", *RUN_KINDS)
 MIXED_KINDS = (  # Indexed by the seed modulo 10.
@@ -78,8 +78,9 @@ def simulate(
             metavar="MODEL",
             help="eventual, linearizable, convergent (watches, counters, sets and maps), drops (buckets are dropped and"
             " re-created), sequential (calls that never overlap must read the last write), or mixed: of every ten"
-            " seeds, four, two, two, one and one of these, respectively. latency is not in the mix, and checks that"
-            " calls stay fast while one node is impaired.",
+            " seeds, four, two, two, one and one of these, respectively. Two more are not in the mix: latency checks"
+            " that calls stay fast while one node is impaired, and accidents that data survives when several nodes"
+            " start empty and their disks return.",
         ),
     ] = "mixed",
     histories: Annotated[
@@ -205,6 +206,8 @@ def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
 
     if texts is None:
         return tuple(ALL_KINDS)
+    if consistency == "accidents":
+        raise typer.BadParameter("accident runs choose their own faults: omit this option", param_hint="--faults")
     names = [name for text in texts for name in text.split(",")]
     if names == ["none"]:
         return ()

@@ -1,0 +1,1 @@
+"""Runs in which several nodes start empty, and their disks or backups return later."""

@@ -1,0 +1,179 @@
+"""A seeded run in which several nodes start empty, and their disks or backups return later, in any order.
+
+Clients write and delete, tombstones are reaped, and nodes join meanwhile. Every write that is still on a disk must be
+readable afterwards. Finally, one stale disk returns to the recovered cluster, and must revive no deleted key.
+"""
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from zdynamo.core.ring.majorities import missing_majorities
+from zdynamo.protocol.client import RecoverPartitions
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.simulation.accidents.workload import LINEARIZABLE, AccidentWorkload
+from zdynamo.simulation.backups import as_rejoining
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.checks.cluster_invariants import Audit
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.checks.register_invariants import all_vote
+from zdynamo.simulation.checks.trace import format_trace
+from zdynamo.simulation.disk import Disk, SimulatedStore
+from zdynamo.simulation.faults.schedule import FaultRecord
+from zdynamo.simulation.latency.workload import BUCKETS
+from zdynamo.simulation.run_base import CONVERGENCE_MS, POLL_MS, ProductionRun, RunPlan, enough_partitions
+from zdynamo.simulation.virtual_driver import VirtualDriver
+
+NODES = (3, 4, 5, 5)
+CALL_INTERVAL_MS = 150
+SHARING_MS = 3_000  # The time in which all owners must learn of a loss.
+PACE = 0.2  # Each pause between two faults lasts up to this share of the time of an eventually consistent run.
+GROUPED = ClusterBucket(Bucket("grouped"), state="creating", grouped=True)
+CONVERGED: list[Audit] = [
+    cluster_invariants.ready,
+    cluster_invariants.hints_drained,
+    cluster_invariants.convergence,
+    all_vote,
+]
+
+
+class AccidentRun(ProductionRun):
+    """Half of the runs have no linearizable bucket, because a partition cannot move without its voting majority."""
+
+    def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
+        super().__init__(plan, NODES)
+        simulation = self.simulation
+        simulation.partitions = enough_partitions(4, nodes=len(self._names) + 2)
+        simulation.limits = replace(simulation.limits, reap_interval_ms=self._random.choice((300, 1_000)))
+        simulation.timing = replace(simulation.timing, heartbeat_ms=400, ping_ms=1_000)
+        simulation.make_disk = self._make_disk
+        buckets = {each.name if isinstance(each, Bucket) else each.settings.name: each for each in (*BUCKETS, GROUPED)}
+        if self._toss_coin():
+            del buckets[LINEARIZABLE]
+        simulation.buckets = tuple(buckets.values())
+        client = VirtualDriver(simulation, self._names, random=self._random)
+        self._workload = AccidentWorkload(client, ["default", *buckets], self._random, self._result)
+
+    def trace(self, key: Key | None) -> list[str]:
+        lines = [line for place, line in self._workload.lines if place == key]
+        return list(format_trace([], self._result.faults, lines))
+
+    def _exercise(self) -> None:
+        self._wait_for(CONVERGED)
+        self._work()
+        victims = self._random.sample(self._names, max(2, len(self._names) - self._random.choice((1, 1, 2))))
+        backups = {name: self._back_up(name) for name in victims if self._toss_coin()}
+        self._perhaps_join()
+        disks = self._start_empty(victims) | backups
+        owners = cluster_invariants.owners_by_partition(self.simulation)
+        self._perhaps_join()
+        has_moved = owners != cluster_invariants.owners_by_partition(self.simulation)
+        self._result.coverage["runs with a rebalance among empty owners"] += has_moved
+        self._return_disks(disks)
+        self._recover()
+        self._read_all()
+        self._return_one_stale_disk()
+        self._read_all()
+
+    def _start_empty(self, victims: list[str]) -> dict[str, Disk]:
+        """Restart nodes without their disks, and return those. One node misses the last writes before that."""
+        survivors = [name for name in self._names if name not in victims]
+        self.simulation.network.isolate(self._random.choice([victims[0], *survivors]), self.simulation.disks)
+        self._work()
+        disks = {name: self.simulation.disks[name] for name in victims}
+        self.simulation.network.heal()
+        for name in victims:
+            self._restart(name, self._make_disk(name), fault="start-empty")
+        self._wait_for([cluster_invariants.one_view])
+        self._work()
+        self._work()
+        return disks
+
+    def _return_disks(self, disks: dict[str, Disk]) -> None:
+        """Reattach all disks or all but one, in any order, some together and some after a pause."""
+        for name in self._random.sample(sorted(disks), len(disks) - self._toss_coin()):
+            self._restart(
+                name, disks[name], fault="backup-returns" if disks[name].kept.is_rejoining else "disk-returns"
+            )
+            if self._toss_coin():
+                self._work()
+        self._wait_for([cluster_invariants.one_view])
+        self._work()
+
+    def _recover(self) -> None:
+        """Check that no linearizable key has gone back in time, and then act like `zdynamo bucket recover`."""
+        self._read_all(is_final=False)
+        self._workload.forget_destroyed()
+        self._wait_for(CONVERGED, recovers=True)
+
+    def _return_one_stale_disk(self) -> None:
+        self.simulation.run(SHARING_MS)
+        name = self._random.choice(self._names)
+        stale = self.simulation.disks[name].copy()
+        for key in list(self._workload.labels)[::2]:
+            self._workload.delete(key)
+        self._wait_for([*CONVERGED, cluster_invariants.reaped])
+        self._restart(name, stale, fault="old-copy")
+        self._wait_for(CONVERGED)
+
+    def _perhaps_join(self) -> None:
+        if self._toss_coin():
+            name = f"j{len(self.simulation.disks)}"
+            self._restart(name, self._make_disk(name), fault="join")
+            self._wait_for([cluster_invariants.one_view])
+        self._work()
+
+    def _back_up(self, name: str) -> Disk:
+        view = self.simulation.nodes[name].view
+        assert view is not None
+        return as_rejoining(self.simulation.disks[name].copy(), view)
+
+    def _restart(self, name: str, disk: Disk, *, fault: str) -> None:
+        simulation = self.simulation
+        simulation.kill(name)
+        simulation.disks[name] = disk
+        simulation.start(name, *sorted(simulation.disks.keys() - {name}))
+        self._result.faults.append(FaultRecord(fault, name, simulation.time_ms))
+
+    def _work(self) -> None:
+        for _ in range(1 + int(self._random.random() * self.plan.seconds * 1_000 * PACE / CALL_INTERVAL_MS)):
+            self._workload.make_random_calls()
+            self.simulation.run(CALL_INTERVAL_MS)
+
+    def _read_all(self, *, is_final: bool = True) -> None:
+        for key in list(self._workload.labels):
+            self._workload.read(key, is_final=is_final)
+        self._wait_for([])
+
+    def _wait_for(self, audits: list[Audit], *, recovers: bool = False) -> None:
+        """Run until all calls have ended and the audits pass, or else record their violations."""
+        simulation = self.simulation
+        for _ in range(CONVERGENCE_MS // POLL_MS):
+            simulation.run(POLL_MS)
+            is_done = not self._workload.client.pending and not any(any(audit(simulation)) for audit in audits)
+            if is_done or self._result.violations:
+                return
+            if recovers:
+                self._request_recovery()
+        self._result.violations += [violation for audit in audits for violation in audit(simulation)]
+
+    def _request_recovery(self) -> None:
+        nodes = [each.node for each in self.simulation.nodes.values()]
+        not_voting = {
+            each.placement.me: each.replica.votes.not_voting(each.placement) for each in nodes if each.placement
+        }
+        layout = self.simulation.views[0].layout
+        if partitions := tuple(missing_majorities(layout, not_voting).incomplete):
+            self._result.coverage["runs with a forced recovery"] = 1
+            for name in self.simulation.nodes:
+                self.simulation.request(
+                    name, RecoverPartitions(bytes(16), "", layout.number, partitions), lambda _: None
+                )
+
+    def _make_disk(self, name: str) -> Disk:
+        store = SimulatedStore(f"made at {self.simulation.time_ms}")
+        store.watch = partial(self._workload.on_commit, name)
+        return Disk(store)
+
+    def _toss_coin(self) -> bool:
+        return self._random.random() < 0.5

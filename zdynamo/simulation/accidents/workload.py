@@ -1,0 +1,132 @@
+"""The calls of an accident run in every type of bucket, and the invariants that hold however many nodes lost data."""
+
+from functools import partial
+from random import Random
+
+from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
+from zdynamo.client.api.validation import make_delete, make_get, make_put
+from zdynamo.client.engine.outcomes import Outcome
+from zdynamo.core.replica.quarantine import KEY as QUARANTINE
+from zdynamo.core.replica.quarantine import ROUND_BYTES
+from zdynamo.protocol.client import Absent, DataRequest, Found
+from zdynamo.protocol.request_types import SUCCESS_RESPONSES
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, place_of
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.checks.trace import Line
+from zdynamo.simulation.run_base import RunResult
+from zdynamo.simulation.virtual_driver import VirtualDriver
+
+LINEARIZABLE = "linearizable"
+DEADLINE_MS = 1_000
+TTL_MS = 100
+
+
+class AccidentWorkload:
+    """Tracks the last acknowledged call of each key. A key whose call has an unknown outcome is never used again."""
+
+    def __init__(self, client: VirtualDriver, buckets: list[str], random: Random, result: RunResult) -> None:
+        self.labels: dict[Key, bytes | None] = {}  # Bytes that only the last write contains, or None after a delete.
+        self.lines: list[tuple[Key, Line]] = []
+        self.client = client
+        self._simulation = client.simulation
+        self._buckets = buckets
+        self._random = random
+        self._result = result
+        self._calls = 0
+
+    def make_random_calls(self) -> None:
+        """Create a key and one that expires, and replace, delete or read an earlier key."""
+        bucket = self._random.choice(self._buckets)
+        self.write((bucket, b"%d:kept" % self._calls))
+        self.client.ask(_make_write((bucket, b"%d:expiring" % self._calls), "x", TTL_MS), DEADLINE_MS, lambda _: None)
+        if self.labels:
+            key = self._random.choice(list(self.labels))
+            self._random.choice((self.write, self.delete, self.read))(key)
+
+    def write(self, key: Key) -> None:
+        self._calls += 1
+        label = f"<{self._calls}>"
+        self._change(key, _make_write(key, label), b"" if key[0] == "counter" else label.encode())
+
+    def delete(self, key: Key) -> None:
+        self._change(key, make_delete(key[1], key[0]), label=None)
+
+    def read(self, key: Key, *, is_final: bool = False) -> None:
+        """Read a key. A final read must return its last write, and so must any linearizable read that succeeds."""
+        judge = partial(self._judge_read, key, self.labels.pop(key), is_final=is_final)
+        self.client.ask(make_get(key[1], key[0]), DEADLINE_MS, judge)
+
+    def forget_destroyed(self) -> None:
+        """Forget the deletes, and the writes that are on no attached disk.
+
+        `on_commit` checks that no node has discarded such a write, so only the injected fault can have removed it.
+        """
+        self.labels = {
+            key: label for key, label in self.labels.items() if label is not None and self._is_stored(key, label)
+        }
+
+    def on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
+        """Check that a commit does not remove the last copy of a write from the attached disks."""
+        for changed, stored in staged.items():
+            if (storage_key := changed.removeprefix(QUARANTINE)) >= RECORDS_END:
+                continue
+            key = place_of(storage_key)
+            what = f"{name} {'stores' if stored else 'removes'} a {'copy' if changed == storage_key else 'stale copy'}"
+            self.lines.append((key, (self._simulation.time_ms, f"  {what}")))
+            label = self.labels.get(key)
+            before = self._simulation.disks[name].store.get_committed(changed)
+            if label is not None and _contains(before, label) and not self._is_stored(key, label):
+                description = f"{name} discarded the last copy of a write at {self._simulation.time_ms} ms"
+                self._result.violations.append(Violation("last-copy", description, key))
+
+    def _is_stored(self, key: Key, label: bytes) -> bool:
+        storage_key = self._simulation.storage_key(*key)
+        stores = [disk.store for disk in self._simulation.disks.values()]
+        return any(
+            _contains(store.get(at), label) for store in stores for at in (storage_key, QUARANTINE + storage_key)
+        )
+
+    def _change(self, key: Key, request: DataRequest, label: bytes | None) -> None:
+        def record(outcome: Outcome) -> None:
+            if self._count(key, "delete" if label is None else "write", outcome):
+                self.labels[key] = label
+
+        self.labels.pop(key, None)
+        self.client.ask(request, DEADLINE_MS, record)
+
+    def _judge_read(self, key: Key, label: bytes | None, outcome: Outcome, *, is_final: bool) -> None:
+        self.labels[key] = label
+        has_succeeded = self._count(key, "get", outcome)
+        if label is None:
+            is_right = isinstance(outcome, Absent)
+        else:
+            is_right = isinstance(outcome, Found) and any(label in each.value for each in outcome.siblings)
+        if not is_right and (is_final or (has_succeeded and key[0] == LINEARIZABLE)):
+            promise = "no-resurrection" if label is None else "no-lost-write"
+            description = f"a read at {self._simulation.time_ms} ms expected {label!r}, but returned {outcome}"
+            self._result.violations.append(Violation(promise, description, key))
+
+    def _count(self, key: Key, call: str, outcome: Outcome) -> bool:
+        """Record the outcome of a call, and return True if it succeeded."""
+        has_succeeded = type(outcome) in SUCCESS_RESPONSES
+        self._result.operations[f"{key[0]} {call}", "ok" if has_succeeded else "failed"] += 1
+        self.lines.append((key, (self._simulation.time_ms, f"< {call}: {type(outcome).__name__}")))
+        return has_succeeded
+
+
+def _contains(stored: bytes | None, label: bytes) -> bool:
+    """Return True if a stored or quarantined entry has a record with the label."""
+    return stored is not None and len(stored) > ROUND_BYTES and label in stored
+
+
+def _make_write(key: Key, label: str, ttl_ms: int | None = None) -> DataRequest:
+    """Return a write that needs two owners."""
+    bucket, name = key
+    if bucket == "counter":
+        return make_counter_add(name, bucket, id=label, ttl_ms=ttl_ms, pw=2)
+    if bucket == "set":
+        return make_set_update(name, bucket, add=[label], ttl_ms=ttl_ms, pw=2)
+    if bucket == "map":
+        return make_map_update(name, bucket, fields={"field": label}, ttl_ms=ttl_ms, pw=2)
+    return make_put(name, ("", label.encode()), bucket, ttl_ms=ttl_ms, pw=None if bucket == LINEARIZABLE else 2)
