@@ -104,6 +104,7 @@ nav:
       - operations/sizing.md
       - operations/data-size.md
       - operations/disk-damage.md
+      - operations/reattach-disks.md
       - operations/scale-and-replace.md
       - operations/sites.md
       - operations/multi-core.md

@@ -1,0 +1,81 @@
+"""Follow docs/operations/reattach-disks.md on real nodes."""
+
+import re
+import shlex
+from functools import partial
+from pathlib import Path
+
+import pytest
+from harness.cluster import description_of, wait_until
+from support.cli import as_text, zdynamo
+from support.deadlines import SETUP_MS
+from support.processes import all_own, terminate
+
+from zdynamo import Client
+
+pytestmark = pytest.mark.slow
+
+PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "reattach-disks.md").read_text()
+RESTORE, RECOVER = re.findall(r"^    zdynamo (.+)$", PAGE, re.MULTILINE)
+VALUES = {f"key-{number}": number for number in range(40)}
+
+
+def run(command):
+    result = as_text(zdynamo(*shlex.split(command)))
+    assert result.returncode == 0, result.stderr
+
+
+def counter(node, name):
+    description = description_of(node)
+    return description and description.counters.get(name, 0)
+
+
+def has_settled(node):
+    return "partitions.settled" in node.log.read_text()
+
+
+def test_all_keys_return_when_volumes_and_a_backup_return_one_at_a_time(nodes, tmp_path, monkeypatch):
+    monkeypatch.setenv("ZDYNAMO_CLUSTER_PARTITIONS", "4")
+    monkeypatch.setenv("ZDYNAMO_STORAGE_REAP_INTERVAL_MS", "200")
+    survivor = nodes.start("db1", 0, "--found", "--min-members=4")
+    seed = f"--seed={survivor.address}"
+    victims = [nodes.start(f"db{place + 1}", place, seed) for place in (1, 2, 3)]
+    wait_until(lambda: all_own([survivor, *victims]))
+    connect = partial(Client, survivor.address, deadline_ms=SETUP_MS)
+    status = lambda: as_text(zdynamo("status", f"--node={survivor.address}")).stdout  # noqa: E731
+    with connect() as db:
+        db.create_bucket("stock", consistency="linearizable")
+        for bucket in ("default", "stock"):
+            db.put_many(VALUES, bucket=bucket)
+    run(f"backup {tmp_path / 'backups'} --full-speed --node={survivor.address}")
+
+    for node in victims:
+        terminate(node)
+        node.data.rename(f"{node.data}.volume")
+        node.log.write_text("")
+    victims = [nodes.restart(node, seed) for node in victims]
+    wait_until(lambda: all(map(has_settled, victims)))
+    assert "started empty" in status()
+    with connect() as db:
+        assert not all(db.get(key).exists for key in VALUES)
+        db.put_many(VALUES, bucket="meanwhile")
+        db.put_many(VALUES, bucket="sessions", ttl_ms=1)
+    wait_until(lambda: sum(counter(node, "tombstones.reaped") or 0 for node in (survivor, *victims)) >= 3 * len(VALUES))
+
+    for node in victims:
+        terminate(node)
+        node.data.rename(f"{node.data}.empty")
+        if node.name == "db2":
+            run(RESTORE.replace("/backups", str(tmp_path / "backups")).replace("/var/lib/zdynamo", str(node.data)))
+        else:
+            Path(f"{node.data}.volume").rename(node.data)
+        node.log.write_text("")
+        wait_until(partial(has_settled, nodes.restart(node, seed)))
+    wait_until(lambda: "sharing" not in status())
+    run(f"{RECOVER} --node={survivor.address}")
+
+    assert all(counter(node, "partitions.quarantined") for node in victims)
+    assert "started empty" not in status()
+    with connect() as db:
+        for bucket in ("default", "stock", "meanwhile"):
+            assert {key: db.get(key, bucket=bucket).value for key in VALUES} == VALUES
