@@ -48,6 +48,16 @@ def test_extending_a_ttl_creates_no_version_even_for_siblings_that_a_faster_cloc
     assert after.expires_ms == pytest.approx(before.expires_ms + HOUR_MS, abs=1_000)
 
 
+def test_shortening_a_ttl_is_not_taken_for_an_extension():
+    db = start().client()
+    db.put("key", "session", ttl_ms=HOUR_MS)
+    before = db.get("key")
+
+    assert db.expire("key", HOUR_MS - 200)
+
+    assert db.get("key").expires_ms < before.expires_ms
+
+
 def test_an_extension_that_meets_a_delete_on_one_owner_does_not_rewrite_the_value():
     cluster = start()
     _, second, _ = cluster.owners("key")
@@ -100,8 +110,9 @@ def test_the_quorums_of_a_call_apply_to_all_its_requests():
     cluster = start()
     db = cluster.client()
     cluster.stop("c")
+    cluster.wait_until_down("c")
     with db.watch(prefix="none", pr=3) as watch:
-        event = watch.next(200)
+        event = watch.next(1_000)
     cluster.stop("b")
 
     assert event is None or event.type == "stale"

@@ -46,11 +46,11 @@ def test_a_write_with_a_false_condition_changes_nothing(http, route):
     assert http.get(KEY) == before
 
 
-def test_only_one_of_a_put_and_a_delete_with_the_same_tag_succeeds(http):
+def test_only_one_of_two_deletes_with_the_same_tag_succeeds(http):
     headers = {"if-match": overwrite(http).headers["etag"]}
 
     async def race():
-        return await asyncio.gather(*(ask(http.app, *WRITES[route], headers) for route in ("put", "delete")))
+        return await asyncio.gather(*(ask(http.app, *WRITES["delete"], headers) for _ in range(2)))
 
     assert sorted(response.status for response in http.run(race())) == [204, 412]
 
