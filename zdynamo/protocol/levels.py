@@ -45,7 +45,7 @@ LARGE_PASSES_LEVEL = 4  # A reaping pass may have more than 256 keys.
 OWNERS_FIRST_LEVEL = 5  # Nodes honour `owners_only`; see `client/engine/owners_first.py`.
 STAGES_LEVEL = 5  # Layouts may defer moves to later stages; see `core/ring/layout.py`.
 MACHINES_LEVEL = 5  # Fallbacks and backups count the nodes of a machine once; see `core/ring/machines.py`.
-CONDITIONAL_TOUCH_LEVEL = 6  # Every node honours the condition of a touch; see `client/api/expire.py`.
+CONDITIONS_LEVEL = 6  # Every node honours the condition of a delete or touch; see `client/api/expire.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
 # The levels of client requests are in `protocol/request_types.py`.

@@ -14,7 +14,7 @@ from zdynamo.client.api.validation import UNSENT, make_touch
 from zdynamo.client.engine.outcomes import answer_of, changed_by, context_of
 from zdynamo.client.values import encode_value, value_of
 from zdynamo.protocol.client import Absent, DescribeCluster, Found, Mutated, Topology
-from zdynamo.protocol.levels import CONDITIONAL_TOUCH_LEVEL
+from zdynamo.protocol.levels import CONDITIONS_LEVEL
 from zdynamo.protocol.linearizable import version_in
 
 
@@ -38,7 +38,7 @@ class Expire(Update):
         elif found.kind:
             raise errors.WrongType(f"the TTL of a {found.kind} can only be extended or removed: use touch")
         may_extend = not ttl_ms or all(sibling.expires_ms for sibling in found.siblings)
-        if may_extend and (yield from self._feature_level()) >= CONDITIONAL_TOUCH_LEVEL:
+        if may_extend and (yield from self._feature_level()) >= CONDITIONS_LEVEL:
             extension = replace(touch, context=found.context, condition="extends")
             if changed_by((yield self._call(extension))):
                 return True

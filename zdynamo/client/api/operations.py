@@ -320,6 +320,7 @@ def update(
         resolver=resolver or by_bucket,
         merges=lambda: resolver is not None or by_bucket.can_merge(),
         keeps_siblings=by_bucket.keeps_siblings,
+        topology=lambda: by_bucket.driver.newest_topology,
         chance=self._jitter,
         now_ms=self._now_ms,
         deadline_ms=self._within_ms(deadline_ms),

@@ -31,6 +31,7 @@ from zdynamo.client.values import Resolver, Value, encode_value, siblings_found,
 from zdynamo.errors import MergeFunctionError
 from zdynamo.merge.marking import MergeFunction, check_synchronous, load_merge_function
 from zdynamo.protocol.client import ClientRequest, Get, Put, Topology
+from zdynamo.protocol.levels import CONDITIONS_LEVEL
 
 PAUSE_MS = 10.0  # Maximum delay before the first retry. It doubles with each retry.
 PAUSE_MAX_MS = 320.0
@@ -134,10 +135,20 @@ class Update:
         """Read and write once. An error in `UNWRITTEN` means that nothing was written."""
         found = self._read((yield self._call(self._get, skips_queue=False)), self._resolver)
         changed = self._changed(found.value)
+        if changed is DELETE and found.version is None:
+            yield from self._recheck(found)
         context_of((yield self._call(self._write(changed, found))))
         if changed is DELETE:
             return None
         return (yield from self._resolve_siblings(changed)) if found.version is None else changed
+
+    def _recheck(self, found: Value) -> Steps:
+        """Raise ConditionFailed if the key has changed, and an older node might ignore the condition of its delete."""
+        topology = self._topology()
+        if topology and topology.level.active < CONDITIONS_LEVEL:
+            latest = self._read((yield self._call(self._get)), self._resolver)
+            if latest.context != found.context:
+                raise errors.ConditionFailed(latest.context)
 
     @property
     def _left_ms(self) -> int:
