@@ -16,7 +16,8 @@ def replaced_node_wakes(faults: FaultSchedule) -> ActiveFault:
         raise FaultSkipped
     if simulation.disks[name].kept.is_rejoining:  # A directory that was just restored may adopt a later epoch.
         raise FaultSkipped  # [exemption: rejoining-directory]
-    machine, frozen_ms = _FrozenMachine(faults, name), OBJECTION_MS + faults.span(3_200, 4_200)
+    machine = _FrozenMachine(faults, name)
+    frozen_ms = OBJECTION_MS + faults.random.randint(3_200, 4_200)  # A replacement takes as long at any pace.
     faults.later(REPLACE_AFTER_MS, machine.replace)
     faults.later(frozen_ms, machine.wake)
     return ActiveFault(f"{name} by {name}'", frozen_ms + AWAKE_MS, machine.discard)
