@@ -110,6 +110,17 @@ def test_a_returning_disk_gives_a_lost_key_to_all_owners_and_ends_its_alert():
     assert any("deleted keys may reappear" in notice for notice in describe(simulation, "a").notices)
 
 
+@pytest.mark.slow
+def test_a_disk_that_returns_before_any_reaping_also_warns_of_deleted_keys():
+    simulation = small_cluster()
+    put(simulation, "a", b"k", b"v")
+    disks = run_empty(simulation, "ab")
+
+    swap(simulation, {"a": disks["a"]})
+
+    assert any("deleted keys may reappear" in notice for notice in describe(simulation, "a").notices)
+
+
 @pytest.mark.parametrize("name", ["c", pytest.param("a", marks=pytest.mark.slow)])
 def test_a_copy_that_was_made_after_a_loss_revives_no_deleted_key(name):
     simulation = small_cluster()

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 PARTIAL_WARNING = "warning: this backup is partial: writes that only the unavailable nodes stored are missing"
 REJOIN_WARNING = (
     "warning: if several owners rejoin from a backup, keys that were deleted since then can return; "
-    "to prevent that, start the node with an empty data directory instead"
+    "if no other node has lost its data, start this one with an empty data directory instead"
 )
 
 BackupsArgument = Annotated[

@@ -68,7 +68,7 @@ class Voters(Service):
         if missing.incomplete:
             yield (
                 f"{len(missing.incomplete)} partitions have no voting majority because too few owners have complete "
-                "data: run zdynamo bucket recover"
+                "data: reattach any missing disks, then run zdynamo bucket recover"
             )
         if behind := set(self._replica.votes.not_voting(placement)).difference(missing.incomplete):
             yield f"cannot vote in {len(behind)} partitions until it has caught up on linearizable buckets"

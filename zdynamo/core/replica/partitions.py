@@ -26,7 +26,7 @@ from msgspec import Struct, msgpack
 
 from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.replica.merkle import MerkleTree
-from zdynamo.core.replica.startup_check import DAMAGED, POWER_CUT
+from zdynamo.core.replica.startup_check import DAMAGED, LOST_DISK, POWER_CUT
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, Store, load_state
 from zdynamo.keyspace import PREFIX_BYTES, partition_range
@@ -275,6 +275,7 @@ class Partition:
 
 LAYOUT_KEY = OWN_KEYS + b"layout"
 TOOK_OVER = "it took over the place of a member"
+EMPTY_STARTS = (LOST_DISK, TOOK_OVER)  # The reasons for which a member starts without its data.
 
 
 class _NodeState(Struct, array_like=True):

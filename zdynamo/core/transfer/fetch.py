@@ -29,7 +29,7 @@ from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import decode_stored
-from zdynamo.core.replica.partitions import Partition
+from zdynamo.core.replica.partitions import EMPTY_STARTS, TAKES_OVER, Partition
 from zdynamo.core.replica.startup_check import OLD_DIRECTORY, POWER_CUT, StartupCheck
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tasks.job import Job
@@ -93,7 +93,6 @@ class PartitionTransfers(Service):
         self._unproven: set[int] = set()  # Partitions that this process settled without enough settled sources.
         self._newly_unproven = 0  # How many of them settled since the last warning.
         self._unproven_buckets: set[str] = set()  # An empty name stands for all unconfigured buckets.
-        self._restored: set[int] = set()  # Recovering partitions that have kept stale records because of a loss.
 
     def handlers(self) -> Handlers:
         return {FetchPartition: self.on_fetch, PartitionPage: self.on_page}
@@ -314,13 +313,13 @@ class PartitionTransfers(Service):
 
     def _settle(self, partition: Partition, placement: Placement, now: Now) -> list[Effect]:
         """Mark a partition as recovered once its transfers are complete and its stale copy has left the quarantine."""
+        is_old_copy = partition.has_owned_records and partition.reason not in (*EMPTY_STARTS, TAKES_OVER)
+        has_returned = is_old_copy and partition.is_unshared  # It may have keys that were deleted after a loss.
         unproven = {
             each.name
             for each in self._buckets.rules
-            if partition.number in self._restored
-            or (partition.owned and not has_all_writes(partition, placement, each.w))
+            if has_returned or (partition.owned and not has_all_writes(partition, placement, each.w))
         }
-        self._restored.discard(partition.number)
         self._losses.on_recovered(partition, now, is_loss=is_loss(partition, placement, self._buckets.w_min))
         if unproven:
             self._store.damaged_stores.keep()
@@ -367,8 +366,6 @@ class PartitionTransfers(Service):
             quarantine.remove(key, stored)
             if stored and partition.state == "restoring" and not self._can_discard(partition, key, stored, placement):
                 self._replica.restore(key, stored)
-                if partition.is_unshared:
-                    self._restored.add(partition.number)
         if batch:
             partition.advance_quarantine(batch[-1][0])
             return

@@ -15,8 +15,7 @@ from collections.abc import Iterator
 from zdynamo.core.background.timing import RETRY_MS
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Now
-from zdynamo.core.replica.partitions import TOOK_OVER, Partition
-from zdynamo.core.replica.startup_check import LOST_DISK
+from zdynamo.core.replica.partitions import EMPTY_STARTS, Partition
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transfer.push import PushJob
 from zdynamo.protocol.cluster import NodeId
@@ -46,7 +45,7 @@ class Losses(PushJob):
         """Record the loss, if any, of a partition that is about to settle."""
         if is_loss:
             self._record_new(partition, now)
-        has_started_empty = partition.reason in (LOST_DISK, TOOK_OVER)
+        has_started_empty = partition.reason in EMPTY_STARTS
         is_affected = is_loss or partition.loss_at_ms > self._started_at_ms  # Another owner may have settled first.
         if is_affected or partition.is_unshared:
             self._store.damaged_stores.keep()
