@@ -2,7 +2,7 @@
 
 import pytest
 from fault_tests.chaos import Options, load_plan, run
-from fault_tests.experiment.history import SequentialCall, SequentialHeader
+from fault_tests.experiment.history import BALANCER, FaultRecord, SequentialCall, SequentialHeader
 from fault_tests.experiment.plan import Plan, PlanError, SequentialPlan, check
 from fault_tests.experiment.verdict import judge
 
@@ -68,6 +68,27 @@ def test_a_failed_call_retires_its_key_but_only_few_keys_may_be_retired(other_ke
 
 def test_a_failed_call_does_not_excuse_an_earlier_wrong_read():
     assert "last-write" in violated(call("put", "a"), call("get"), call("delete", error="DeadlineExceeded"), final())
+
+
+@pytest.mark.parametrize(
+    ("put", "delete", "may_remain"),
+    [
+        ({}, {}, False),
+        ({"took_ms": 500, "begin_ms": 5_000}, {}, False),
+        ({"took_ms": 500}, {}, True),
+        ({"error": "HTTP outcome_unknown"}, {}, True),
+        ({"error": "HTTP quorum", "is_unwritten": True}, {}, False),
+        ({}, {"error": "HTTP outcome_unknown"}, True),
+    ],
+)
+def test_behind_the_load_balancer_only_an_open_attempt_excuses_an_undone_delete(put, delete, may_remain):
+    split = FaultRecord(kind="split", what="", at_ms=0, ended_ms=8_000)
+    other = call("put", "a", key="other", client=BALANCER), final("a", key="other")
+    lines = split, *other, call("put", "a", client=BALANCER, **put), call("delete", client=BALANCER, **delete)
+
+    assert violated(*lines, final(), writes=0) == {}
+    assert violated(*lines, final("a"), writes=0) == ({} if may_remain else {"last-call-wins": 1})
+    assert violated(*lines, final("b"), writes=0) == {"last-call-wins": 1}
 
 
 def test_a_run_needs_its_planned_writes_and_its_final_reads():

@@ -61,6 +61,7 @@ from fault_tests.experiment.verdict import Verdict, judge, show
 from fault_tests.faults.mounts import may_mount, reexec_in_mount_namespace
 from fault_tests.faults.power import why_no_power_cuts
 from fault_tests.verdicts.linearizable_verdict import operations_in
+from fault_tests.workloads.balanced_workers import why_no_balancer
 from zdynamo.console import note, progress_bar
 from zdynamo.protocol.cluster import Consistency
 from zdynamo.simulation.checks.linearizability import write_history
@@ -104,6 +105,11 @@ def load_plan(options: Options) -> tuple[str, Plan]:
     plan.load.rate = options.rate or plan.load.rate
     if plan.sequential and (options.steps or options.seconds):
         plan.sequential.writes = 1  # The flags determine the length of the run.
+    if plan.sequential and plan.has_balancer:
+        reason = "the relay cannot confine a node's gateway" if plan.network == "relay" else why_no_balancer()
+        if reason:
+            note(f"calls through the load balancer will be SKIPPED: {reason}")
+            plan.sequential.balanced_workers = 0
     if options.storage:
         plan.memory = options.storage == "memory"
     if options.linearizable:

@@ -84,6 +84,7 @@ class SequentialHeader(Struct, tag="sequential-header"):
     writes: int  # At least this many must be acknowledged.
 
 
+BALANCER = "haproxy"  # The `client` of the calls that pass through the load balancer.
 SequentialKind = Literal["get", "put", "delete", "update", "touch", "expire", "modify"]
 
 
@@ -103,6 +104,7 @@ class SequentialCall(Struct, tag="sequential-call", omit_defaults=True, gc=False
     begin_ms: float = 0.0
     took_ms: float = 0.0
     error: str = ""
+    is_unwritten: bool = False  # The error guarantees that nothing was written. Only `BALANCER` reports this.
     siblings: tuple[Any, ...] = ()  # Returned by a get, as is `expires_ms`.
     expires_ms: int = 0
     is_final: bool = False  # A read after the end of the load.

@@ -132,6 +132,7 @@ class SequentialPlan(Struct, forbid_unknown_fields=True):
     workers: Annotated[int, Meta(ge=1, le=200)] = 12  # Threads, which share the Python clients and two HTTP gateways.
     clock_skews_ms: Annotated[tuple[int, ...], Meta(min_length=1)] = (-2_000, -100, 2_000)  # One Python client each.
     writes: Annotated[int, Meta(ge=1)] = 1  # After the steps, faults continue until this many are acknowledged.
+    balanced_workers: Annotated[int, Meta(ge=0, le=200)] = 0  # Threads that use the nodes' gateways through HAProxy.
 
 
 class TypesPlan(Struct, forbid_unknown_fields=True):
@@ -215,7 +216,11 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     @property
     def has_sidecars(self) -> bool:
         """Whether the nodes run their HTTP and Redis sidecars."""
-        return bool(self.upgrade_from or (self.linearizable and self.linearizable.redis_workers))
+        return self.has_balancer or bool(self.upgrade_from or (self.linearizable and self.linearizable.redis_workers))
+
+    @property
+    def has_balancer(self) -> bool:
+        return bool(self.sequential and self.sequential.balanced_workers)
 
     @property
     def has_sentinels(self) -> bool:
@@ -295,7 +300,7 @@ def check(plan: Plan) -> None:
     if plan.needs("mounts") and (plan.has_sidecars or plan.needs("machines")):
         raise PlanError("upgrade_from, linearizable.redis_workers and power cuts exclude faults.full-disk: remove it")
     if plan.requires_hosts and plan.network == "relay":
-        raise PlanError('zone_loss, and link faults with an upgrade or Redis clients, require network = "namespaces"')
+        raise PlanError('zone_loss, and link faults with an upgrade or sidecars, require network = "namespaces"')
     if plan.zone_loss and plan.zones < 2:
         raise PlanError("zone_loss applies between zones: set zones to at least 2")
     for fault, name in zip(kinds, plan.faults, strict=True):

@@ -36,6 +36,7 @@ from fault_tests.experiment.upgrade import cluster_key, convert, old_client, pro
 from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.mounts import may_mount
+from fault_tests.workloads.balanced_workers import balanced_load
 from fault_tests.workloads.clients import clients_of
 from fault_tests.workloads.drop_workers import DropWorker
 from fault_tests.workloads.group_workers import group_load, read_groups
@@ -392,6 +393,8 @@ def _run_under_load(
         from_ms = int(recorder.now_ms())
         if plan.sequential:
             count_writes = stack.enter_context(sequential_load(plan.sequential, cluster, recorder, deadline_ms, seed))
+            if workers := plan.sequential.balanced_workers:
+                stack.enter_context(balanced_load(workers, cluster, recorder, deadline_ms, seed))
             experiment.steps_until(count_writes, plan.sequential.writes)
         else:
             experiment.steps()

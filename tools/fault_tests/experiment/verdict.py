@@ -204,6 +204,7 @@ def _checked_guarantees(verdict: Verdict) -> list[str]:
         *GUARANTEES,
         *(linearizable_verdict.GUARANTEES if verdict.linearizable else ()),
         *(sequential_verdict.GUARANTEES if verdict.sequential else ()),
+        *(["last-call-wins"] if verdict.sequential and verdict.sequential.balanced_keys else ()),
         *(type_verdict.GUARANTEES if verdict.types else ()),
         *(watch_verdict.GUARANTEES if verdict.watches else ()),
         *([drop_verdict.GUARANTEE] if verdict.drops else ()),
@@ -316,6 +317,8 @@ def _sequential_summary(summary: SequentialSummary) -> dict[str, object]:
         "wrong reads": summary.wrong_reads,
         "keys": summary.keys,
         "keys retired after a failed call": summary.retired_keys,
+        "keys behind the load balancer": summary.balanced_keys,
+        "of those, with one right result": summary.exact_balanced_keys,
         **{f"succeeded: {kind}": count for kind, count in summary.succeeded.items()},
         **{f"failed: {name}": count for name, count in summary.failed.items()},
     }

@@ -6,8 +6,9 @@ from collections.abc import Iterator, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from fault_tests.experiment.history import FaultRecord, Line, SequentialCall, SequentialHeader
+from fault_tests.experiment.history import BALANCER, FaultRecord, Line, SequentialCall, SequentialHeader
 from fault_tests.experiment.statistics import Latency, latency_of, latency_within
+from fault_tests.verdicts.balanced_verdict import allowed_results
 from zdynamo.client.values import Value
 from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import SiblingsFound
@@ -17,6 +18,7 @@ from zdynamo.simulation.sequential.oracle import NEVER, Expiry, Oracle
 
 GUARANTEES = ("last-write", "last-ttl", "progress")
 RETIRED_RATIO_MAX = 0.01
+EXACT_RATIO_MIN = 0.5
 TTL_PRECISION_MS = NodeLimits().clock_skew_ms
 SHOWN_CALLS = 6  # A violation lists this many of its key's latest calls.
 
@@ -33,6 +35,8 @@ class SequentialSummary(Struct, kw_only=True):
     failed: dict[str, int]  # By kind of call and error.
     latency: Latency
     during: dict[str, Latency]  # By kind of fault.
+    balanced_keys: int = 0  # Used through the load balancer. The fields above exclude them.
+    exact_balanced_keys: int = 0  # Those with only one right result.
 
 
 def judge_sequential(lines: Sequence[Line]) -> tuple[SequentialSummary | None, list[Violation]]:
@@ -40,14 +44,34 @@ def judge_sequential(lines: Sequence[Line]) -> tuple[SequentialSummary | None, l
     header = next((line for line in lines if isinstance(line, SequentialHeader)), None)
     if header is None:
         return None, []
-    calls = [line for line in lines if isinstance(line, SequentialCall)]
     by_key = defaultdict[Key, list[SequentialCall]](list)
-    for call in calls:
+    for call in (line for line in lines if isinstance(line, SequentialCall)):
         by_key[call.bucket, call.key.encode()].append(call)
+    balanced = {key: by_key.pop(key) for key in list(by_key) if by_key[key][0].client == BALANCER}
+    calls = [call for of_key in by_key.values() for call in of_key]
     wrong = [violation for key, of_key in by_key.items() if (violation := _first_wrong_read(key, of_key))]
     faults = [line for line in lines if isinstance(line, FaultRecord) and not line.skipped]
     summary = _summarize(calls, faults, keys=len(by_key), wrong_reads=len(wrong))
+    wrong += _judge_balanced(balanced, faults, summary)
     return summary, [*wrong, *_progress(header, summary, final_reads=sum(call.is_final for call in calls))]
+
+
+def _judge_balanced(
+    by_key: dict[Key, list[SequentialCall]], faults: list[FaultRecord], summary: SequentialSummary
+) -> Iterator[Violation]:
+    """Yield the violations of the keys behind the load balancer, and count those keys in the summary."""
+    summary.balanced_keys = len(by_key)
+    for key, (*writes, final) in by_key.items():
+        allowed = allowed_results(writes, faults)
+        summary.exact_balanced_keys += len(allowed) == 1 and any(not call.error for call in writes)
+        if not final.is_final:
+            yield Violation("progress", "the key was not finally read", key)
+        elif final.siblings not in allowed:
+            history = "; ".join(f"{_describe(call)} ({call.outcome})" for call in writes)
+            yield Violation("last-call-wins", f"the final read returned {list(final.siblings)} after {history}", key)
+    if summary.exact_balanced_keys < EXACT_RATIO_MIN * len(by_key):
+        counts = f"{summary.exact_balanced_keys:,} of {len(by_key):,}"
+        yield Violation("progress", f"only {counts} keys behind the load balancer have one right result")
 
 
 def _first_wrong_read(key: Key, calls: list[SequentialCall]) -> Violation | None:

@@ -30,7 +30,11 @@ CLIENT_LIFETIME_S = 1.0
 
 
 class HttpFailed(Exception):
-    """A gateway returned an error, or did not respond. The only argument is the error code."""
+    """A gateway returned an error, or did not respond."""
+
+    def __init__(self, code: str, *, may_be_applied: bool = True) -> None:
+        super().__init__(code)
+        self.may_be_applied = may_be_applied
 
 
 class SkewedClient(Client):
@@ -174,7 +178,7 @@ class HttpClient:
             if problem["code"] == "siblings":
                 raise SiblingsFound(problem["message"])
             if problem["code"] != "absent":
-                raise HttpFailed(problem["code"])
+                raise HttpFailed(problem["code"], may_be_applied=response.status == HTTPStatus.GATEWAY_TIMEOUT)
         return response, content
 
 
@@ -182,19 +186,19 @@ class HttpClient:
 def http_gateway(addresses: list[str]) -> Iterator[str]:
     """Run a gateway in the clients' network, and yield its URL once it responds. Raises: ClusterFailed.
 
-    A node's own gateway would be confined to that node's side of a partition.
+    Unlike a node's own gateway (`balanced_workers.py`), it reaches both sides of a partition.
     """
     port = free_ports(1)
     seeds = [f"--seed={address}" for address in addresses]
     with subprocess.Popen(command("zdynamo", "gateway", f"--port={port}", "--log-level=error", *seeds)) as gateway:
         try:
-            wait_until(partial(_responds, port))
+            wait_until(partial(responds, port))
             yield f"http://127.0.0.1:{port}"
         finally:
             gateway.terminate()
 
 
-def _responds(port: int) -> bool:
+def responds(port: int) -> bool:
     with suppress(OSError, HTTPException), closing(HTTPConnection("127.0.0.1", port, timeout=LATE_S)) as connection:
         connection.request("GET", "/ping")
         return connection.getresponse().status == HTTPStatus.OK
