@@ -1,4 +1,4 @@
-"""Every guarantee has a check, and every exemption of a check quotes a warning that the manual contains."""
+"""Every guarantee has a check, and every exemption states what is still checked and quotes a warning of the manual."""
 
 import re
 from pathlib import Path
@@ -7,7 +7,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "design" / "verification.md"
-ROW = re.compile(r'^\| `([a-z-]+)` \| .+ \| "(.+)" \(\[.+\]\(([^#)]+).*\)\) \|$', re.MULTILINE)
+ROW = re.compile(r'^\| `([a-z-]+)` \| [^|]+ \| [^|]+ \| "(.+)" \(\[.+\]\(([^#)]+).*\)\) \|$', re.MULTILINE)
 CITATIONS = {name: (sentence, page) for name, sentence, page in ROW.findall(PAGE.read_text())}
 SOURCES = "".join(path.read_text() for path in (ROOT / "zdynamo" / "simulation").rglob("*.py"))
 
