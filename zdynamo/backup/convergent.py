@@ -27,7 +27,7 @@ VALUE_TYPES: dict[DataType, tuple[tuple[type, ...], str]] = {
 # than `TTL_TOLERANCE` are replaced by the longest of them.
 EXACT_TTLS_MAX = 100
 TTL_TOLERANCE = 0.01
-COUNTER_TOLERANCE_MS = 5_000  # Allows for the duration of a request, in this load or an earlier one.
+COUNTER_TOLERANCE_MS = 5_000  # Allows for the duration of a request.
 
 
 def has_mixed_expiries(found: Found) -> bool:
@@ -96,9 +96,11 @@ def replacing_updates(
 def _counter_updates(
     stored: Stored, total: int, ttl_ms: int, current: Value, now_ms: int
 ) -> Iterator[Modify | Touch | Delete]:
-    """Yield the requests that give a counter a total and a TTL.
+    """Yield the requests that give a counter a total and at least a TTL.
 
-    A touch can neither shorten a TTL nor save a counter that is about to expire, so such counters are created again.
+    A longer TTL remains: shortening it needs a delete, after which an interrupted load would lose the counter. Only a
+    counter that expires too soon for a touch is created again.
+
     Two loads that read the same state use the same increment ID, so that the difference counts once.
     """
     key, bucket = stored.key, stored.bucket
@@ -106,7 +108,7 @@ def _counter_updates(
     remaining_ms = end_of(current.expires_ms or 0) - now_ms
     if not current:
         yield creation
-    elif not COUNTER_TOLERANCE_MS < remaining_ms <= end_of(ttl_ms) + COUNTER_TOLERANCE_MS:
+    elif remaining_ms <= COUNTER_TOLERANCE_MS:
         yield make_delete(key, bucket)
         yield creation
     else:

@@ -200,10 +200,11 @@ def test_loading_replaces_the_current_value(cluster, db, data_type, value, chang
 
 
 @pytest.mark.parametrize(("old_hours", "hours"), [(1, 2), (2, 1), (0, 1), (1, 0)])
-def test_loading_gives_an_existing_counter_the_ttl_of_its_line(cluster, db, old_hours, hours):
+def test_loading_extends_but_never_shortens_the_ttl_of_an_existing_counter(cluster, db, old_hours, hours):
     key = f"retimed/{old_hours}/{hours}"
     write(db, "counter", key, 5, ttl_ms=old_hours * 3_600_000)
-    write(db, "counter", f"{key}/model", 1, ttl_ms=hours * 3_600_000)
+    longer_hours = max(old_hours, hours) if old_hours and hours else 0
+    write(db, "counter", f"{key}/model", 1, ttl_ms=longer_hours * 3_600_000)
 
     load(cluster, json.dumps({"key": key, "value": 7, "ttl_ms": hours * 3_600_000}) + "\n", "--bucket=counters")
 
