@@ -386,9 +386,10 @@ def test_only_the_first_read_waits_for_the_window():
     assert (read.skips_queue, write.skips_queue) == (False, True)
 
 
-def test_a_delete_restarts_after_a_concurrent_write_although_an_older_node_ignores_its_condition():
+@pytest.mark.parametrize("has_topology", [True, False])
+def test_a_delete_restarts_after_a_concurrent_write_although_an_older_node_ignores_its_condition(has_topology):
     register = Register(["ann"])
-    older = replace(topology(), level=FeatureLevel(5, 5))
+    older = replace(topology(), level=FeatureLevel(5, 5)) if has_topology else None
 
     def serve(request):
         return register.serve(replace(request, condition="") if isinstance(request, Delete) else request)

@@ -145,7 +145,7 @@ class Update:
     def _recheck(self, found: Value) -> Steps:
         """Raise ConditionFailed if the key has changed, and an older node might ignore the condition of its delete."""
         topology = self._topology()
-        if topology and topology.level.active < CONDITIONS_LEVEL:
+        if topology is None or topology.level.active < CONDITIONS_LEVEL:
             latest = self._read((yield self._call(self._get)), self._resolver)
             if latest.context != found.context:
                 raise errors.ConditionFailed(latest.context)
