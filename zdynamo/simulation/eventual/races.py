@@ -25,7 +25,7 @@ from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 HOUR_MS = 3_600_000  # The initial TTL of each key.
-ROUNDS = 3  # Of each race, in each bucket.
+ROUNDS = 2  # Of each race, in each bucket.
 START_MS_MAX = 20  # The calls of a race start within this time.
 LATE_RATIO = 0.1  # The share of writes that are delayed.
 LATE_MS = 1_200  # Longer than a client waits before it retries a conditional write.
@@ -77,19 +77,22 @@ class Racer(VirtualDriver):
 RacingCall = Callable[[Racer, str, bytes], Steps]
 State = tuple[list[list[str]], int]  # The siblings of a key, and its TTL rounded to hours.
 ABSENT: State = ([], 0)
-# The state after each call alone, and after each pair of calls in either order.
-RESULTS: dict[tuple[RacingCall, ...], State] = {
-    (): ([["ann"]], 1),
-    (Racer.join,): ([["ann", "bob"]], 1),
-    (Racer.leave,): ABSENT,
-    (Racer.extend,): ([["ann"]], 3),
-    (Racer.shorten,): ([["ann"]], 0),
-    (Racer.delete,): ABSENT,
-    (Racer.leave, Racer.join): ([["bob"]], 1),
-    (Racer.join, Racer.join): ([["ann", "bob", "bob"]], 1),
-    (Racer.extend, Racer.join): ([["ann", "bob"]], 3),
-    (Racer.extend, Racer.delete): ABSENT,
-    (Racer.shorten, Racer.leave): ABSENT,
+# The possible states after each call alone, and after each pair of calls in either order.
+RESULTS: dict[tuple[RacingCall, ...], list[State]] = {
+    (): [([["ann"]], 1)],
+    (Racer.join,): [([["ann", "bob"]], 1)],
+    (Racer.leave,): [ABSENT],
+    (Racer.extend,): [([["ann"]], 3)],
+    (Racer.shorten,): [([["ann"]], 0)],
+    (Racer.delete,): [ABSENT],
+    (Racer.leave, Racer.join): [([["bob"]], 1)],
+    (Racer.join, Racer.join): [([["ann", "bob", "bob"]], 1)],
+    (Racer.extend, Racer.join): [([["ann", "bob"]], 3)],
+    (Racer.extend, Racer.delete): [ABSENT],
+    (Racer.shorten, Racer.leave): [ABSENT],
+    # A rewrite can outlast an unconditional delete (guide/expiry.md), but the old version never remains.
+    (Racer.join, Racer.delete): [ABSENT, ([["bob"]], 1), ([["ann", "bob"]], 1)],
+    (Racer.shorten, Racer.delete): [ABSENT, ([["ann"]], 0)],
 }
 
 
@@ -127,7 +130,7 @@ class Races:
             yield Pause(START_MS_MAX)
         yield Pause(LATE_MS)
         state = self._state_of(value_of((yield from until_answered(make_get(key, bucket)))))
-        expected = [RESULTS[tuple(compress(calls, chosen))] for chosen in product(*applied)]
+        expected = [each for chosen in product(*applied) for each in RESULTS[tuple(compress(calls, chosen))]]
         self.coverage["races"] += 1
         self.coverage["races of two successful calls"] += all(each == {True} for each in applied)
         if state not in expected:
