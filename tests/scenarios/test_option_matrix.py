@@ -3,7 +3,7 @@
 import inspect
 
 import pytest
-from support.option_matrix import PROBED, ROWS, Cell, buckets_of, lowered_quorums, raised_quorums, ttls
+from support.option_matrix import QUORUMS, ROWS, Cell, buckets_of, lowered_quorums, raised_quorums, ttls
 
 from zdynamo import Client
 from zdynamo.testkit import simulate
@@ -38,12 +38,14 @@ OTHER_METHODS = {
 
 
 def test_the_matrix_accounts_for_every_public_method_and_option():
+    cells = [*raised_quorums(*QUORUMS), *ttls()]
     for name in (each for each, _ in inspect.getmembers(Client, callable) if not each.startswith("_")):
         method = name.removeprefix("submit_")
         rows = [row for row in ROWS.values() if row.method == method]
         parameters = inspect.signature(getattr(Client, name)).parameters.values()
         options = {each.name for each in parameters if each.default is not each.empty}
-        covered = {option for row in rows for option in (*PROBED, *row.arguments)}
+        covered = {option for row in rows for option in ("bucket", "deadline_ms", *row.arguments)}
+        covered |= {option for cell in cells if cell.row.method == method for option in cell.options}
 
         assert rows or method in OTHER_METHODS, f"add a row for {method}"
         assert options - covered == set((OTHER_ARGUMENTS | OTHER_METHODS).get(method, "").split()), name

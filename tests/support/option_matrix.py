@@ -19,7 +19,6 @@ EXACT = ("linearizable",)
 VALUES = ("siblings", "lww", "merge", *EXACT)
 QUORUMS = ("r", "pr", "w", "pw")
 SETTINGS = {"plain": {}, "low": {"r": 1, "w": 1}, "strict": {"pr": 2, "pw": 2}} | {name: {name: 3} for name in QUORUMS}
-PROBED = {*QUORUMS, "ttl_ms", "keep_ttl", "deadline_ms", "bucket"}  # The options that the matrix varies.
 _numbers = count()
 
 
