@@ -1,5 +1,6 @@
 """`update`, `expire` and watches keep the guarantees of the requests that they consist of."""
 
+from collections.abc import Generator
 from functools import partial
 from random import Random
 
@@ -7,6 +8,7 @@ import pytest
 
 from zdynamo import DELETE
 from zdynamo.client.api import operations
+from zdynamo.client.api.update import Pause
 from zdynamo.simulation.eventual.races import Races
 from zdynamo.simulation.eventual.workload import LATEST
 from zdynamo.testkit import simulate
@@ -28,6 +30,55 @@ def test_racing_calls_end_as_one_of_their_orders_would(seed):
 
     assert races.violations == []
     assert races.coverage["races of two successful calls"] > races.coverage["races"] / 2
+
+
+def race(cluster, calls, random):
+    """Start the call of each client at about the same time, and return their results."""
+    results = {}
+
+    def run(db, call):
+        yield Pause(random.randrange(1, 10))
+        results[db] = (yield from call) if isinstance(call, Generator) else (yield call)
+
+    for db, call in calls.items():
+        db._run_in_background(run(db, call))
+    cluster.run_until(lambda: len(results) == len(calls))
+    return [results[db] for db in calls]
+
+
+def test_a_write_that_keeps_the_ttl_keeps_a_concurrent_extension():
+    cluster, random = start(), Random(0)
+    db, other = cluster.client(), cluster.client()
+    now_ms = other.topology().wall_ms
+    for key in map(str, range(30)):
+        db.put(key, 1, ttl_ms=HOUR_MS, w=3)
+        update = operations.update(other, key, lambda _: 2, resolver=max, keep_ttl=True)
+
+        race(cluster, {db: operations.expire(db, key, 3 * HOUR_MS), other: update}, random)
+
+        assert db.get(key, r=3).expires_ms > now_ms + 2 * HOUR_MS
+
+
+@pytest.mark.parametrize(("route", "w"), [({}, 2), ({"via": "b"}, 3)], ids=["one coordinator", "reported by a replica"])
+def test_an_lww_delete_that_erases_a_concurrent_creation_returns_true(route, w):
+    cluster, random = start(), Random(0)
+    db, other = cluster.client(), cluster.client(**route)
+    for key in map(str, range(30)):
+        assert not other.get(key, bucket=LATEST)
+        put = operations.put(db, key, 1, if_absent=True, bucket=LATEST)
+
+        _, deleted = race(cluster, {db: put, other: operations.delete(other, key, bucket=LATEST, w=w)}, random)
+
+        assert deleted.changed or db.get(key, bucket=LATEST, r=3)
+
+
+def test_concurrent_lww_deletes_of_an_absent_key_both_return_false():
+    cluster, random = start(), Random(0)
+    clients = [cluster.client(via=name) for name in "ab"]
+    for key in map(str, range(10)):
+        deletes = {db: operations.delete(db, key, bucket=LATEST, w=3) for db in clients}
+
+        assert [done.changed for done in race(cluster, deletes, random)] == [False, False]
 
 
 def test_extending_a_ttl_creates_no_version_even_for_siblings_that_a_faster_clock_has_just_renewed():

@@ -3,7 +3,17 @@
 from msgspec import DecodeError, Raw, Struct, msgpack
 
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, FirstNode, Routes
-from zdynamo.protocol.client import ClientRequest, ConditionalRequest, DataRequest, ListKeys, Modify, Mutate, Put
+from zdynamo.protocol.client import (
+    KEEP_TTL,
+    ClientRequest,
+    ConditionalRequest,
+    DataRequest,
+    Delete,
+    ListKeys,
+    Modify,
+    Mutate,
+    Put,
+)
 from zdynamo.protocol.request_types import WRITE_REQUESTS
 
 HEDGED_NAMES_MAX = 8  # A set or map remembers each name of a retried update, so larger updates wait for the timeout.
@@ -36,6 +46,10 @@ def retry_policy(request: ClientRequest, routes: Routes, value_bytes: int, *, is
         if request.condition:  # A second coordinator allows a second winner.
             first_node = "first_owner"
             is_comparable &= routes.topology is None  # The bucket may yet prove to be linearizable.
+        elif type(request) is Put and request.ttl_ms == KEEP_TTL:
+            first_node = "first_near"  # Another coordinator could miss the TTL that a concurrent `expire` sets.
+        elif type(request) is Delete and not request.context and request.bucket in routes.lww:
+            first_node = "first_near"  # Another coordinator could hide a conditional put without finding it.
         elif type(request) is Put and not (request.context or request.bucket in routes.lww):
             first_node = "first_near_unless_pipelining"  # Two coordinators would create siblings.
     elif type(request) is Modify:
