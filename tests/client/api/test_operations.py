@@ -115,6 +115,8 @@ def test_a_read_modify_write_passes_its_options_to_both_requests(handle, operati
 
     get = next(steps).request
     write = steps.send(read).request
+    if write == get:  # Without a topology, an update reads again before it deletes.
+        write = steps.send(read).request
 
     assert (get.bucket, get.r, write.bucket, write.w) == ("other", 1, "other", 3)
     assert fields_of(write, expected) == expected

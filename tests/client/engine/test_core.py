@@ -25,10 +25,12 @@ from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, 
 from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, RUN_BYTES_MAX, RUN_REQUESTS_MAX, Routes
 from zdynamo.errors import DeadlineExceeded
 from zdynamo.protocol.client import (
+    KEEP_TTL,
     REDIS_SORTED_SET,
     Absent,
     ClientRequest,
     Compact,
+    Delete,
     DescribeCluster,
     DescribeNode,
     Done,
@@ -198,6 +200,14 @@ def test_after_a_burst_only_puts_under_last_write_wins_keep_following_a_run(buck
     (send,) = core.step(call(replace(PUT, bucket=bucket), 5_000, at_ms=at_ms), at_ms)
 
     assert send.address == expected
+
+
+@pytest.mark.parametrize("write", [replace(PUT, ttl_ms=KEEP_TTL), Delete(b"", "", 0, "", PUT.key)])
+def test_a_busy_client_sends_keep_ttl_puts_and_lww_deletes_to_the_first_owner(write):
+    core = core_that_knows(A, B, C)
+    core.step(Answered(A, replace(topology(question(2), A, B, C), buckets=(Bucket("cache", conflict="lww"),))), 0)
+
+    assert set(targets(core, replace(write, bucket="cache"), RUN_REQUESTS_MAX + 1)) == {A}
 
 
 def test_an_idle_client_returns_to_the_first_owner():
