@@ -325,7 +325,8 @@ def test_a_missing_voting_majority_is_shown_with_its_cause(browser: Browser, ser
     with open_page(browser, server.url, events=stream_of_snapshots(seen)) as opened:
         expect(opened.page.locator("#majority")).to_have_text(
             "Linearizable buckets lack a voting majority. Owners are down in 1 partition: start them. "
-            "Too few owners have complete data in 1 partition: reattach any missing disks, then run zdynamo bucket recover."
+            "Too few owners have complete data in 1 partition: "
+            "reattach any missing disks, then run zdynamo bucket recover."
         )
 
 

@@ -23,16 +23,19 @@ from zdynamo.protocol.client import (
     BucketChanged,
     ChangeBucket,
     DescribeNode,
+    FinalizeUpgrade,
     Found,
     Get,
     Mutate,
     Mutated,
     RecoverPartitions,
 )
+from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.disk import Disk
+from zdynamo.simulation.simulator import Simulation
 
 
 def small_cluster(names="abc", partitions=1, **limits):
@@ -119,6 +122,43 @@ def test_a_disk_that_returns_before_any_reaping_also_warns_of_deleted_keys():
     swap(simulation, {"a": disks["a"]})
 
     assert any("deleted keys may reappear" in notice for notice in describe(simulation, "a").notices)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", "abc")
+def test_a_disk_that_a_blackout_left_unmounted_returns_the_writes_that_the_others_lost(name):
+    simulation = small_cluster()
+    for key in (b"first", b"k"):  # The first write of a process is fsynced.
+        put(simulation, name, key, b"v", w=3)
+    for other in sorted(set("abc") - {name}):
+        simulation.cut_power(other)
+        assert not stored_values(simulation, other, b"k")
+    disk = swap(simulation, simulation.disks | {name: Disk()})[name]
+    advance_rounds(simulation)
+    assert alerting(simulation) == [name]
+
+    swap(simulation, {name: disk})
+
+    assert values(get(simulation, "a", b"k")) == {b"v"}
+
+
+@pytest.mark.slow
+def test_finalizing_notifies_an_owner_whose_earlier_release_ignored_a_loss():
+    simulation = Simulation(seed=1, partitions=1, min_members=3)
+    simulation.bootstrap_level = FeatureLevel(5, 5)
+    simulation.start("a")
+    for name in "bc":
+        simulation.start(name, "a")
+    simulation.run_until(lambda: all_own(simulation))
+    run_empty(simulation, "ab")
+    partition = simulation.nodes["c"].node.replica.partitions[0]
+    partition.record_loss(0, is_unshared=False)
+
+    send_request(simulation, "a", FinalizeUpgrade(request_id(), "", level=6))
+    simulation.run(5_000)
+
+    assert partition.loss_at_ms > 0
+    assert not partition.is_unshared
 
 
 @pytest.mark.parametrize("name", ["c", pytest.param("a", marks=pytest.mark.slow)])

@@ -1,7 +1,5 @@
 """Accident runs, and their invariant."""
 
-from functools import partial
-
 import pytest
 
 from zdynamo.simulation.accidents.run import AccidentRun
@@ -21,7 +19,7 @@ def test_a_run_reads_every_type_of_bucket_after_disks_have_returned():
 
 
 def test_a_run_fails_when_the_last_node_discards_a_write():
-    broken = AccidentRun(RunPlan(seed=1, kind="accidents", nodes=3, seconds=5))
+    broken = AccidentRun(RunPlan(seed=1, kind="accidents", nodes=3))
 
     def discard_records(name):
         node = broken.simulation.nodes[name].node
@@ -29,12 +27,8 @@ def test_a_run_fails_when_the_last_node_discards_a_write():
             node.replica.drop(key)
         node.store.commit()
 
-    def on_start(node):
-        if any(node.disk.store.scan(b"", b"\x80")):
-            for name in "abc":
-                broken.simulation.at(broken.simulation.time_ms, partial(discard_records, name))
-
-    broken.simulation.on_start = on_start
+    for name in "abc":
+        broken.simulation.at(4_000, discard_records, name)
 
     violation = broken.result().violations[0]
 

@@ -46,6 +46,7 @@ OWNERS_FIRST_LEVEL = 5  # Nodes honour `owners_only`; see `client/engine/owners_
 STAGES_LEVEL = 5  # Layouts may defer moves to later stages; see `core/ring/layout.py`.
 MACHINES_LEVEL = 5  # Fallbacks and backups count the nodes of a machine once; see `core/ring/machines.py`.
 CONDITIONS_LEVEL = 6  # Every node honours the condition of a delete or touch; see `client/api/expire.py`.
+LOSSES_LEVEL = 6  # Every owner remembers the losses of its partitions; see `core/transfer/losses.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
 # The levels of client requests are in `protocol/request_types.py`.

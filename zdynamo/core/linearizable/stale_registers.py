@@ -26,6 +26,8 @@ class StaleRegisters(Job):
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
         self._released: set[int] = set()  # The partitions that an operator recovers under this layout.
+        for number in self._replica.quarantine.partitions():
+            self._partitions[number].has_stale_registers = True
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         if before is None or before.layout != placement.layout:
@@ -77,7 +79,7 @@ class StaleRegisters(Job):
         while self._store.disk_space in spaces and not partition.is_stale and partition.round == round:
             batch = self._replica.quarantine.read_batch(partition, after)
             if not batch:
-                partition.mark_stale_registers(remain=False)
+                partition.has_stale_registers = False
                 self._released.discard(partition.number)
                 return
             for key, stored in batch:

@@ -75,7 +75,6 @@ class SavedPartition(Struct, array_like=True):
     loss_at_ms: int = 0
     is_unshared: bool = False
     emptied_at_ms: int = 0
-    has_stale_registers: bool = False
 
 
 class Partition:
@@ -104,7 +103,7 @@ class Partition:
         self.loss_at_ms = saved.loss_at_ms  # The wall time of the latest known loss (see `transfer/losses.py`), or 0.
         self.is_unshared = saved.is_unshared  # The other owners may have lost records that this copy has.
         self.emptied_at_ms = saved.emptied_at_ms  # When this store, which started empty, settled after a loss, or 0.
-        self.has_stale_registers = saved.has_stale_registers  # See `linearizable/stale_registers.py`.
+        self.has_stale_registers = False  # Derived from the quarantine; see `linearizable/stale_registers.py`.
 
     @property
     def is_settled(self) -> bool:
@@ -248,17 +247,11 @@ class Partition:
         self.emptied_at_ms = at_ms
         self._save()
 
-    def mark_stale_registers(self, *, remain: bool) -> None:
-        """Record whether registers remain in quarantine."""
-        self.has_stale_registers = remain
-        self._save()
-
     def _save(self, *, synced: bool = False) -> None:
         """Stage the persistent fields."""
         saved = SavedPartition(
             self.round, self.state, self.reason, self.transfers, self.quarantined_to, self.told_round, self.taken_under,
             self.left_over, self.unproven, self.loss_at_ms, self.is_unshared, self.emptied_at_ms,
-            self.has_stale_registers,
         )  # fmt: skip
         self._store.put(KEY + self.number.to_bytes(PREFIX_BYTES, "big"), msgpack.encode(saved), synced=synced)
 

@@ -8,13 +8,15 @@ A stale copy may itself contain an older quarantine, into which its records are 
 tombstone GC round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
 """
 
+from collections.abc import Iterator
+
 from zdynamo.core.background.slices import Slice
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
 from zdynamo.core.records.record import EMPTY, Record, VersionVector, decode_record, encode_record, merge
 from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.store import OWN_KEYS, Store
-from zdynamo.keyspace import partition_range
+from zdynamo.keyspace import partition_of_storage_key, partition_range
 
 KEY = OWN_KEYS + b"quarantine"  # Followed by the storage key. The value is `[round: 8 bytes][copy, if any]`.
 ROUND_BYTES = 8
@@ -51,6 +53,14 @@ class Quarantine:
             partition.advance("quarantined")
         else:
             partition.advance_quarantine(moved_to)
+
+    def partitions(self) -> Iterator[int]:
+        """Yield the numbers of the partitions that have entries."""
+        start = b""
+        while entry := next(self._store.scan(KEY + start, KEY + OWN_KEYS), None):
+            number = partition_of_storage_key(entry[0][len(KEY) :])
+            yield number
+            _, start = partition_range(number)
 
     def read_batch(self, partition: Partition, after: bytes) -> list[tuple[bytes, bytes]]:
         """Return the next batch of quarantined (storage key, stored copy) pairs, or [] if none follows `after`."""

@@ -154,6 +154,10 @@ class PartitionTransfers(Service):
         effects = self.on_peer_round(sender, message.partition, message.round, placement)
         if message.layout != placement.layout:
             return [*effects, Send(sender, empty_page(message, placement))]
+        partition = self._partitions[message.partition]
+        if partition.reason in EMPTY_STARTS and sender in placement.readers[partition.number]:
+            # An owner that recovers from this empty copy proves nothing to it, even if it settles first.
+            partition.save_transfer(sender, replace(partition.transfer_from(sender), sure=False))
         page = page_for(message, placement, self._replica, self._limits.page_bytes, self._throttle.transfers)
         if page is None:
             return effects
@@ -361,7 +365,7 @@ class PartitionTransfers(Service):
         for key, stored in batch:
             self._throttle.transfers.spend(RECORD_BYTES + len(stored))
             if stored and partition.has_owned_records and self._buckets.is_linearizable_key(key, active=True):
-                partition.mark_stale_registers(remain=True)
+                partition.has_stale_registers = True
                 continue
             quarantine.remove(key, stored)
             if stored and partition.state == "restoring" and not self._can_discard(partition, key, stored, placement):

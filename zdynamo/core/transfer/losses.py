@@ -19,6 +19,7 @@ from zdynamo.core.replica.partitions import EMPTY_STARTS, Partition
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transfer.push import PushJob
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.levels import LOSSES_LEVEL
 
 ALERT_MS = 86_400_000  # How long a node that started empty reports a loss, unless its data directory returns.
 
@@ -30,7 +31,6 @@ class Losses(PushJob):
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
-        self._started_at_ms = self._clock.wall_ms
         self._after: dict[int, bytes] = {}  # By partition, the last storage key that all owners have confirmed.
         self._emptied = [partition for partition in self._partitions.values() if partition.emptied_at_ms]
 
@@ -38,6 +38,10 @@ class Losses(PushJob):
         if before is None or before.owners_since != placement.owners_since:
             self.cancel("the owners changed")
             self._after.clear()
+        if before is not None and before.level < LOSSES_LEVEL <= placement.level:  # Notify the upgraded owners.
+            for partition in self._partitions.values():
+                if partition.owned and partition.loss_at_ms:
+                    self._record(partition, partition.loss_at_ms, now, is_unshared=True)
         if self._unshared():
             self.wake(now)
 
@@ -45,11 +49,9 @@ class Losses(PushJob):
         """Record the loss, if any, of a partition that is about to settle."""
         if is_loss:
             self._record_new(partition, now)
-        has_started_empty = partition.reason in EMPTY_STARTS
-        is_affected = is_loss or partition.loss_at_ms > self._started_at_ms  # Another owner may have settled first.
-        if is_affected or partition.is_unshared:
+        if partition.is_unshared:
             self._store.damaged_stores.keep()
-        if is_affected and has_started_empty and not partition.emptied_at_ms:
+        if is_loss and partition.reason in EMPTY_STARTS and not partition.emptied_at_ms:
             partition.mark_emptied(self._clock.wall_ms)
             self._emptied.append(partition)
 

@@ -3,7 +3,7 @@
 Any N-W+1 owners include one that has acknowledged a given write, unless owners have lost it (`losses.py`).
 """
 
-from zdynamo.core.replica.partitions import Partition, Transfer
+from zdynamo.core.replica.partitions import EMPTY_STARTS, Partition, Transfer
 from zdynamo.core.replica.startup_check import POWER_CUT
 from zdynamo.core.ring.placement import Placement
 
@@ -44,7 +44,10 @@ def is_loss(partition: Partition, placement: Placement, w_min: int) -> bool:
     if not partition.owned or partition.reason == POWER_CUT:
         return False
     w = max(2, w_min)
-    return not (has_all_writes(partition, placement, w) or _has_durable_sources(partition, placement, w))
+    if has_all_writes(partition, placement, w):
+        return False
+    # A detached disk may even have the writes that the sources lost in a power cut.
+    return partition.reason in EMPTY_STARTS or not _has_durable_sources(partition, placement, w)
 
 
 def _has_durable_sources(partition: Partition, placement: Placement, w: int) -> bool:

@@ -82,6 +82,10 @@ class AccidentRun(ProductionRun):
         self._work()
         disks = {name: self.simulation.disks[name] for name in victims}
         self.simulation.network.heal()
+        if self._toss_coin():  # The mounts fail after a blackout.
+            for name in survivors:
+                self.simulation.cut_power(name)
+                self._restart(name, self.simulation.disks[name], fault="power-cut")
         for name in victims:
             self._restart(name, self._make_disk(name), fault="start-empty")
         self._wait_for([cluster_invariants.one_view])

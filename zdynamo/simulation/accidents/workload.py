@@ -42,7 +42,8 @@ class AccidentWorkload:
         self.client.ask(_make_write((bucket, b"%d:expiring" % self._calls), "x", TTL_MS), DEADLINE_MS, lambda _: None)
         if self.labels:
             key = self._random.choice(list(self.labels))
-            self._random.choice((self.write, self.delete, self.read))(key)
+            rewrites = [] if key[0] == "counter" else [self.write]  # Counters have no label to tell writes apart.
+            self._random.choice((self.delete, self.read, *rewrites))(key)
 
     def write(self, key: Key) -> None:
         self._calls += 1
