@@ -64,25 +64,32 @@ class LastCallSession:
         began_ms = self._simulation.time_ms
         allowed: list[str | None] = [None]
         is_exposed = False  # An attempt of an earlier call may still replace the next ones.
+        has_receipts = True  # All calls have succeeded on intersecting quorums, whose receipts stop such an attempt.
         contexts = [b""]
         for number in range(random.choice(CALLS_PER_KEY)):
             value = None if number and random.random() < DELETE_RATIO else f"v{number}"
             context = random.choice(contexts) if random.random() < CONTEXT_RATIO else b""
+            quorum = random.choice(QUORUMS)
+            called_ms = self._simulation.time_ms
             try:
-                contexts.append((yield from self._write(key, value, context or None)))
+                contexts.append((yield from self._write(key, value, context or None, quorum)))
+                has_receipts &= quorum is None and self._had_majority(key, called_ms)
                 allowed = [*allowed, value] if is_exposed else [value]
                 is_exposed |= self._checker.may_have_late_attempt(key, began_ms)  # [exemption: disjoint-quorums]
             except RequestError as error:
                 if error.may_be_applied:  # [exemption: unknown-outcome]
                     allowed.append(value)
                     is_exposed = True
+                    has_receipts = False
             yield Pause(clock_error_ms(self._simulation))
-        return allowed
+        return allowed[-1:] if has_receipts else allowed
 
-    def _write(self, key: Key, value: str | None, context: bytes | None) -> Steps:
+    def _had_majority(self, key: Key, since_ms: int) -> bool:
+        return not self._checker.may_be_sloppy or self._checker.reach.has_majority(self._client.host, key, since_ms)
+
+    def _write(self, key: Key, value: str | None, context: bytes | None, quorum: int | None) -> Steps:
         """Put a value or, if it is None, delete the key. Return the new context."""
         self._client = self._random.choice(self._clients)
-        quorum = self._random.choice(QUORUMS)
         request = (
             make_put(key[1], encode_value(value), LWW, context=context, w=quorum)
             if value
