@@ -1,5 +1,6 @@
 """An operator who follows "Move a node" in docs/operations/scale-and-replace.md loses no key."""
 
+import re
 import shutil
 
 import pytest
@@ -46,3 +47,5 @@ def test_all_nodes_move_at_once(nodes, tmp_path, monkeypatch, count):
             assert {key: result.value for key, result in found.items() if result} == VALUES
     assert "run zdynamo bucket recover" in status
     assert "catching up" not in status
+    assert "until it has caught up" not in status
+    assert all(int(number) <= PARTITIONS for number in re.findall(r"(\d+) partitions", status))
