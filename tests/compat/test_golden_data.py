@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import re
 from itertools import takewhile
 from pathlib import Path
 
@@ -225,7 +226,9 @@ def test_the_backup_and_the_dumps_of_created_buckets_still_work(version):
         assert read_created_buckets(client) == expected["created"]
         for bucket in CREATED_BUCKETS:
             old_dump = Path(f"dump-{bucket}.jsonl").read_bytes()
-            assert zdynamo("dump", *flags, f"--bucket={bucket}", **environment).stdout == with_marks(old_dump)
+            dump = zdynamo("dump", *flags, f"--bucket={bucket}", **environment).stdout
+            released_fields = re.sub(rb',"element_expires_ms":\[[\d,]*\]', b"", dump)  # Added to these dumps by 0.7.
+            assert released_fields == with_marks(old_dump)
             client.clear(bucket=bucket)
             assert zdynamo("load", *flags, stdin=old_dump, **environment).returncode == 0
         loaded = {name: value for name, (value, *_) in read_created_buckets(client).items()}

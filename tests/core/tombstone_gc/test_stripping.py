@@ -123,6 +123,7 @@ def test_a_quarantined_copy_counts_as_garbage_in_both_locations():
     partition.quarantine(2, "old copy")
 
     replica.quarantine.move(partition)
-    replica.quarantine.pop_batch(partition)
+    (entry,) = replica.quarantine.read_batch(partition, after=b"")
+    replica.quarantine.remove(*entry)
 
     assert min(node.store.garbage[key[:2]], node.store.garbage[OWN_KEYS]) > len(BODY)

@@ -52,7 +52,9 @@ function warn(problem, label) {
 function warnOfMajorities({ down, incomplete } = {}) {
   const causes = [
     down && `Owners are down in ${plural(down, "partition")}: start them.`,
-    incomplete && `Too few owners have complete data in ${plural(incomplete, "partition")}: reattach any missing disks, then run zdynamo bucket recover.`,
+    incomplete &&
+      `Too few owners have complete data in ${plural(incomplete, "partition")}: ` +
+        "reattach any missing disks, then run zdynamo bucket recover.",
   ].filter(Boolean);
   byId("majority").hidden = !causes.length;
   setText(byId("majority"), causes.length ? ["Linearizable buckets lack a voting majority.", ...causes].join(" ") : "");
