@@ -486,7 +486,14 @@ class TestReplica:
         assert sent(replies, ReplicasAgreed) == [("a", ReplicasAgreed(7, (1,)))]
         assert sent(replies, ReplicaFetched) == [("a", ReplicaFetched(9, True, 0, encode_record(held)))]
 
-    @pytest.mark.parametrize(("round", "took_over"), [(1, False), (0, True)], ids=["an old copy", "recovering"])
+    def test_a_replica_that_an_interrupted_pass_left_one_round_behind_matches(self) -> None:
+        replica = LoneNode(view("b", "ac"))
+
+        replies = replica.receive("a", FetchReplicas(7, 1000, 1, (BatchedKey(1, replica.key(b"no"), 0),)))
+
+        assert sent(replies, ReplicasAgreed) == [("a", ReplicasAgreed(7, ()))]
+
+    @pytest.mark.parametrize(("round", "took_over"), [(2, False), (0, True)], ids=["an old copy", "recovering"])
     def test_a_recovering_replica_reports_no_match(self, round: int, took_over: bool) -> None:
         replica = LoneNode(view("b", "ac", took_over=took_over))
 

@@ -140,9 +140,15 @@ class Replica:
         return b"" if stored is None else stored[BIRTH_BYTES:]
 
     def matches(self, key: bytes, digest: int, round: int) -> bool:
-        """Return True if the key's partition is settled and in this tombstone GC round, and its record has `digest`."""
+        """Return True if the key's partition is settled, and its record has `digest`.
+
+        The partition may be one tombstone GC round behind, as after an interrupted pass. If it is ahead, the
+        coordinator needs its round to recognize stale replicas.
+        """
         partition = self.partitions.get(int.from_bytes(key[:PREFIX_BYTES]))
-        if partition is None or partition.state != "settled" or not partition.owned or partition.round != round:
+        if partition is None or partition.state != "settled" or not partition.owned:
+            return False
+        if not 0 <= round - partition.round <= 1:
             return False
         return digest_of((self.store.get(key) or b"")[BIRTH_BYTES:]) == digest
 
