@@ -65,7 +65,7 @@ def test_the_loss_of_every_replica_is_a_violation() -> None:
 
 @pytest.mark.slow
 def test_a_watch_that_misses_a_change_is_a_violation() -> None:
-    broken = ConvergentRun(plan(1))
+    broken = ConvergentRun(plan(2))
     assert broken.form() and broken.work()
 
     for node in broken.simulation.nodes.values():
