@@ -142,9 +142,9 @@ def test_a_drop_waits_for_a_member_that_is_down_and_then_completes_without_its_c
 def test_a_drop_ends_only_after_every_member_has_removed_its_records():
     sim, db = cluster(priorities={"a": 1})  # Node c seals no partition itself.
     db.put("key", "old", bucket="shop", w=3)
-    throttle = core(sim, "c")._reaper._throttle
-    throttle.pause_ms(sim.time_ms)
-    throttle.spend(int(throttle.bytes_per_s))  # This delays its purge by a second.
+    account = core(sim, "c")._reaper.purge._account
+    account.pause_ms(sim.time_ms)
+    account.spend(account.rate(sim.time_ms))  # This delays its purge by a second.
     assert begin_drop(sim).is_dropping
 
     sim.run_until(lambda: not core(sim, "a").buckets.dropping)

@@ -11,7 +11,8 @@ from zdynamo.core.background.throttle import (
     INTERVAL_MS_MAX,
     PAUSE_MS_MAX,
     RATE_RANGE,
-    RESERVED_SHARE,
+    TRANSFER_FLOOR,
+    Account,
     Throttle,
 )
 
@@ -23,7 +24,8 @@ class Loop:
     """Closed-loop clients and unlimited background work on one node."""
 
     def __init__(self, *, clients: int = 10, usual_ms: int = 4, slowed_from: float = MOST / 4, works: bool = True):
-        self.throttle = self.budget = Throttle(MOST)
+        self.throttle = Throttle(MOST)
+        self.budget = Account(self.throttle)
         self.clients = clients
         self.usual_ms = usual_ms
         self.slowed_from = slowed_from  # Bytes per second above which latency grows in proportion to the rate.
@@ -123,7 +125,7 @@ def test_a_few_fast_requests_do_not_reduce_the_rate() -> None:
     throttle = Throttle(MOST)
 
     for now_ms in range(0, 5_000, 100):
-        throttle.spend(1)
+        throttle.transfers.spend(1)
         throttle.answered(5, now_ms)
 
     assert throttle.bytes_per_s == MOST
@@ -160,8 +162,8 @@ def test_the_rate_never_falls_below_the_floor() -> None:
     assert loop.moved >= 0.9 * MOST / RATE_RANGE * 20
 
 
-@pytest.mark.parametrize(("clients", "share"), [(0, 1), (10, RESERVED_SHARE)])
-def test_transfers_keep_their_reserved_share_and_stay_within_the_maximum(clients: int, share: float) -> None:
+@pytest.mark.parametrize(("clients", "share"), [(0, 1), (10, TRANSFER_FLOOR)])
+def test_transfers_keep_their_floor_and_stay_within_the_maximum(clients: int, share: float) -> None:
     loop = Loop(clients=clients, slowed_from=MOST / 32)
     transfers = loop.budget = loop.throttle.transfers
 
@@ -171,13 +173,33 @@ def test_transfers_keep_their_reserved_share_and_stay_within_the_maximum(clients
     assert transfers.page_bytes(3_000, loop.now_ms) == pytest.approx(3_000 * share, abs=1)
 
 
-def test_other_work_yields_to_transfers_that_use_their_reserved_share() -> None:
-    throttle = Throttle(4 * MIB)
-    throttle.bytes_per_s = 4 * MIB / RATE_RANGE
+def shares_used(throttle, step_bytes):
+    """Run unlimited work on each account, and return the share of the maximum rate that each has used."""
+    moved = dict.fromkeys(step_bytes, 0)
+    for now_ms in range(INTERVAL_MS_MAX):
+        for account, size in step_bytes.items():
+            while not account.pause_ms(now_ms):
+                account.spend(size)
+                moved[account] += size
+    return [size / MOST for size in moved.values()]
 
-    throttle.transfers.spend(MIB // 20, is_sent=True)
 
-    assert (throttle.transfers.pause_ms(0), throttle.pause_ms(0)) == (49, 799)
+def test_every_account_keeps_its_floor_at_the_minimum_rate() -> None:
+    throttle = Throttle(MOST)
+    throttle.bytes_per_s = MOST / RATE_RANGE
+
+    shares = shares_used(throttle, {throttle.transfers: 2**16, Account(throttle): 2**13, Account(throttle): 2**10})
+
+    assert shares == pytest.approx([1 / 4, 1 / 64, 1 / 64], rel=0.02)
+
+
+def test_accounts_share_the_maximum_rate_whatever_their_order_and_the_size_of_their_steps() -> None:
+    throttle = Throttle(MOST)
+
+    shares = shares_used(throttle, {Account(throttle): 2**17, Account(throttle): 2**14, throttle.transfers: 2**16})
+
+    spare = (1 - 1 / 4 - 2 / 64) / 3
+    assert shares == pytest.approx([1 / 64 + spare, 1 / 64 + spare, 1 / 4 + spare], rel=0.02)
 
 
 def test_the_rate_recovers_soon_after_clients_leave() -> None:
@@ -196,45 +218,46 @@ def test_one_extra_millisecond_is_not_a_slowdown() -> None:
         throttle.answered(1, now_ms)
 
     for now_ms in range(10 * INTERVAL_MS, 20 * INTERVAL_MS):
-        throttle.spend(1_000)
+        throttle.transfers.spend(1_000)
         throttle.answered(3, now_ms)
 
     assert throttle.bytes_per_s == MOST
 
 
-def test_all_background_work_shares_one_budget() -> None:
+def test_a_small_debt_delays_other_work_only_by_its_size() -> None:
     throttle = Throttle(1_000_000)
+    large = Account(throttle)
 
-    throttle.spend(50_000)
-    throttle.spend(50_000)
+    large.spend(500_000)
+    Account(throttle).spend(50_000)
 
-    assert [throttle.pause_ms(now_ms) for now_ms in (0, 60, 100)] == [100, 40, 0]
+    assert large.pause_ms(500) == 50
 
 
 def test_serving_peers_does_not_starve_local_background_work() -> None:
-    throttle = Throttle(MIB)
+    account = Account(Throttle(MIB))
 
-    throttle.spend(300 * MIB)
+    account.spend(300 * MIB)
     rested_ms = 0
-    while pause_ms := throttle.pause_ms(rested_ms):
+    while pause_ms := account.pause_ms(rested_ms):
         rested_ms += pause_ms
 
     assert rested_ms == DEBT_MS_MAX
 
 
 def test_the_delay_is_bounded() -> None:
-    throttle = Throttle(1_000)
+    account = Account(Throttle(1_000))
 
-    throttle.spend(MIB)
+    account.spend(MIB)
 
-    assert throttle.pause_ms(0) == PAUSE_MS_MAX
+    assert account.pause_ms(0) == PAUSE_MS_MAX
 
 
 def test_a_very_high_latency_counts_as_slow() -> None:
     throttle = Throttle(MOST)
 
     for now_ms in range(INTERVAL_MS + 1):
-        throttle.spend(1)
+        throttle.transfers.spend(1)
         throttle.answered(10**9, now_ms)
 
     assert throttle.bytes_per_s == MOST / RATE_RANGE

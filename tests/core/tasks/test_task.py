@@ -3,7 +3,7 @@
 import pytest
 from support.nodes import WALL_MS, view
 
-from zdynamo.core.background.throttle import Throttle
+from zdynamo.core.background.throttle import Account, Throttle
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.response_times import ResponseTimes
 from zdynamo.core.ring.placement import Placement
@@ -27,8 +27,8 @@ class Poll(Task):
     timeout_ms_min = TIMEOUT_MS
 
     def __init__(self, peers: str = "bc", response_times: ResponseTimes | None = None, debt_bytes: int = 0) -> None:
-        super().__init__(Throttle(BYTES_PER_S), response_times or ResponseTimes())
-        self._throttle.spend(debt_bytes)
+        super().__init__(Account(Throttle(BYTES_PER_S)), response_times or ResponseTimes())
+        self._account.spend(debt_bytes)
         self._peers = list(peers)
         self.rounds: dict[str, int] | None = None
         self.obstacle = ""

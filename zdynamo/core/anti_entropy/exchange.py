@@ -44,7 +44,7 @@ class Exchange(Task):
         now_ms: int,
     ) -> None:
         """Create an exchange that takes its request numbers from `numbers`."""
-        super().__init__(records.throttle, response_times)
+        super().__init__(records.account, response_times)
         self._local = records.replica.partitions[partition]
         self._records = records
         self._numbers = numbers
@@ -88,7 +88,7 @@ class Exchange(Task):
     async def _compare_leaves(self) -> dict[int, int]:
         """Return the difference between the two trees at each leaf where they differ."""
         local = self._local
-        self._throttle.spend(8 * leaves_of(self.placement.partitions))
+        self._account.spend(8 * leaves_of(self.placement.partitions))
         request = CompareHashes(next(self._numbers), self.placement.layout, self.partition, root_of(local), local.round)
         remote = await self.ask(self.peer, request, Hashes)
         root = root_of(local)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT, Throttle
+from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT, Account
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.merkle import digest
@@ -50,9 +50,9 @@ class MergeCounts(Struct):
 class RecordExchange:
     """Scans local keys and merges a peer's records, on either side of an anti-entropy exchange."""
 
-    def __init__(self, replica: Replica, throttle: Throttle, counters: dict[str, int]) -> None:
+    def __init__(self, replica: Replica, account: Account, counters: dict[str, int]) -> None:
         self.replica = replica
-        self.throttle = throttle
+        self.account = account
         self._counters = counters
 
     def scan(self, number: int, leaves: Collection[int], after: bytes, until: bytes = b"") -> KeySlice:
@@ -78,7 +78,7 @@ class RecordExchange:
                 key_digest = digest(key, decode_record(encoded), encoded)
                 if key_digest:
                     entries.append((key, key_digest))
-        self.throttle.spend((size + records * RECORD_BYTES) // SCAN_DISCOUNT)
+        self.account.spend((size + records * RECORD_BYTES) // SCAN_DISCOUNT)
         return KeySlice(tuple(entries), reached, last)
 
     def keys_for(self, message: CompareKeys) -> LeafKeys | None:
@@ -100,7 +100,7 @@ class RecordExchange:
             if records and (size > SWAP_BYTES or len(records) >= SWAP_KEYS):
                 break
             records.append((key, encoded))
-        self.throttle.spend(sum(RECORD_BYTES + len(key) + len(encoded) for key, encoded in records))
+        self.account.spend(sum(RECORD_BYTES + len(key) + len(encoded) for key, encoded in records))
         return tuple(records)
 
     def merge(self, number: int, round: int, records: Records, placement: Placement) -> tuple[MergeCounts, Records]:
@@ -123,7 +123,7 @@ class RecordExchange:
             merged = self.replica.fetch(key)
             if merged not in (b"", encoded) and (encoded or not self.is_dead(key, merged)):
                 newer.append((key, merged))
-        self.throttle.spend(size + counts.done * RECORD_BYTES)
+        self.account.spend(size + counts.done * RECORD_BYTES)
         return counts, tuple(newer)
 
     def swap(self, message: SwapRecords, placement: Placement) -> RecordsSwapped:

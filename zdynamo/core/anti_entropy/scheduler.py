@@ -18,7 +18,7 @@ from zdynamo.core.anti_entropy.hashes import ALL, decode_roots, hashes_for, is_s
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Comparison, RepairSessions, partition_error
 from zdynamo.core.anti_entropy.runner import Exchanges
-from zdynamo.core.background.throttle import SCAN_DISCOUNT
+from zdynamo.core.background.throttle import SCAN_DISCOUNT, Account
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply, Send
@@ -58,7 +58,9 @@ class AntiEntropy(Service):
         self._interval_ms = context.limits.repair_interval_ms  # If zero, roots are compared only during repairs.
         self._on_peer_round = on_peer_round
         self._numbers = count(first_number)  # Request numbers.
-        self._records = RecordExchange(self._replica, self._throttle, self._counters)
+        self._account = Account(context.throttle)
+        self._build_account = Account(context.throttle)
+        self._records = RecordExchange(self._replica, self._account, self._counters)
         self._sessions = RepairSessions(first_number)
         self._exchanges = Exchanges(context, self._records, self._sessions, self._numbers)
         self._owned = 0  # partitions
@@ -95,9 +97,8 @@ class AntiEntropy(Service):
         """Build a slice of the trees, expire requests, and advance the comparisons that are due."""
         now_ms = now.monotonic_ms
         if self._trees.waiting and now_ms >= self._build_due_ms:
-            # One slice follows each pause even if other work has used the rate, because no repair runs without trees.
-            self._throttle.spend(self._trees.build() // SCAN_DISCOUNT)
-            self._build_due_ms = now_ms + max(BUILD_PAUSE_MS, self._throttle.pause_ms(now_ms))
+            self._build_account.spend(self._trees.build() // SCAN_DISCOUNT)
+            self._build_due_ms = now_ms + max(BUILD_PAUSE_MS, self._build_account.pause_ms(now_ms))
         for peer, pair in self._pairs.items():
             if pair.request is not None and now_ms >= pair.sent_at_ms + pair.timeout_ms:
                 self._fail_roots(peer, pair, NO_RESPONSE, placement)
@@ -246,7 +247,7 @@ class AntiEntropy(Service):
         """Start exchanges for queued partitions, as far as the concurrency limit and the throttle allow."""
         pause_ms = 0
         while self._exchanges.has_capacity and any(pair.queue for pair in self._pairs.values()):
-            pause_ms = self._throttle.pause_ms(now.monotonic_ms)
+            pause_ms = self._account.pause_ms(now.monotonic_ms)
             comparison = None if pause_ms else self._next_comparison()
             if comparison is None:  # Throttled, or every queued partition already has an exchange.
                 break

@@ -1,19 +1,18 @@
 """An adaptive rate limit that keeps background work from slowing down client requests (paper 6.5).
 
-Hinted handoff, anti-entropy and partition transfers report the bytes that they move and ask how long to pause. After
-each short interval, the p99 client latency is compared with a baseline, measured while background work is idle or at
-its minimum rate. If the latency is clearly higher, the rate is halved; otherwise it is raised. High latency at the
-minimum rate has another cause and becomes the new baseline, so background work completes even on a node that is always
-busy.
+Each kind of work has an *account*. It charges the bytes that it moves, and pauses until that debt is paid. Each account
+is paid at least at its *floor*, so that no work starves another. Accounts in debt share the rest of the rate equally.
 
-Recovery and rebalancing must complete in a known time, so their transfers have a reserved share of the maximum rate.
+After each short interval, the p99 client latency is compared with a baseline, measured while background work is idle or
+at its minimum rate. If the latency is clearly higher, the rate is halved; otherwise it is raised. High latency at the
+minimum rate has another cause and becomes the new baseline.
 """
 
 RECORD_BYTES = 512  # Fixed cost of a record, in addition to its size.
 SCAN_DISCOUNT = 8  # Inspecting this many records costs as much as moving one.
 SEND_DISCOUNT = 4  # Sending this many records in a transfer costs as much as receiving and merging one.
 RATE_RANGE = 64  # The minimum rate is the maximum rate divided by this.
-RESERVED_SHARE = 1 / 4  # Transfers may use this share of the maximum rate, whatever the latency.
+TRANSFER_FLOOR = 1 / 4  # Recovery and rebalancing must complete in a known time, so they have a higher floor.
 INTERVAL_MS = 200  # Normal length of a measurement interval.
 INTERVAL_MS_MAX = 1_000  # An interval ends after this long, however few responses it has.
 RESPONSES_MIN = (
@@ -33,15 +32,15 @@ class Throttle:
     """The rate limiter shared by all background work of a node."""
 
     def __init__(self, bytes_per_s_max: int) -> None:
-        self._rate_max = float(bytes_per_s_max)
-        self._rate_min = self._rate_max / RATE_RANGE
-        self.bytes_per_s = self._rate_max
-        self.transfers = TransferThrottle(self, bytes_per_s_max)
+        self.rate_max = float(bytes_per_s_max)
+        self._rate_min = self.rate_max / RATE_RANGE
+        self.bytes_per_s = self.rate_max
+        self.transfers = Account(self, floor=TRANSFER_FLOOR)  # Shared by the stages of recovery and rebalancing.
         self._baseline_ms: float | None = None  # The baseline p99 latency.
         self._latencies = [0] * (LATENCY_MS_MAX + 1)  # This interval's latency histogram, indexed by milliseconds.
         self._began_ms = 0  # Start of this interval.
         self._evaluate_at_ms = 0
-        self._debt = 0.0  # Bytes spent beyond the allowance for the elapsed time.
+        self._debts: dict[Account, float] = {}  # The bytes that are spent but not paid yet.
         self._paid_at_ms = 0
         self._worked = False  # Background work ran above the minimum rate in this interval.
         self._worked_before = False  # Likewise for the previous interval, which can still affect latencies.
@@ -52,17 +51,14 @@ class Throttle:
         if now_ms >= self._evaluate_at_ms:
             self._evaluate(now_ms)
 
-    def spend(self, size: int) -> None:
-        """Charge `size` bytes of background work. The caller includes `RECORD_BYTES` for each record."""
-        self._debt += size
+    def charge(self, account: "Account", size: int) -> None:
+        self._debts[account] = self._debts.get(account, 0.0) + size
         if self.bytes_per_s > self._rate_min:
             self._worked = True
 
-    def pause_ms(self, now_ms: int) -> int:
-        """Return how long background work must pause, or 0 if it may continue. Call again after the pause."""
-        rate = self.rate(now_ms)
+    def debt_of(self, account: "Account", now_ms: int) -> float:
         self._pay(now_ms)
-        return min(int(self._debt * 1000 / rate), PAUSE_MS_MAX)
+        return self._debts.get(account, 0.0)
 
     def rate(self, now_ms: int) -> int:
         """Return the bytes per second that background work may use now."""
@@ -71,9 +67,21 @@ class Throttle:
         return int(self.bytes_per_s)
 
     def _pay(self, now_ms: int) -> None:
-        debt = min(self._debt, self.bytes_per_s * DEBT_MS_MAX / 1000)
-        self._debt = max(0.0, debt - self.bytes_per_s * (now_ms - self._paid_at_ms) / 1000)
+        """Pay each account its floor for the elapsed time, and divide the rest of the rate among the debts."""
+        seconds = (now_ms - self._paid_at_ms) / 1000
         self._paid_at_ms = now_ms
+        spare = self.bytes_per_s * seconds
+        debts = self._debts
+        for account in debts:
+            debt = min(debts[account], max(self.bytes_per_s, account.rate_min) * DEBT_MS_MAX / 1000)
+            paid = min(debt, account.rate_min * seconds)
+            debts[account] = debt - paid
+            spare = max(0.0, spare - paid)
+        for index, account in enumerate(sorted(debts, key=debts.__getitem__)):  # Small debts leave more for large ones.
+            paid = min(debts[account], spare / (len(debts) - index))
+            debts[account] -= paid
+            spare -= paid
+        self._debts = {account: debt for account, debt in debts.items() if debt}
 
     def _evaluate(self, now_ms: int) -> None:
         """End the interval and adjust the rate, if there are enough responses or `INTERVAL_MS_MAX` has passed."""
@@ -83,7 +91,7 @@ class Throttle:
             return
         self._pay(now_ms)
         if responses < RESPONSES_MIN and self._concurrency(now_ms) < CONCURRENCY_MIN:
-            self.bytes_per_s = self._rate_max
+            self.bytes_per_s = self.rate_max
         else:
             self._adapt(_p99(self._latencies, responses), was_active=self._worked or self._worked_before)
         self._latencies = [0] * len(self._latencies)
@@ -107,43 +115,39 @@ class Throttle:
         elif not was_active or p99_ms < baseline_ms:
             self._baseline_ms = baseline_ms + (p99_ms - baseline_ms) * BASELINE_WEIGHT
         if p99_ms < max(baseline_ms * SLOWDOWN_FACTOR, baseline_ms + SLOWDOWN_MS_MIN):
-            self.bytes_per_s = min(self._rate_max, self.bytes_per_s * INCREASE_FACTOR)
+            self.bytes_per_s = min(self.rate_max, self.bytes_per_s * INCREASE_FACTOR)
         elif self._worked:
             self.bytes_per_s = max(self._rate_min, self.bytes_per_s / 2)
 
 
-class TransferThrottle:
-    """The rate limit of transfers and catch-up: the shared rate or the reserved one, whichever is higher.
+class Account:
+    """One kind of work's part of the throttle."""
 
-    Transfers also charge the shared rate, so other background work waits while they exceed it.
-    """
-
-    def __init__(self, shared: Throttle, bytes_per_s_max: int) -> None:
-        self._shared = shared
-        self._rate_max = bytes_per_s_max
-        self._reserved_rate = bytes_per_s_max * RESERVED_SHARE
-        self._debt = 0.0  # Bytes spent beyond the reserved rate since the shared rate last had capacity.
-        self._paid_at_ms = 0
+    def __init__(self, throttle: Throttle, *, floor: float = 1 / RATE_RANGE) -> None:
+        """Create an account that may always use the share `floor` of the maximum rate."""
+        self._throttle = throttle
+        self.rate_min = throttle.rate_max * floor
 
     def spend(self, size: int, *, is_sent: bool = False) -> None:
-        """Charge `size` bytes. Sending is cheaper, except while the rate is lowered for this node's clients."""
-        is_cheap = is_sent and self._shared.bytes_per_s >= self._rate_max
-        self._shared.spend(size // SEND_DISCOUNT if is_cheap else size)
-        self._debt += size
+        """Charge `size` bytes, which include `RECORD_BYTES` for each record.
+
+        Sending a transfer is cheaper, except while the rate is lowered for this node's clients.
+        """
+        is_cheap = is_sent and self._throttle.bytes_per_s >= self._throttle.rate_max
+        self._throttle.charge(self, size // SEND_DISCOUNT if is_cheap else size)
 
     def pause_ms(self, now_ms: int) -> int:
-        """Return how long transfers must pause, or 0 if they may continue. Call again after the pause."""
-        shared_ms, paid = self._shared.pause_ms(now_ms), self._reserved_rate * (now_ms - self._paid_at_ms) / 1000
-        self._debt, self._paid_at_ms = max(0.0, self._debt - paid) if shared_ms else 0.0, now_ms
-        return min(shared_ms, int(self._debt * 1000 / self._reserved_rate))
+        """Return how long this work must pause at least, or 0 if it may continue. Call again after the pause."""
+        rate = self.rate(now_ms)
+        return min(int(self._throttle.debt_of(self, now_ms) * 1000 / rate), PAUSE_MS_MAX)
 
     def rate(self, now_ms: int) -> int:
-        """Return the bytes per second that transfers may use now."""
-        return max(self._shared.rate(now_ms), int(self._reserved_rate))
+        """Return the bytes per second that this work may use now, if no other work is waiting."""
+        return max(self._throttle.rate(now_ms), int(self.rate_min))
 
     def page_bytes(self, bytes_max: int, now_ms: int) -> int:
         """Scale the size of a page to the rate, because clients wait while a page is merged."""
-        return bytes_max * self.rate(now_ms) // self._rate_max
+        return bytes_max * self.rate(now_ms) // int(self._throttle.rate_max)
 
 
 def _p99(counts: list[int], total: int) -> int:

@@ -10,7 +10,7 @@ from itertools import islice
 from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
-from zdynamo.core.background.throttle import RECORD_BYTES
+from zdynamo.core.background.throttle import RECORD_BYTES, Account
 from zdynamo.core.background.timing import RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now
@@ -55,6 +55,7 @@ class Handoff(Service):
 
     def __init__(self, context: NodeContext, timer: Timer) -> None:
         super().__init__(context)
+        self._account = Account(context.throttle)
         self._hints = context.replica.hints
         self._timer = timer
         timer.callback = self.on_timer
@@ -76,7 +77,7 @@ class Handoff(Service):
         self._update_ages(now)
         if not self._hints.backlogs:
             return []
-        pause_ms = self._throttle.pause_ms(now.monotonic_ms)
+        pause_ms = self._account.pause_ms(now.monotonic_ms)
         self._timer.set(now.monotonic_ms + (pause_ms or RETRY_MS))
         if pause_ms:
             return []
@@ -213,7 +214,7 @@ class Handoff(Service):
         operation = ReplayedHint(target, key, xxh3_64_intdigest(record), len(record), due_ms, replay)
         self._pending.add(operation, self)
         self._pending.mark_answered(operation)  # no client waits for it
-        self._throttle.spend(RECORD_BYTES + len(record))
+        self._account.spend(RECORD_BYTES + len(record))
         replay.in_flight += 1
         replay.bytes_in_flight += operation.size
         request = ReplayHint(operation.number, timeout_ms, self._partitions.of(key).round, key, record)

@@ -5,6 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from zdynamo.core.background.throttle import Account
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.peers.response_times import Numbered
@@ -22,7 +23,7 @@ class Job(Service, Task):
 
     def __init__(self, context: NodeContext) -> None:
         Service.__init__(self, context)
-        Task.__init__(self, context.throttle, context.response_times)
+        Task.__init__(self, Account(context.throttle), context.response_times)
         self._timer = context.timers.add(self._continue)
 
     def wake(self, now: Now) -> None:

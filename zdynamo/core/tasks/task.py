@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Generator, Sequence
 from types import coroutine
 from typing import Any, NamedTuple, TypeVar
 
-from zdynamo.core.background.throttle import Throttle
+from zdynamo.core.background.throttle import Account
 from zdynamo.core.background.timing import TIMEOUT_MS
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.peers.response_times import Numbered, ResponseTimes
@@ -44,12 +44,12 @@ class Task(ABC):
     now: Now
     effects: list[Effect]
 
-    def __init__(self, throttle: Throttle, response_times: ResponseTimes) -> None:
+    def __init__(self, account: Account, response_times: ResponseTimes) -> None:
         self.due_ms = 0
         self.has_ended = False
         self.failure = ""  # The reason, if the task failed or was cancelled.
         self.request_number = 0  # The number of the latest request.
-        self._throttle = throttle
+        self._account = account
         self._response_times = response_times
         self._extended_ms = 0  # The network delay that `extend` has granted since that request.
         # By peer and request number: the type of each awaited response, and the dictionary that collects it.
@@ -105,7 +105,7 @@ class Task(ABC):
     async def wait_for_throttle(self, check: Callable[[], None] = lambda: None) -> None:
         """Return once background work may continue. `check` runs first and after each pause, and may fail the task."""
         check()
-        while pause_ms := self._throttle.pause_ms(self.now.monotonic_ms):
+        while pause_ms := self._account.pause_ms(self.now.monotonic_ms):
             await self.sleep(pause_ms)
             check()
 

@@ -59,4 +59,4 @@ class IndexMigration(Job):
                 batch.bytes += len(copy.encoded)
         if batch.resume_at is None:
             self._index.by_key.remove(partition)
-        self._throttle.spend(batch.bytes)
+        self._account.spend(batch.bytes)

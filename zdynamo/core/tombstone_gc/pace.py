@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
+from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT, Account
 from zdynamo.core.context import NodeContext, Service
 
 # The limits of a step if nothing is owed.
@@ -54,6 +54,7 @@ class Pace(Service):
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
+        self._account = Account(context.throttle)
         self._index = context.replica.tombstones
         self._assigned: Sequence[int] = ()
         self._copies = 1
@@ -90,14 +91,14 @@ class Pace(Service):
         """Return how long to wait before calling again, or 0 if the next step may begin."""
         if self.owed_keys:
             return 0
-        pause_ms = self._throttle.pause_ms(now_ms) if is_throttled and self._credit <= 0 else 0
+        pause_ms = self._account.pause_ms(now_ms) if is_throttled and self._credit <= 0 else 0
         return min(max(pause_ms, self._rest_until_ms - now_ms), RETRY_MS_MAX)
 
     def charge(self, work: Work, *, voters: int) -> None:
         """Charge a step, each of whose rewrites involves `voters` nodes."""
         cost = work.keys * self._copies + len(work.rewrites) * voters
         if cost and self._credit <= 0:
-            self._throttle.spend(cost * KEY_BYTES + work.size // SCAN_DISCOUNT)
+            self._account.spend(cost * KEY_BYTES + work.size // SCAN_DISCOUNT)
         else:
             self._credit -= cost
 

@@ -105,12 +105,12 @@ class Purge(Job):
         while self._drops:
             now_ms = self.now.monotonic_ms
             drop = self._next_to_purge()
-            if drop and not self._throttle.pause_ms(now_ms):
+            if drop and not self._account.pause_ms(now_ms):
                 self._purge_slice(drop.name.encode(), self._drops[drop])
             if now_ms >= self._seal_at_ms or not drop:
                 self._seal_at_ms = now_ms + RETRY_MS
                 self._seal_purged(self.placement)
-            pause_ms = max(PAUSE_MS, self._throttle.pause_ms(now_ms)) if drop else RETRY_MS
+            pause_ms = max(PAUSE_MS, self._account.pause_ms(now_ms)) if drop else RETRY_MS
             await self.sleep(min(pause_ms, RETRY_MS))  # Sealing does not wait for the throttle.
 
     def _next_to_purge(self) -> BucketDrop | None:
@@ -151,5 +151,5 @@ class Purge(Job):
         for target in self._replica.hints.targets_of(key):
             self._replica.hints.remove(target, key)
         self._replica.drop(key)
-        self._throttle.spend(RECORD_BYTES + len(stored) // SCAN_DISCOUNT)
+        self._account.spend(RECORD_BYTES + len(stored) // SCAN_DISCOUNT)
         self._counters["buckets.records_dropped"] += 1

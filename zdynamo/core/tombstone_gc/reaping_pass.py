@@ -18,6 +18,7 @@ from functools import partial
 
 import xxhash
 
+from zdynamo.core.background.throttle import Account
 from zdynamo.core.context import NodeContext
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.replica.replica import Replica
@@ -57,7 +58,7 @@ class ReapingPass(Task):
         heal: Heal,
     ) -> None:
         """Create a pass whose requests all have this `number`. The caller rewrites the registers in `rewrites`."""
-        super().__init__(context.throttle, context.response_times)
+        super().__init__(Account(context.throttle), context.response_times)
         self.partition = partition
         self.began_ms = context.pending.now_ms
         self.remark = ""  # Why records remain although the pass did not fail.

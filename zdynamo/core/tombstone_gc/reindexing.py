@@ -52,7 +52,7 @@ class Reindexing(Job):
         for key, stored in batch.limit(self._store.scan(next_key or start, end)):
             self._replica.tombstones.on_scanned(key, decode_stored(stored[BIRTH_BYTES:]))
             batch.bytes += len(stored) + RECORD_BYTES
-        self._throttle.spend(batch.bytes)
+        self._account.spend(batch.bytes)
         if batch.resume_at is not None:
             self._cursors[bucket] = partition, batch.resume_at[0]
         elif partition + 1 < self.placement.partitions:

@@ -89,7 +89,7 @@ class Relocation(Job):
                     return obstacle
                 self._next_key = key + b"\0"
                 batch.bytes += len(stored)
-                self._throttle.spend((RECORD_BYTES + len(stored)) // SCAN_DISCOUNT)
+                self._account.spend((RECORD_BYTES + len(stored)) // SCAN_DISCOUNT)
             if batch.resume_at is not None:
                 break
             self._partition += 1

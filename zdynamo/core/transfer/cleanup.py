@@ -153,7 +153,7 @@ class PartitionCleanup(PushJob):
             or not is_in_partition(number, key)
             or digest_of(local.get(key, b"")[BIRTH_BYTES:]) != digest
         )
-        self._throttle.spend(len(message.items) * RECORD_BYTES // SCAN_DISCOUNT)
+        self._account.spend(len(message.items) * RECORD_BYTES // SCAN_DISCOUNT)
         return [Send(sender, RecordsCompared(message.request, placement.layout, differs))]
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:

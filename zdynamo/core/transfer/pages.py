@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from zdynamo.core.background.throttle import RECORD_BYTES, TransferThrottle
+from zdynamo.core.background.throttle import RECORD_BYTES, Account
 from zdynamo.core.context import Service
 from zdynamo.core.events import Effect, LogEvent, fields_of_key
 from zdynamo.core.records.record import decode_record
@@ -17,7 +17,7 @@ from zdynamo.protocol.peer import ReplicaRefused
 
 
 def page_for(
-    message: FetchPartition, placement: Placement, replica: Replica, page_bytes: int, throttle: TransferThrottle
+    message: FetchPartition, placement: Placement, replica: Replica, page_bytes: int, account: Account
 ) -> PartitionPage | None:
     """Return the requested page, or None if this node does not serve the partition or the cursor is invalid.
 
@@ -33,7 +33,7 @@ def page_for(
     if partition.state == "quarantining":
         return PartitionPage(message.request, number, settled, round, (), last=False, layout=placement.layout)
     stored = replica.store.scan(*partition_range(number, after))
-    records, last, reached = read_page(stored, message.ranges, min(message.bytes_max, page_bytes), throttle)
+    records, last, reached = read_page(stored, message.ranges, min(message.bytes_max, page_bytes), account)
     return PartitionPage(
         message.request, number, settled, round, records, last, placement.layout,
         durable=partition.knows_round, reached=reached, loss_at_ms=partition.loss_at_ms,

@@ -39,7 +39,7 @@ class PushJob(Job):
             if partition.owned or not self._replica.hints.targets_of(key):
                 digests[key] = digest_of(stored[BIRTH_BYTES:])
             else:  # Hinted handoff delivers this record first.
-                self._throttle.spend((RECORD_BYTES + len(stored)) // SCAN_DISCOUNT)
+                self._account.spend((RECORD_BYTES + len(stored)) // SCAN_DISCOUNT)
             size += len(key) + len(stored)
             if size >= PAGE_BYTES:
                 break
@@ -48,7 +48,7 @@ class PushJob(Job):
     async def _compare(
         self, owners: list[NodeId], partition: Partition, digests: dict[bytes, int]
     ) -> dict[NodeId, RecordsCompared]:
-        self._throttle.spend(len(digests) * RECORD_BYTES // SCAN_DISCOUNT)
+        self._account.spend(len(digests) * RECORD_BYTES // SCAN_DISCOUNT)
         items = tuple(digests.items())
         request = CompareRecords(UNNUMBERED, partition.number, self.placement.layout, items, partition.loss_at_ms)
         comparisons = self.send(owners, request, RecordsCompared)
@@ -71,7 +71,7 @@ class PushJob(Job):
 
     def _deliver(self, owner: NodeId, key: bytes) -> dict[NodeId, ReplicaStored]:
         record = self._replica.fetch(key)
-        self._throttle.spend(RECORD_BYTES + len(record))
+        self._account.spend(RECORD_BYTES + len(record))
         self._counters[self.delivered_counter] += 1
         timeout_ms = self._response_times.timeout_ms([owner], ReplicaStored, TIMEOUT_MS)
         request = ReplayHint(UNNUMBERED, timeout_ms, self._partitions.of(key).round, key, record)

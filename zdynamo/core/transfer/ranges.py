@@ -15,7 +15,7 @@ from typing import NamedTuple
 from msgspec import msgpack
 from xxhash import xxh3_64_intdigest
 
-from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT, TransferThrottle
+from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT, Account
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.protocol.background import RangeDigests
@@ -34,9 +34,7 @@ class Page(NamedTuple):
     reached: bytes  # The last key of the last range that was compared, or b"" if none was.
 
 
-def digest_ranges(
-    stored: Iterable[Entry], page_bytes: int, range_records: int, throttle: TransferThrottle
-) -> RangeDigests:
+def digest_ranges(stored: Iterable[Entry], page_bytes: int, range_records: int, account: Account) -> RangeDigests:
     """Return the digests of the first ranges of a scan of the receiver's store."""
     ranges: list[list[Entry]] = []
     size = range_start = 0
@@ -49,11 +47,11 @@ def digest_ranges(
             range_start = size
         ranges[-1].append(_entry(key, copy))
         size += entry_size
-    throttle.spend(size // SCAN_DISCOUNT)
+    account.spend(size // SCAN_DISCOUNT)
     return tuple((entries[-1][0], _digest(entries)) for entries in ranges)
 
 
-def read_page(stored: Iterable[Entry], ranges: RangeDigests, page_bytes: int, throttle: TransferThrottle) -> Page:
+def read_page(stored: Iterable[Entry], ranges: RangeDigests, page_bytes: int, account: Account) -> Page:
     """Return the first page of a scan of the source's store. A single record may exceed `page_bytes`.
 
     A page does not extend past the last of `ranges`, because the receiver may have the following records too.
@@ -75,8 +73,8 @@ def read_page(stored: Iterable[Entry], ranges: RangeDigests, page_bytes: int, th
             break
         records.append(_entry(key, copy))
         size += entry_size
-    throttle.spend(size, is_sent=True)
-    throttle.spend(omitted_size // SCAN_DISCOUNT)
+    account.spend(size, is_sent=True)
+    account.spend(omitted_size // SCAN_DISCOUNT)
     return Page(tuple(records), key == OWN_KEYS, reached)
 
 
