@@ -390,7 +390,7 @@ def test_a_hint_is_kept_while_all_owners_of_its_key_are_removed():
     assert list(node.hint_backlog) == [node.others[0]]
 
 
-def test_hints_of_an_earlier_batch_are_retargeted_when_the_new_owner_has_capacity():
+def test_several_batches_of_hints_are_retargeted_to_an_owner_with_a_full_backlog():
     before, after = (layout_owned_by(*[owners] * 15, "ade", number=at) for at, owners in ((1, "abc"), (2, "bcd")))
     node = LoneNode(view("e", "abcd", layout=before, down="a"), limits=NodeLimits(hint_count_max=SCAN_MAX))
     for number in range(3 * SCAN_MAX):
@@ -408,21 +408,22 @@ def test_hints_of_an_earlier_batch_are_retargeted_when_the_new_owner_has_capacit
     assert node.node.replica.hints.backlogs == {}
 
 
-def test_two_full_backlogs_whose_targets_have_swapped_partitions_drain():
-    before = layout_owned_by(*["acd", "bcd"] * 7, "cde", "cde", number=1)
-    after = layout_owned_by(*["bcd", "acd"] * 7, "cde", "cde", number=2)
-    node = LoneNode(view("e", "abcd", layout=before, down="ab"), limits=NodeLimits(hint_count_max=1))
-    for number in range(20):
-        key = node.key(b"%d" % number)
-        node.receive("c", StoreHint(number, 1000, 1, 0, key, RECORD, ("ab"[partition_of_storage_key(key) % 2],)))
-    assert sorted(node.node.replica.hints.backlogs) == ["a", "b"]
+def test_full_backlogs_whose_targets_have_swapped_partitions_reach_every_new_owner():
+    owners = ["bcd", "acd", "abd", "abc"]  # Partition 0 has moved away from a, partition 1 from b, and so on.
+    before = layout_owned_by(*(owners[1:] + owners[:1]) * 3, *["cde"] * 4, number=1)
+    after = layout_owned_by(*owners * 3, *["cde"] * 4, number=2)
+    node = LoneNode(view("e", "abcd", layout=before), limits=NodeLimits(hint_count_max=1))
+    keys = {partition_of_storage_key(key): key for key in (node.key(b"%d" % number) for number in range(100))}
+    for partition, target in enumerate("abcd"):
+        node.receive("cdab"[partition], StoreHint(partition, 1000, 1, 0, keys[partition], RECORD, (target,)))
+
     node.step(ViewChanged(view("e", "abcd", layout=after, number=2)))
+    delivered = set()
+    for target, message in sent(node.step(Tick()), ReplayHint):
+        node.receive(target, ReplicaStored(message.request))
+        delivered.add((target, message.key))
 
-    for _ in range(10):
-        node.monotonic_ms += RETRY_MS
-        for target, message in sent(node.step(Tick()), ReplayHint):
-            node.receive(target, ReplicaStored(message.request))
-
+    assert delivered == {(owner, keys[partition]) for partition in range(4) for owner in owners[partition]}
     assert node.node.replica.hints.backlogs == {}
 
 

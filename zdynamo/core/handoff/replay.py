@@ -2,7 +2,7 @@
 
 Each target has a window of records in flight, sent in storage key order. A hint is removed when the target has durably
 stored the current local record. A fallback drops its copy with the last hint. If a target no longer owns the key or was
-removed, its hint is retargeted to the current owners, within their limits.
+removed, its hint is retargeted to the current owners.
 """
 
 from itertools import islice
@@ -163,26 +163,18 @@ class Handoff(Service):
         self._needs_rescan = False
 
     def _retarget(self, owners: list[NodeId], before: NodeId, key: bytes, placement: Placement) -> bool:
-        """Retarget a hint to the owners. Return False and keep the hint if there is no owner, or one will make room.
+        """Retarget a hint to the owners. Return False and keep the hint if there is no owner.
 
-        An owner whose full backlog also awaits retargeting is left to anti-entropy, or each could wait for the other.
+        The limits do not apply, because the record is stored already, and full backlogs could wait for each other.
         """
-        others = [owner for owner in owners if owner != placement.me]
-        full = [owner for owner in others if not self._hints.has_capacity(owner, key)]
-        if len(full) == len(owners) or any(self._can_drain(owner, placement) for owner in full):
+        if not owners:
             return False
         size = len(self._replica.fetch(key))
-        for owner in others:
-            if owner in full:
-                self._counters["hints.refused"] += 1
-            else:
+        for owner in owners:
+            if owner != placement.me:
                 self._hints.add(owner, key, size)
         self._hints.remove(before, key)
         return True
-
-    def _can_drain(self, target: NodeId, placement: Placement) -> bool:
-        """Return True unless the first hint for a target needs retargeting."""
-        return all(target in placement.writers_of(key) for key in islice(self._hints.keys(target, b""), 1))
 
     def _fill_window(self, target: NodeId, replay: Replay, placement: Placement, now: Now) -> list[Effect]:
         """Send hints until the window is full. If hints remain after a complete scan, restart it after a pause."""

@@ -251,6 +251,9 @@ def at_rest(simulation: Simulation) -> Iterator[Violation]:
 def bounded(simulation: Simulation) -> Iterator[Violation]:
     """Check that every count of work in progress is within its limit. This must hold at all times."""
     bounds = _upper_bounds(simulation.limits)
+    layout = simulation.newest_layout
+    if layout and layout.number - layout.amendments > 1:  # An owner can inherit the hints of former owners.
+        bounds["hints for one target"] *= len(simulation.disks)
     for name, node in sorted(simulation.nodes.items()):
         for description, number in node.node.in_progress().items():
             if not 0 <= number <= bounds[description]:
