@@ -1,13 +1,15 @@
 """Applies the defaults and constraints of pydantic dataclasses, which msgspec reads like ordinary dataclasses.
 
 A validator neither replaces nor rejects a stored field. The field is the validator's output, which need not be valid
-input: a password's hash, for example, can exceed the password's length limit.
+input: a password's hash, for example, can exceed the password's length limit. Constraints thus apply only to fields
+that no hook or validator can have set. That depends on which of them a class declares, and never on their code.
 """
 
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import lru_cache
 from itertools import repeat
-from typing import Any, get_args
+from typing import Any, get_args, get_type_hints
 
 from msgspec import inspect
 from msgspec.structs import astuple
@@ -19,6 +21,8 @@ from zdynamo.client.values import NESTING
 FORM_ERRORS = ("_type", "_parsing", "_decode", "is_instance_of")
 # An annotation that has one of these attributes can convert its input.
 CONVERSIONS = ("__get_pydantic_core_schema__", "to_lower", "to_upper")
+CONVERTING_SETTINGS = ("str_to_lower", "str_to_upper")
+HOOKS = ("__post_init__", "__attrs_post_init__", "__attrs_init__")  # attrs adds the last next to a custom `__init__`.
 
 
 def has_pydantic_dataclass(described: Any, seen: set[int]) -> bool:
@@ -31,14 +35,15 @@ def has_pydantic_dataclass(described: Any, seen: set[int]) -> bool:
     return _pydantic_class(described) is not None or has_pydantic_dataclass(astuple(described), seen)
 
 
-def validate_dataclasses(described: Any, data: Any, *, is_valid: bool = False) -> None:
+def validate_dataclasses(described: Any, data: Any, *, is_valid: bool = False, enclosing: tuple[Any, ...] = ()) -> None:
     """Validate the pydantic dataclasses in plain data, and add their missing fields in place. Raises: ValueError.
 
-    If `is_valid`, pydantic has accepted the data as part of an enclosing class.
+    If `is_valid`, pydantic has accepted the data as part of an enclosing class. `enclosing` describes the types
+    around the data.
     """
     if isinstance(data, dict) and (kind := _pydantic_class(described)):
         if not is_valid or not data.keys() >= kind.__pydantic_fields__.keys():
-            instance = _construct(described, data)
+            instance = _construct(described, data, enclosing)
             is_valid = instance is not None
             for field in described.fields:
                 name = field.name
@@ -46,9 +51,10 @@ def validate_dataclasses(described: Any, data: Any, *, is_valid: bool = False) -
                     data[name] = to_plain(default)
         if not _nests_pydantic_dataclass(described.cls):
             return
+    enclosing += (described,)
     for part_type, part in _typed_parts(described, data):
         if type(part) in NESTING:
-            validate_dataclasses(part_type, part, is_valid=is_valid)
+            validate_dataclasses(part_type, part, is_valid=is_valid, enclosing=enclosing)
 
 
 @lru_cache
@@ -56,7 +62,7 @@ def _nests_pydantic_dataclass(kind: Any) -> bool:
     return has_pydantic_dataclass(astuple(inspect.type_info(kind)), seen=set())
 
 
-def _construct(described: Any, data: dict[str, Any]) -> Any:
+def _construct(described: Any, data: dict[str, Any], enclosing: tuple[Any, ...]) -> Any:
     """Return an instance, or None if the class does not accept its stored form as input. Raises: ValueError."""
     validator = _pydantic_class(described).__pydantic_validator__
     try:
@@ -64,25 +70,31 @@ def _construct(described: Any, data: dict[str, Any]) -> Any:
         return validator.validate_python(copied, strict=False, by_name=True)
     except ValueError as error:
         for violation in error.errors():  # type: ignore[attr-defined]  # pydantic wraps every ValueError.
-            if _rejects_stored(violation, described, data):
+            if _rejects_stored(violation, described, data, enclosing):
                 raise ValueError(describe_violation(violation)) from error
         return None
     except Exception:  # A validator can raise anything for its own output, such as an error for a duplicate name.
         return None
 
 
-def _rejects_stored(violation: dict[str, Any], described: Any, data: dict[str, Any]) -> bool:
-    """Return True unless the class itself could have produced the data that violates its rules for input."""
+def _rejects_stored(
+    violation: dict[str, Any], described: Any, data: dict[str, Any], enclosing: tuple[Any, ...]
+) -> bool:
+    """Return True unless the class or one around it could have produced the data that violates a rule for input."""
     if not violation["loc"] or violation["type"].endswith(FORM_ERRORS):
         return False
     name, *inner_path = violation["loc"]
     declared = next((each for each in described.fields if each.name == name), None)
-    if declared is None or name not in data:  # The field is forbidden or missing.
-        return True
+    if declared is None or name not in data:  # The field is forbidden or missing, unless a validator renamed it.
+        return data.keys() != {each.name for each in described.fields}
     if inner_path and has_pydantic_dataclass(declared, seen=set()):  # The inner class is judged separately.
         return False
     kind = _pydantic_class(described)
     if violation["type"] == "unexpected_keyword_argument" or _has_validator(kind, name):  # The class sets the field.
+        return False
+    if _has_hook(kind) or any(_may_change_parts(_class_of(each)) for each in enclosing):
+        return False
+    if "before" in _model_validator_modes(kind) and violation["input"] != data[name]:  # It was converted again.
         return False
     if kind.__pydantic_fields__[name].is_required():
         return True
@@ -90,33 +102,62 @@ def _rejects_stored(violation: dict[str, Any], described: Any, data: dict[str, A
     return bool(data[name] != to_plain(default))  # pydantic does not validate defaults.
 
 
+@lru_cache
 def _has_validator(kind: Any, name: str) -> bool:
     decorators = kind.__pydantic_decorators__
     validators = (decorators.field_validators | decorators.validators).values()
     is_decorated = any(field in (name, "*") for each in validators for field in each.info.fields)
-    hooks = [each.func for each in decorators.model_validators.values() if each.info.mode != "before"]
-    is_assigned = any(_may_assign(hook, kind, name) for hook in [*hooks, getattr(kind, "__post_init__", None)] if hook)
-    return is_decorated or is_assigned or _may_convert(kind.__pydantic_fields__[name].rebuild_annotation())
+    is_configured = any(map(kind.__pydantic_config__.get, CONVERTING_SETTINGS))
+    return is_decorated or is_configured or _may_convert(kind.__pydantic_fields__[name].rebuild_annotation())
 
 
-def _may_assign(hook: Any, kind: Any, name: str) -> bool:
-    """Return True if the code of a hook names the field, or refers to other code that could."""
-    code = getattr(hook, "__code__", None)
-    if code is None:  # A partial function or another callable object.
+def _has_hook(kind: Any) -> bool:
+    """Return True if a class runs code on a whole instance, which can change any of its parts."""
+    has_initializer = hasattr(kind, "__dataclass_params__") and not kind.__dataclass_params__.init
+    return (
+        has_initializer or any(hasattr(kind, name) for name in HOOKS) or bool(_model_validator_modes(kind) - {"before"})
+    )
+
+
+def _may_change_parts(kind: Any) -> bool:
+    """Return True if a class has any hook or validator. Each can change a nested instance after its validation."""
+    return (
+        _has_hook(kind)
+        or bool(_model_validator_modes(kind))
+        or any(_has_validator(kind, name) for name in getattr(kind, "__pydantic_fields__", ()))
+        or any(field.converter or field.validator for field in getattr(kind, "__attrs_attrs__", ()))
+    )
+
+
+def _model_validator_modes(kind: Any) -> set[str]:
+    decorators = getattr(kind, "__pydantic_decorators__", None)
+    validators = decorators.model_validators | decorators.root_validators if decorators else {}
+    return {each.info.mode for each in validators.values()}
+
+
+def _may_convert(annotation: Any, enclosing: tuple[Any, ...] = ()) -> bool:
+    """Return True if an annotation contains a validator or hook. Classes of pydantic are judged separately."""
+    if annotation in enclosing or is_model(annotation) or hasattr(annotation, "__pydantic_validator__"):
+        return False
+    if any(getattr(annotation, name, None) for name in CONVERSIONS):
         return True
-    other_code = {*hook.__globals__, *dir(kind), "setattr", "vars"} - kind.__pydantic_fields__.keys()
-    return bool(code.co_freevars or code.co_cellvars or {name, *other_code}.intersection(code.co_names))
-
-
-def _may_convert(annotation: Any) -> bool:
-    has_conversion = not is_model(annotation) and any(getattr(annotation, name, None) for name in CONVERSIONS)
-    return has_conversion or any(map(_may_convert, get_args(annotation)))
+    parts = [*get_args(annotation), getattr(annotation, "__value__", None)]  # A type alias has a value.
+    if isinstance(annotation, type):
+        with suppress(NameError):
+            parts += get_type_hints(annotation, include_extras=True).values()
+    has_hook = isinstance(annotation, type) and _has_hook(annotation)
+    return has_hook or any(_may_convert(part, (*enclosing, annotation)) for part in parts)
 
 
 def _default_of(kind: Any, name: str, instance: Any, data: dict[str, Any]) -> Any:
     if instance is None:
         return kind.__pydantic_fields__[name].get_default(call_default_factory=True, validated_data=data)
     return getattr(instance, name)
+
+
+def _class_of(described: Any) -> Any:
+    kind = getattr(described, "cls", None)
+    return getattr(kind, "__origin__", kind)
 
 
 def _pydantic_class(described: Any) -> Any:
