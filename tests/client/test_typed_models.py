@@ -373,3 +373,17 @@ def test_values_of_untyped_clients_are_validated(db):
     assert db.bucket("default", type=Line).get("line").value == Line(price=1, at=now)
     with pytest.raises(Malformed, match=r"^key 'order': .* field `lines.0.price`: .*$"):
         db.bucket("default", type=Order).get("order")
+
+
+@pytest.mark.filterwarnings("ignore::zdynamo.errors.FieldChangedWarning")
+def test_a_reordered_field_neither_alters_nor_excuses_another(db):
+    rotated = Annotated[list[int], AfterValidator(lambda items: items[1:] + items[:1])]
+    cents = Annotated[int, AfterValidator(lambda euros: euros * 100)]
+    stable = create_model("Stable", tags=rotated, cents=Annotated[cents, PlainSerializer(lambda cents: cents // 100)])
+    growing = create_model("Growing", tags=rotated, cents=cents)
+
+    db.bucket("default", type=stable).put("k", stable(tags=[1, 2, 3], cents=1))
+    with pytest.raises(TypeError, match=r"`\$.cents`"):
+        db.bucket("default", type=growing).put("k", growing(tags=[1, 2, 3], cents=1))
+
+    assert db.bucket("default", type=stable).get("k").value.cents == 100

@@ -1,6 +1,8 @@
 """Compares a value with the result of reading it back. Paths have msgspec's notation: `$.lines[0].price`."""
 
 import dataclasses
+import math
+import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
@@ -23,6 +25,9 @@ SEQUENCES = (list, tuple, deque)
 INTERCHANGEABLE = ((list, tuple), Set, Mapping, BYTES_LIKE)  # An annotation such as `Sequence` admits several classes.
 CHANGED = "the encoding, a validator or `__post_init__` would change the field whenever it is read"
 MASKED = "pydantic would store a mask instead of the secret: add a field serializer"
+# Rounding errors, including those of single precision below 1. Two readings of `time.time()` must not be this close.
+ROUNDING = {"rel_tol": 1e-15, "abs_tol": 1e-6}
+TEXT_ITEM = re.compile(r"\d+|\D")  # Text can be a joined set. Numbers stay whole, so that timestamps do not match.
 
 
 class Stored(IntEnum):
@@ -45,21 +50,46 @@ class Difference(NamedTuple):
     field: str = ""  # The innermost field, as `Class.name`. Unlike the reason and the path, it never contains data.
 
 
-def find_differences(given: Any, read: Any, stored: Stored = Stored.NORMALIZED) -> Iterator[Difference]:
+def find_differences(
+    given: Any, read: Any, stored: Stored = Stored.NORMALIZED, is_exact: bool = True
+) -> Iterator[Difference]:
     """Yield the parts of `given` that are missing from `read`, or have another class or value there.
 
     Validating the stored data is not enough, because a str in a UUID field, for example, is stored like a UUID.
+    Unless `is_exact`, parts that differ only in order or rounding are omitted.
     """
+    if not is_exact and is_equivalent(given, read, stored):
+        return
     if type(given) is not type(read) and not _has_class_of(given, read):
         if stored is Stored.NORMALIZED or not _is_equal(given, read):
             yield Difference(_describe_classes(type(given), type(read)), stored)
     elif stored is not Stored.NEVER and _has_parts(given.__class__):  # An unstored field can refer to its parent.
-        yield from _compare_parts(given, read, stored)
+        yield from _compare_parts(given, read, stored, is_exact)
     elif not _is_equal(given, read):
         if hasattr(given, "get_secret_value"):
             yield Difference(MASKED, stored)
         else:
             yield Difference(CHANGED, stored if type(given) in SCALARS else max(stored, Stored.AS_GIVEN))
+
+
+def is_equivalent(given: Any, read: Any, stored: Stored = Stored.NORMALIZED) -> bool:
+    """Return True if the stored parts differ at most in the order of items and in rounding.
+
+    A validator such as `list(set(tags))` or `weight / sum(weights)` changes its own output in these ways for some data.
+    """
+    if stored is Stored.NEVER or given is read:
+        return True
+    if isinstance(given, float | Decimal) and isinstance(given, type(read)):
+        return _is_equal(given, read) or math.isclose(given, read, **ROUNDING)
+    if type(given) is type(read) is str:
+        return given == read or sorted(TEXT_ITEM.findall(given)) == sorted(TEXT_ITEM.findall(read))
+    if type(given) is not type(read) or not _has_parts(given.__class__):
+        return not any(find_differences(given, read, stored))
+    if isinstance(given, (*SEQUENCES, Set)):
+        return _has_equivalent_items(given, read, stored)
+    if isinstance(given, Mapping) and given.keys() != read.keys():
+        return False
+    return all(is_equivalent(one, other, max(stored, form)) for _, one, other, form in _pair_parts(given, read))
 
 
 def copy_value(value: Any) -> Any:
@@ -105,7 +135,7 @@ def locate(reason: str, path: str) -> str:
     return reason if path == ROOT else f"{reason} - at `{path}`"
 
 
-def _compare_parts(given: Any, read: Any, stored: Stored) -> Iterator[Difference]:
+def _compare_parts(given: Any, read: Any, stored: Stored, is_exact: bool) -> Iterator[Difference]:
     is_collection = _is_collection(given.__class__)
     if is_collection and not isinstance(given, SEQUENCES):
         for key in given:
@@ -117,9 +147,19 @@ def _compare_parts(given: Any, read: Any, stored: Stored) -> Iterator[Difference
     for name, part, read_part, part_stored in _pair_parts(given, read):
         if part is read_part or (type(part) is type(read_part) and type(part) in SCALARS and part == read_part):
             continue  # The common case needs no call.
-        for found in find_differences(part, read_part, max(stored, part_stored)):
+        for found in find_differences(part, read_part, max(stored, part_stored), is_exact):
             field = found.field or ("" if is_collection else f"{type(given).__name__}.{name}")
             yield Difference(found.reason, found.stored, _path_step(given, name) + found.path, field)
+
+
+def _has_equivalent_items(given: Iterable[Any], read: Iterable[Any], stored: Stored) -> bool:
+    unmatched = deque(sorted(read, key=repr))  # After sorting, the first candidate usually matches.
+    for item in sorted(given, key=repr):
+        index = next((index for index, other in enumerate(unmatched) if is_equivalent(item, other, stored)), None)
+        if index is None:
+            return False
+        del unmatched[index]
+    return not unmatched
 
 
 def _is_equal(given: Any, read: Any) -> bool:

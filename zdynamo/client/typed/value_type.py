@@ -19,6 +19,7 @@ from zdynamo.client.typed.fields import (
     copy_value,
     find_differences,
     find_failing_path,
+    is_equivalent,
     locate,
     run_validators,
 )
@@ -72,25 +73,26 @@ class ValueType(Struct, frozen=True, dict=True):
     def _encode(self, value: object) -> tuple[Encoded, list[Difference]]:
         """Return the data to store, and the differences that the class may intend. Raise for any other difference.
 
-        A class may intend a difference if it excludes the field, or if the value reads back unchanged once the
+        A class may intend a difference if it excludes the field, or if the value reads back equivalent once the
         class's validators have run on it. Otherwise, the encoding loses information or every read changes the field.
         """
         try:
             encoded, read = self._round_trip(value)
             differences = list(find_differences(value, read))
         except UNFIT:  # A validator may still convert a field that was assigned after construction.
-            return self._encode_normalized(value)
-        forms = {each.stored for each in differences}
+            return self._encode_normalized(value, _normalize(value))
+        if not differences or not (forms := {each.stored for each in differences} - {Stored.NEVER}):
+            return encoded, differences
+        # Order or rounding is no reason to validate again, which would convert a field such as `Base64Bytes` twice.
+        normalized = read if is_equivalent(value, read) else _normalize(value)
         if Stored.NORMALIZED in forms:
-            return self._encode_normalized(value)
-        if Stored.AS_GIVEN in forms:
-            # Validators run on both separately, so a part that they generate, such as an ID, differs.
-            self._round_trip_exactly(read, expected=_normalize(value))
+            return self._encode_normalized(value, normalized)
+        # Validators ran on both separately, so a part that they generate, such as an ID, differs.
+        self._verify_round_trip(read, expected=normalized)
         return encoded, differences
 
-    def _encode_normalized(self, value: object) -> tuple[Encoded, list[Difference]]:
-        normalized = _normalize(value)
-        encoded, read = self._round_trip_exactly(normalized, expected=normalized)
+    def _encode_normalized(self, value: object, normalized: object) -> tuple[Encoded, list[Difference]]:
+        encoded, read = self._verify_round_trip(normalized, expected=normalized)
         return encoded, list(find_differences(value, read, Stored.AS_GIVEN))
 
     def _round_trip(self, value: object) -> tuple[Encoded, Any]:
@@ -99,11 +101,11 @@ class ValueType(Struct, frozen=True, dict=True):
         encoded = _apply(encode_value, plain)
         return encoded, self._from_plain(decode_value(*encoded))
 
-    def _round_trip_exactly(self, value: object, *, expected: object) -> tuple[Encoded, Any]:
-        """Return the same as `_round_trip`. Raises: TypeError if a stored part is not read back as expected."""
+    def _verify_round_trip(self, value: object, *, expected: object) -> tuple[Encoded, Any]:
+        """Return the same as `_round_trip`. Raises: TypeError unless the result is equivalent to `expected`."""
         encoded, read = self._round_trip(value)
-        for difference in find_differences(expected, read):
-            if difference.stored is not Stored.NEVER:
+        if any(find_differences(expected, read)):  # The exact comparison is faster.
+            for difference in find_differences(expected, read, is_exact=False):
                 raise TypeError(locate(difference.reason, ROOT + difference.path))
         return encoded, read
 
