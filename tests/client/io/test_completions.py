@@ -1,7 +1,7 @@
 """Delivering outcomes to callers, and packing requests into frames."""
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from queue import SimpleQueue
 from threading import Event, get_ident
 
@@ -112,3 +112,23 @@ def test_at_the_limit_of_blocked_workers_a_future_waits_for_a_free_one(monkeypat
     queue.join(WITHIN_S)
 
     assert waiting.result() == worker
+
+
+@pytest.mark.parametrize("threads_max", [1, 3])
+def test_results_arrive_while_callbacks_block_every_thread(monkeypatch, threads_max):
+    monkeypatch.setattr("zdynamo.client.io.futures.THREADS_MAX", threads_max)
+    released, called = Event(), []
+    with ScriptedNode(ScriptedCluster()) as node, Client(node.address, deadline_ms=int(WITHIN_S * 1000)) as client:
+        node.holds = lambda _: True
+        futures = [client.submit_get(f"k{number}") for number in range(10)]
+        for future in futures:
+            future.add_done_callback(lambda _: released.wait())
+            future.add_done_callback(called.append)
+
+        node.holds = lambda _: False
+        pending = wait(futures, WITHIN_S).not_done
+        released.set()
+
+        assert not pending
+        wait_until(lambda: len(called) == len(futures))
+        assert set(called) == set(futures)

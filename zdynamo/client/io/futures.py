@@ -3,6 +3,9 @@
 Completing a future runs user callbacks and acquires a lock that an interrupted caller may never release. Worker threads
 therefore do this instead of the I/O thread, and a blocked worker is replaced. Under gevent, each future has a greenlet
 instead, because a callback may use objects that belong to the caller's thread.
+
+A worker runs a future's callbacks itself, which saves a thread switch. If it falls behind, it passes them to a second
+queue with separate workers, so that results do not wait for callbacks.
 """
 
 from _queue import SimpleQueue  # not from `queue`, where gevent puts its own
@@ -20,9 +23,9 @@ from zdynamo.errors import DeadlineExceeded
 from zdynamo.system.daemons import Daemon, current_thread, start_daemon
 from zdynamo.system.greenlets import is_gevent_active, new_queue, spawn_greenlet
 
-BLOCKED_AFTER_S = 0.02  # How long one future may delay others before a new worker starts.
+BLOCKED_AFTER_S = 0.02  # How long one future may delay others before a new worker starts, or callbacks are deferred.
 IDLE = float("inf")
-THREADS_MAX = 256  # With this many workers blocked, other futures wait for a free worker or their deadline.
+THREADS_MAX = 256  # Per queue. With this many workers blocked, its other entries wait for a free worker.
 
 
 class CallFuture(Future[Any]):
@@ -30,6 +33,8 @@ class CallFuture(Future[Any]):
 
     Waiting stops shortly after the call's deadline, even if no thread completes the future.
     """
+
+    callback_queue: "FutureQueue | None" = None  # If None, the thread that completes the future runs its callbacks.
 
     def __init__(self, within_ms: int) -> None:
         super().__init__()
@@ -64,6 +69,14 @@ class CallFuture(Future[Any]):
             return self._wait(timeout)
         except DeadlineExceeded as error:
             return error
+
+    def _invoke_callbacks(self) -> None:
+        """Run or defer the callbacks. `Future` calls this after it has woken its waiters."""
+        invoke = Future._invoke_callbacks  # type: ignore[attr-defined]  # The stubs omit it.
+        if self.callback_queue and self._done_callbacks:  # type: ignore[attr-defined]
+            self.callback_queue.put(CallFuture(self.within_ms), read=invoke, outcome=self)
+        else:
+            invoke(self)
 
     def _wait(self, timeout: float | None) -> BaseException | None:
         """Wait for the call, and return its error if it has failed."""
@@ -102,11 +115,12 @@ class Worker:
 class FutureQueue:
     """Outcomes waiting for a worker. The I/O thread adds them and checks that the worker makes progress."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, can_defer: bool = True) -> None:
+        self._deferred = FutureQueue(can_defer=False) if can_defer else None  # Runs only callbacks.
         self._arrived: SimpleQueue[Arrival | None] = SimpleQueue()
         self._workers: list[Worker] = []  # The last worker is active. The others were blocked.
         self._locked: deque[Arrival] = deque()  # Locked futures to retry.
-        self._waiting: set[CallFuture] = set()  # Futures in either queue, or moving between them.
+        self._waiting: dict[CallFuture, float] = {}  # The arrival time of each future that is queued or locked.
         self._check_at_s = 0.0
         self._closed = False
 
@@ -129,13 +143,15 @@ class FutureQueue:
         if self._closed or is_finalizing() or not (self._workers or self._begin()):
             complete(future, read, outcome)  # No worker is available.
         else:
-            self._waiting.add(future)
+            self._waiting[future] = monotonic()
             self._arrived.put((future, read, outcome))
 
     def check_workers(self) -> int | None:
         """Replace the worker if it is blocked. Return the milliseconds until the next check, or None if idle."""
-        if not self._waiting:
-            return None
+        is_idle = not self._waiting  # Read first, because a future stays here until its callbacks are deferred.
+        deferred_ms = self._deferred.check_workers() if self._deferred else None
+        if is_idle:
+            return deferred_ms
         now_s = monotonic()
         if now_s >= self._check_at_s:
             self._check_at_s = now_s + BLOCKED_AFTER_S
@@ -154,6 +170,8 @@ class FutureQueue:
         thread = self._workers[-1].thread if self._workers else None
         if thread is not None and thread is not current_thread():
             thread.join(timeout_s)
+        if self._deferred and self._deferred._closed:
+            self._deferred.join(timeout_s)
 
     def _begin(self) -> bool:
         """Start a new active worker. Return False if no thread can be started."""
@@ -174,15 +192,28 @@ class FutureQueue:
             arrived = self._arrived.get()
             if arrived is None:
                 self._arrived.put(None)  # Stop the other workers too.
+                if self._deferred:
+                    self._deferred.close()
                 return
             future = arrived[0]
             if future.is_locked:
                 if future.is_over:
-                    self._waiting.discard(future)
+                    del self._waiting[future]
                 else:
                     self._locked.append(arrived)
                 continue
-            self._waiting.discard(future)
             worker.busy_since_s = monotonic()
-            complete(*arrived)
+            if self._should_defer(waited_s=worker.busy_since_s - self._waiting[future]):
+                future.callback_queue = self._deferred
+                complete(*arrived)
+                del self._waiting[future]
+            else:
+                del self._waiting[future]
+                complete(*arrived)
             worker.busy_since_s = IDLE
+
+    def _should_defer(self, waited_s: float) -> bool:
+        """Return True if results are late, earlier callbacks are still queued, or the worker could not be replaced."""
+        return self._deferred is not None and (
+            waited_s >= BLOCKED_AFTER_S or bool(self._deferred._waiting) or len(self._workers) >= THREADS_MAX
+        )
