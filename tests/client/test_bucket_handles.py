@@ -50,3 +50,9 @@ def test_a_pickled_handle_keeps_its_bucket():
         Client("127.0.0.1:7400").bucket(None)
 
     assert pickle.loads(pickle.dumps(Client("127.0.0.1:7400").bucket("notes")))._bucket == "notes"
+
+
+def test_the_repr_shows_only_the_addresses_and_the_bucket():
+    handle = Client("127.0.0.1:7400,127.0.0.1:7410", token="none").bucket("notes")
+
+    assert repr(handle) == "<Client addresses=['127.0.0.1:7400', '127.0.0.1:7410'] bucket='notes'>"

@@ -128,6 +128,9 @@ class BaseClient(Generic[V, N]):
     def _credentials(self) -> tuple[Credential, ...]:
         return own_credentials() if self._token is None else credentials_of(self._token)
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} addresses={list(self._addresses)} bucket={self._bucket!r}>"
+
     def __copy__(self) -> Self:
         """Return an open client with the same settings and separate connections. Close it separately."""
         clone = object.__new__(type(self))
