@@ -126,6 +126,10 @@ def test_a_spreadsheets_csv_is_read_like_a_clean_file():
         ("from_csv.py /dev/stdin --key id", USERS.decode().encode("cp1252"), "--encoding"),
         ("from_csv.py /dev/stdin --key id --key name", USERS + b"Total,,1220,\n", "line 6 has an empty cell"),
         ("from_csv.py /dev/stdin", b"", "empty"),
+        ("from_csv.py /dev/stdin --key id", b"1,tea\n2,milk\n", "pass --columns"),
+        ("from_csv.py /dev/stdin", b'id,name\n1,"a \\"b\\", c"\n', "pass --escape"),
+        ("from_csv.py /dev/stdin", b'id,name\n1,"open\n2,milk\n', "line 2 is not valid CSV"),
+        ("from_csv.py /dev/stdin", b"id,name\n1,th\xe9\n", "line 2 has another encoding"),
         ("from_etcd.py", b'{"header": {}, "more": true}', "--limit"),
         ("from_consul.py", USERS, "consul kv export"),
         ("from_dynamodb.py --key user", ITEMS, "--sort-key"),
@@ -190,6 +194,37 @@ def test_arrays_without_records_load_by_following_the_linked_section(shape, text
 
     assert b"loading.md#json" in refused.stderr and not advised_filters(refused)
     assert shell(f"{command} input | zdynamo load --bucket arrays", tmp_path, address) == "2 keys written\n"
+
+
+@pytest.mark.parametrize(
+    ("data", "names"),
+    [
+        (b'1,"a \\"b\\", c"\r\n2,"two\nlines"\r\n3, x\\\\N\r\n', ['a "b", c', "two\nlines", " x\\N"]),
+        (b'1\t"a, b\n2\tc"\n3\t\\N\n4\tx\r\\\ny\\\tz\\0\n5\tx\\ny', ['"a, b', 'c"', None, "x\r\ny\tz\0", "x\ny"]),
+    ],
+    ids=["Cassandra", "MySQL"],
+)
+def test_an_export_without_a_header_and_with_escapes_keeps_every_row(data, names):
+    converted = convert("from_csv.py /dev/stdin --columns id,name --escape --key id", data)
+
+    assert [json.loads(line)["value"]["name"] for line in converted.stdout.splitlines()] == names
+    assert converted.stderr == b""
+
+
+@pytest.mark.parametrize(
+    ("flags", "data", "warning"),
+    [
+        ("", b"1,tea\n2,milk\n", "line 1: used ['1', 'tea'] as the header"),
+        ("--key a", b"a,b\n1,2\na,b\n", "line 3: skipped a row that repeats"),
+        ("--key a", b"a,b\n,\n1,2\n,\n", "line 2 and 1 more: skipped a row whose cells are all empty"),
+        ("--key a", b'a,b\n1,"x\n2,y"\n', "line 2: a cell spans lines"),
+        ("--key a", b"a,b\n1,\\N\n", "line 2: backslashes were kept"),
+    ],
+)
+def test_a_row_that_is_skipped_or_may_be_misread_is_reported(flags, data, warning):
+    converted = convert(f"from_csv.py /dev/stdin {flags}", data)
+
+    assert converted.returncode == 0 and converted.stderr.decode().startswith(warning)
 
 
 def test_rows_without_a_key_are_numbered():

@@ -1,23 +1,126 @@
-"""Convert a CSV file with a header to lines for `zdynamo load`. See docs/guide/loading.md."""
+"""Convert a CSV file to lines for `zdynamo load`. See docs/guide/loading.md."""
 
 import argparse
 import csv
 import json
+import re
 import sys
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from copy import copy
+from itertools import tee
+
+DELIMITERS = ",;\t|"
+NULL = "\ud800"  # Represents \N until the cells are split. Decoded text cannot contain it.
+ESCAPES = {"N": NULL, "0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "\x1a"}
+ENCODING_REMEDY = "pass it with --encoding, such as cp1252 or utf-16"
+QUOTING_REMEDY = "pass --escape if backslashes escape characters, or --quote '' if cells are not quoted"
+
+warned_lines: defaultdict[str, set[int]] = defaultdict(set)
 
 
-def read_header(line: str, key_columns: list[str]) -> tuple[list[str], str]:
-    """Return the column names and the delimiter."""
-    if not line:
+def warn(number: int, text: str) -> None:
+    """Record a warning about a line. Each kind is printed once, at the end."""
+    warned_lines[text].add(number)
+
+
+def read_lines(file: Iterable[str], *, has_escapes: bool) -> Iterator[str]:
+    """Yield each line in the form that `csv` reads, in which a backslash makes the next character literal."""
+    for number, line in enumerate(file, 1):
+        if re.search("[\udc80-\udcff]", line):
+            sys.exit(f"line {number} has another encoding: {ENCODING_REMEDY}")
+        if has_escapes:
+            terminated = line.removesuffix("\n") + "\n"
+            # MySQL does not escape a carriage return.
+            yield re.sub(r"\\(.)|\r(?!\n)", lambda found: "\\" + ESCAPES.get(found[1], found[0][-1]), terminated)
+        else:
+            if re.search(r'\\(["\\,\t\n]|N\b)', line):
+                warn(number, "backslashes were kept; if they escape characters, pass --escape")
+            yield line
+
+
+def read_rows(
+    lines: Iterator[str], delimiter: str, options: argparse.Namespace, *, is_padded: bool
+) -> Iterator[tuple[int, list[str]]]:
+    """Yield the first line number and the cells of each row. Raises: csv.Error."""
+    default_quote = "" if options.escape and delimiter == "\t" else '"'  # MySQL's default format has no quotes.
+    quote = default_quote if options.quote is None else options.quote
+    rows = csv.reader(
+        lines,
+        delimiter=delimiter,
+        quotechar=quote or None,
+        quoting=csv.QUOTE_MINIMAL if quote else csv.QUOTE_NONE,
+        escapechar="\\" if options.escape else None,
+        skipinitialspace=is_padded,
+        strict=True,
+    )
+    number = 1
+    try:
+        for cells in rows:
+            if quote and rows.line_num > number and "".join(cells).count(delimiter) >= len(cells) - 1:
+                warn(number, f"a cell spans lines that could be separate rows; if they are, {QUOTING_REMEDY}")
+            yield number, cells
+            number = rows.line_num + 1
+    except csv.Error as error:
+        raise csv.Error(f"line {number} is not valid CSV ({error}): correct it, or {QUOTING_REMEDY}") from None
+
+
+def choose_delimiter(lines: Iterator[str], first_line: str, options: argparse.Namespace) -> str:
+    """Return the delimiter with which the first row has the expected columns, or else the most frequent one."""
+    by_frequency = sorted(DELIMITERS, key=first_line.count, reverse=True)
+    preferred = ["\t"] if options.columns and "\t" in first_line else []  # Its cells can have any number of commas.
+    for delimiter in preferred + by_frequency:
+        with suppress(csv.Error):
+            rows = read_rows(copy(lines), delimiter, options, is_padded=True)
+            cells = next((cells for _, cells in rows if not is_empty(cells)), [])
+            names = [name.strip() for name in options.columns or cells]
+            if len(cells) == len(names) and set(options.key) <= set(names):
+                return delimiter
+    return by_frequency[0]
+
+
+def is_empty(cells: list[str]) -> bool:
+    return not "".join(cells).strip()
+
+
+def check_names(cells: list[str], key_columns: list[str], where: str, remedy: str) -> list[str]:
+    """Return the column names, if they are distinct and include those of the key."""
+    names = [cell.strip() for cell in cells]
+    for name in key_columns:
+        if name not in names:
+            sys.exit(f"{where} has no column {name!r}, only {names!r:.80}: {remedy}")
+    if len(set(names)) < len(names):
+        sys.exit(f"{where} has repeated or empty names: {remedy}")
+    return names
+
+
+def read_records(file: Iterable[str], options: argparse.Namespace) -> Iterator[tuple[int, dict[str, str | None]]]:
+    """Yield the line number of each row of data, and its cells by column name."""
+    (lines,) = tee(read_lines(file, has_escapes=options.escape), 1)  # A copy of this iterator can read ahead.
+    first_line = next(filter(str.strip, copy(lines)), "")
+    if not first_line:
         sys.exit("the file is empty: export it again")
-    for delimiter in sorted(",;\t|", key=line.count, reverse=True):
-        names = [name.strip() for name in next(csv.reader([line], delimiter=delimiter, skipinitialspace=True), [])]
-        if set(key_columns) <= set(names):
-            if len(set(names)) < len(names):
-                sys.exit("the header has repeated or empty names: rename or remove those columns, and any title")
-            return names, delimiter
-    wanted = " or no column ".join(map(repr, key_columns))
-    sys.exit(f"the header {line.strip()!r:.80} has no column {wanted}: match its case, and remove any title")
+    delimiter = options.delimiter or choose_delimiter(lines, first_line, options)
+    is_padded = not options.columns and f"{delimiter} " in first_line
+    names = options.columns and check_names(options.columns, options.key, "--columns", "correct the names")
+    for number, cells in read_rows(lines, delimiter, options, is_padded=is_padded):
+        if is_empty(cells):
+            if cells or len(names) == 1:
+                warn(number, "skipped a row whose cells are all empty")
+        elif not names:
+            remedy = "correct the names and remove any title, or pass --columns if the file has no header"
+            names = check_names(cells, options.key, f"the header in line {number}", remedy)
+            if not options.key:
+                warn(number, f"used {names!r:.80} as the header; if this is data, pass --columns")
+        elif [cell.lstrip("\ufeff").strip() for cell in cells] == names:  # Concatenated files repeat their header.
+            warn(number, "skipped a row that repeats the column names")
+        elif len(cells) != len(names):
+            remedy = "correct it, remove any title, or check --delimiter, --escape and --columns"
+            sys.exit(f"line {number} has {len(cells)} cells instead of {len(names)}: {remedy}")
+        else:
+            values = [None if cell == NULL else cell.replace(NULL, "N") for cell in cells]
+            yield number, {name: value for name, value in zip(names, values, strict=True) if name or value}
 
 
 def make_key(cells: list[str]) -> str:
@@ -26,41 +129,46 @@ def make_key(cells: list[str]) -> str:
     return "/".join([*escaped, cells[-1]])
 
 
-def convert(path: str, key_columns: list[str], encoding: str) -> None:
-    with open(path, encoding=encoding, newline="") as file:
-        lines = enumerate(file, 1)
-        header_number, header = next(((number, line) for number, line in lines if line.strip()), (0, ""))
-        names, delimiter = read_header(header, key_columns)
-        rows = csv.reader(file, delimiter=delimiter, skipinitialspace=f"{delimiter} " in header, strict=True)
-        seen: set[str] = set()
-        for cells in rows:
-            if not "".join(cells).strip() or cells == names:  # Concatenated files repeat their header.
-                continue
-            where = f"line {header_number + rows.line_num}"
-            if len(cells) != len(names):
-                sys.exit(
-                    f"{where} has {len(cells)} cells, but the header has {len(names)}: correct it, or remove a title"
-                )
-            row = {name: cell for name, cell in zip(names, cells, strict=True) if name or cell}
-            key_cells = [row.get(name, "").strip() for name in key_columns] or [str(len(seen) + 1)]
+def convert(options: argparse.Namespace) -> None:
+    seen: set[str] = set()
+    newline = "\n" if options.escape else ""
+    with open(options.file, encoding=options.encoding, errors="surrogateescape", newline=newline) as file:
+        for number, row in read_records(file, options):
+            key_cells = [(row.get(name) or "").strip() for name in options.key] or [str(len(seen) + 1)]
             if not all(key_cells):
-                sys.exit(f"{where} has an empty cell in its key: correct or remove the line, or pass no --key")
+                sys.exit(f"line {number} has an empty cell in its key: correct or remove the line, or pass no --key")
             key = make_key(key_cells)
             if key in seen:
-                sys.exit(f"{where}: the key {key!r} is repeated: add a --key for another column, or pass none")
+                sys.exit(f"line {number}: the key {key!r} is repeated: add a --key for another column, or pass none")
             seen.add(key)
             print(json.dumps({"key": key, "value": row}))
+    if not seen:
+        warn(1, "found no rows of data; if the file has some, check its line endings")
+    for text, numbers in warned_lines.items():
+        others = f" and {len(numbers) - 1} more" if len(numbers) > 1 else ""
+        print(f"line {min(numbers)}{others}: {text}", file=sys.stderr)
 
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("file")
 parser.add_argument("--key", action="append", default=[], help="a column of the key; without any, rows are numbered")
+parser.add_argument(
+    "--columns",
+    type=lambda text: text.split(","),
+    default=[],
+    help="comma-separated names, for a file without a header",
+)
+parser.add_argument("--escape", action="store_true", help=r"a backslash escapes the next character, and \N is null")
+parser.add_argument("--delimiter", choices=list(DELIMITERS), metavar="CHARACTER", help="by default, it is detected")
+parser.add_argument("--quote", choices=['"', "'", ""], metavar="CHARACTER", help="encloses cells; '' if nothing does")
 parser.add_argument("--encoding", default="utf-8-sig")
 arguments = parser.parse_args()
 csv.field_size_limit(2**30)
 try:
-    convert(arguments.file, arguments.key, arguments.encoding)
+    convert(arguments)
 except UnicodeError:
-    sys.exit("the file has another encoding: pass it with --encoding, such as cp1252 or utf-16")
-except (OSError, LookupError, csv.Error) as error:
-    sys.exit(f"cannot read {arguments.file} as CSV: {error}")
+    sys.exit(f"the file has another encoding: {ENCODING_REMEDY}")
+except csv.Error as error:
+    sys.exit(str(error))
+except (OSError, LookupError) as error:
+    sys.exit(f"cannot read {arguments.file}: {error}: check the path and --encoding")
