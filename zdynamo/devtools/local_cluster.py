@@ -4,6 +4,7 @@ Each node's standard input is a pipe from this process. However this process exi
 so no orphans remain.
 """
 
+import math
 import os
 import random
 import signal
@@ -211,17 +212,21 @@ class LocalCluster:
         Raises:
             ClusterFailed: A node exits, or the timeout expires.
         """
-        deadline = time.monotonic() + within_seconds if within_seconds else None
+        if waiting := self.wait_for_nodes(within_seconds):
+            logs = ", ".join(str(child.log) for child in waiting)
+            raise ClusterFailed(f"the nodes did not form a cluster within {within_seconds:.0f} s: see {logs}")
+
+    def wait_for_nodes(self, within_seconds: float | None) -> list[Child]:
+        """Return the nodes that do not become ready in time. Raises: ClusterFailed if a node exits."""
+        deadline = time.monotonic() + (within_seconds or math.inf)
         waiting = list(self.children)
-        while waiting:
+        while waiting and time.monotonic() <= deadline:
             waiting = [child for child in waiting if not self._is_ready(child)]
             for child, code in self.ended():  # Checked last, because another process may respond at its address.
                 raise ClusterFailed(
                     f"node {child.name} exited with code {code}: {child.last_words()} (log: {child.log})"
                 )
-            if deadline and waiting and time.monotonic() > deadline:
-                logs = ", ".join(str(child.log) for child in waiting)
-                raise ClusterFailed(f"the nodes did not form a cluster within {within_seconds:.0f} s: see {logs}")
+        return waiting
 
     def ended(self) -> Iterator[tuple[Child, int]]:
         """Yield each node that has exited, with its exit code."""

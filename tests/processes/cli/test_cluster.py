@@ -394,6 +394,31 @@ def test_local_with_a_cluster_key_needs_no_token_to_become_ready(tmp_path: Path,
     assert done.returncode == 0, done.stderr
 
 
+def test_local_ignores_configured_hosts_with_a_note(tmp_path: Path) -> None:
+    config = tmp_path / "node.toml"
+    config.write_text('[node]\nhost = "localhost"\nbind = "127.0.0.2"\n')
+
+    with local("--memory", f"--config={config}", f"--port={free_ports(1)}", nodes=1) as started:
+        assert "ignoring node.host = 'localhost'" in started.process.stderr.readline()
+        assert "ignoring node.bind = '127.0.0.2'" in started.process.stderr.readline()
+
+
+def test_local_names_the_setting_that_keeps_it_from_becoming_ready(tmp_path: Path) -> None:
+    port = free_ports(2)
+    program = (
+        "from zdynamo.cli.commands import local; local.SLOW_START_SECONDS = 0.1; "
+        "from zdynamo.cli.main import run; run()"
+    )
+    command = [sys.executable, "-c", program, "local", f"--data={tmp_path}", "--nodes=1", f"--port={port}"]
+    environment = ENVIRONMENT | {"ZDYNAMO_CLUSTER_SEEDS": f"127.0.0.1:{port + 10}"}
+
+    with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert any("not ready yet: cluster.seeds" in line for line in process.stderr)
+        finally:
+            process.terminate()
+
+
 def test_local_prints_the_variable_that_leads_commands_to_its_cluster() -> None:
     port = free_ports(1)
     command = [sys.executable, "-m", "zdynamo", "local", "--memory", "--nodes=1", f"--port={port}"]

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 WATCH_SECONDS = 0.2
 SIDECAR_SECONDS = 60.0  # Startup timeout of the HTTP sidecars, and of the Redis sidecars and their buckets.
+SLOW_START_SECONDS = 10.0  # After this time, a note explains the wait. It continues, because a recovery can be long.
+ALL_INTERFACES = ("*", "0.0.0.0", "::", "[::]")
 DEFAULT_DATA = Path("zdynamo-data")
 
 NodesOption = Annotated[
@@ -126,6 +128,12 @@ def _shared_flags(
 
     flags = [f"--config={config}"] if config else []
     flags += [f"--key={key}" for key in keys or ()]
+    for name, usable in (("host", (HOST,)), ("bind", (HOST, "", *ALL_INTERFACES))):
+        if (value := getattr(settings.node, name)) not in usable:
+            note(
+                f"ignoring node.{name} = {value!r}, because a local cluster uses {HOST}: to apply it, use zdynamo start"
+            )
+            flags.append(f"--{name}={HOST}")
     if settings.node.redis_port and not redis_port:
         flags.append("--redis-port=0")
     if redis_port and not settings.redis.gateways:
@@ -140,13 +148,27 @@ def _start(cluster: "LocalCluster", folder: Path, settings: "Config", *, as_json
     count = len(cluster.children)
     starting = "1 node is starting; its log" if count == 1 else f"{count} nodes are starting; their logs"
     note(f"{starting}: {folder}/*.log")
-    cluster.wait_ready()
+    if cluster.wait_for_nodes(SLOW_START_SECONDS):
+        note(f"the cluster is not ready yet: {_explain_delay(settings)} (logs: {folder}/*.log)")
+        cluster.wait_ready()
     redis = _wait_for_redis(cluster) if cluster.children[0].redis_port else {}
     http = _wait_for_http(cluster) if settings.node.http == "process" else {}
     if as_json:
         _show_ready_json(cluster, http, redis)
     else:
         _show_ready(cluster, http, redis, settings.redis.sentinel_name)
+
+
+def _explain_delay(settings: "Config") -> str:
+    """Name the settings that can keep a local cluster from forming."""
+    causes = {
+        "cluster.seeds can make the first node wait for another cluster": settings.cluster.seeds,
+        "cluster.auto_join = false makes new nodes wait for `zdynamo join`": not settings.cluster.auto_join,
+        "cluster.replace makes new nodes wait to replace a member": settings.cluster.replace,
+        "node.connect_from can keep the nodes from reaching each other": settings.node.connect_from,
+    }
+    remedies = [f"{cause}, so remove that setting" for cause, applies in causes.items() if applies]
+    return "; ".join(remedies) or "the nodes are still starting, or do not all see each other as alive"
 
 
 def _choose_nodes(
