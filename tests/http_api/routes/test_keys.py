@@ -160,7 +160,7 @@ def test_a_nested_value_is_either_rejected_or_readable_by_every_route(
 
 
 def test_a_stored_value_too_deep_for_json_has_a_distinct_error(http: Http) -> None:
-    http.run(http.client.ask(make_put("deep", (MSGPACK, b"\x91" * 600 + b"\x90"), "default")))
+    http.run(http.client.ask(make_put("deep", (MSGPACK, b"\x91" * 1000 + b"\x90"), "default")))
 
     assert http.get("/kvstore/deep").status_and_code == (500, "stored_malformed")
     assert http.get("/v1/buckets/default/keys/deep").status == 200

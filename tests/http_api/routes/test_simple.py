@@ -1,5 +1,7 @@
 """The simple routes: any JSON under a key, members, ping."""
 
+import re
+
 import pytest
 from support.asgi import SERVED_BY, Http, http_app
 
@@ -104,14 +106,14 @@ def test_ping_is_answered_with_pong(http: Http) -> None:
         (b'{"Key":"bad","Value":1} x', "trailing"),
         (b'{"Key":"bad","Value":123456789012345678901234567890}', "64 bits"),
         (b'{"Key":"","Value":1}', "the key has 0 bytes"),
-        (b'{"Key":"bad","Value":' + b"[" * 5000 + b"]" * 5000 + b"}", "recursion"),
+        pytest.param(b'{"Key":"bad","Value":' + b"[" * 5000 + b"]" * 5000 + b"}", "recursion|nested", id="deep"),
     ],
 )
 def test_an_invalid_key_value_pair_is_400_and_not_stored(http: Http, body: bytes, why: str) -> None:
     refused = http.ask("POST", "/kvstore", body)
 
     assert refused.status == 400
-    assert why in refused.error["message"]
+    assert re.search(why, refused.error["message"])  # The decoder's recursion limit depends on the Python version.
     assert http.get("/kvstore/bad").status == 404
 
 
