@@ -1,7 +1,9 @@
 # `make run` and `make test` need Python 3.11 to 3.14, git and make; everything else goes into .venv.
+# A later Python has no RocksDB, so it is the last choice: `make run` then stores nothing on disk.
 
-PYTHON ?= $(shell for python in python3.11 python3 python3.12 python3.13 python3.14 python; do \
-	$$python -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null && echo $$python && break; done)
+find_python = $(shell for python in python3.11 python3 python3.12 python3.13 python3.14 python python3.15; do \
+	$$python -c 'import sys; sys.exit(not 11 <= sys.version_info.minor $(1))' 2>/dev/null && echo $$python && break; done)
+PYTHON ?= $(or $(call find_python,<= 14),$(call find_python,))
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST := $(BIN)/pytest --dist worksteal
@@ -10,6 +12,8 @@ TEST_INSTALLED := $(VENV)/.test-installed
 INSTALLED := $(VENV)/.installed
 DOCS_INSTALLED := $(VENV)/.docs-installed
 NODE_INSTALLED := $(VENV)/node/.installed
+HAS_ROCKSDB = $(shell $(BIN)/python -c 'from importlib.util import find_spec; print("yes" if find_spec("rocksdict") else "")')
+ROCKSDB_REMEDY := install Python 3.11 to 3.14 for x86-64 or ARM64, run 'make clean', and try again
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
@@ -17,7 +21,8 @@ unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which mus
 
 # The cluster is in zdynamo-data/, unless data/ already has one.
 run: $(RUNTIME_INSTALLED)
-	$(BIN)/zdynamo local --nodes 3 $(if $(wildcard data/*/membership.json),--data data)
+	@test -n "$(HAS_ROCKSDB)" || echo "WARNING: nothing persists. The nodes run in memory, because this Python has no RocksDB. To store data on disk, $(ROCKSDB_REMEDY)." >&2
+	$(BIN)/zdynamo local --nodes 3 $(if $(HAS_ROCKSDB),$(if $(wildcard data/*/membership.json),--data data),--memory)
 
 # Create the starter of docs/lab/index.md, or check it up to its first failing step.
 FILE := docs/lab/mine.py
@@ -101,13 +106,14 @@ clean:
 	rm -rf $(VENV) site .pytest_cache .mypy_cache .ruff_cache .hypothesis
 
 $(RUNTIME_INSTALLED): pyproject.toml constraints.txt
-	@test -n "$(PYTHON)" || { echo "zdynamo needs Python 3.11 to 3.14: install it, or run make PYTHON=/path/to/python" >&2; exit 1; }
+	@test -n "$(PYTHON)" || { echo "zdynamo needs Python 3.11 or later: install it, or run make PYTHON=/path/to/python" >&2; exit 1; }
 	@echo "installing into $(VENV) with $(PYTHON)"
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e .
 	@touch $@
 
 $(TEST_INSTALLED): $(RUNTIME_INSTALLED)
+	@test -n "$(HAS_ROCKSDB)" || { echo "the tests need RocksDB, which this Python lacks: $(ROCKSDB_REMEDY)" >&2; exit 1; }
 	@echo "installing the test runner into $(VENV)"
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[test]'
 	@$(BIN)/pytest --collect-only >/dev/null || true  # Compile the tests once, and not in every worker.

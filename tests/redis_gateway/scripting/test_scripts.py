@@ -139,3 +139,13 @@ def test_the_gateway_process_does_not_load_lua():
     source = "import sys, zdynamo.redis.server; assert 'zdynamo.redis.scripting.scripts' in sys.modules; "
 
     subprocess.run([sys.executable, "-c", source + "assert 'lupa' not in sys.modules"], check=True)
+
+
+def test_without_lua_scripts_are_refused_with_the_remedy_and_other_commands_work(cluster, clients, monkeypatch):
+    sha = clients[0].call("SCRIPT", "LOAD", INCREMENT)
+    monkeypatch.setitem(sys.modules, "lupa", None)
+
+    with redis_gateway(cluster) as gateway, gateway.connect() as client:
+        for command in ("EVAL", INCREMENT, 1, "no-lua"), ("EVALSHA", sha, 1, "no-lua"), ("SCRIPT", "LOAD", INCREMENT):
+            assert b"install zdynamo[lua]" in client.call(*command).text
+        assert client.call("INCR", "no-lua") == 1

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from importlib.util import find_spec
 from itertools import groupby
 
 from msgspec.structs import replace
@@ -24,6 +25,10 @@ from zdynamo.redis.scripting.source import Script, parse_script, sha_of
 from zdynamo.redis.scripting.store import ScriptStore
 
 SHA_LENGTH = 40
+NO_LUA = (
+    "ERR scripts need the package lupa: run the gateway on Python 3.11 to 3.14, "
+    "or install zdynamo[lua], which may need a C compiler, and restart the gateway"
+)
 DISABLED = "ERR scripts are disabled on this gateway: set redis.scripts to true"
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 SEVERAL_KEYS = "CROSSSLOT a script can use only one key: keep related data in one hash"
@@ -45,6 +50,7 @@ class Scripts:
         self, client: LoopClient, settings: RedisSettings, log: ProcessLog, clock: ClusterClock, refusals: Refusals
     ) -> None:
         """Create the commands without starting a process."""
+        self._has_lua = find_spec("lupa") is not None
         self._client = client
         self._settings = settings
         self._clock = clock
@@ -109,6 +115,8 @@ class Scripts:
     def _check_enabled(self) -> None:
         if not self._settings.scripts:
             raise Refusal(DISABLED)
+        if not self._has_lua:
+            raise Refusal(NO_LUA)
 
     def _parse(self, token: bytes, number: int, arguments: Arguments) -> tuple[bytes, Arguments]:
         """Check EVAL or EVALSHA, and return the SHA-1 of the script and its keys."""
