@@ -262,8 +262,8 @@ class LimitSettings(Section):
 
     background_bytes_per_s: Annotated[int, Meta(ge=1024)] = 32 * 2**20
     """Maximum bytes per second for partition transfers, hinted handoff, anti-entropy and waves of reaping. Each record
-    counts an additional 512 bytes. While client latency is elevated, the node reduces the rate to as little as 1/64,
-    but to no less than a quarter for the transfers of recovery and rebalancing."""
+    counts an additional 512 bytes. While client latency is elevated, the node reduces the rate. Each kind of work
+    keeps at least 1/64, and the transfers of recovery and rebalancing keep a quarter."""
 
 
 class LogSettings(Section):
