@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from harness.cluster import run_zdynamo, wait_until
+from harness.cluster import run_zdynamo
 
 from fault_tests.experiment.convergence import DEADLINE_MS, REPLICAS, THREADS, read_all_replicas
 from fault_tests.experiment.history import (
@@ -17,6 +17,7 @@ from fault_tests.experiment.history import (
     written_keys,
 )
 from fault_tests.experiment.plan import Plan
+from fault_tests.experiment.stalls import wait_while_progressing
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.workloads.drop_workers import read_dropped_bucket
 from fault_tests.workloads.group_workers import read_groups
@@ -26,7 +27,7 @@ from zdynamo.client import Client
 from zdynamo.devtools.local_plan import Saved
 
 FOLDER = "backups"
-READY_SECONDS = 120.0  # Timeout for the restored nodes to start, and again to deliver their hints.
+READY_SECONDS = 120.0  # Timeout for the restored nodes to start.
 
 
 def back_up(cluster: ChaosCluster, folder: Path, recorder: Recorder) -> None:
@@ -47,7 +48,7 @@ def verify_restore(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]]
     ) as cluster:  # fmt: skip
         cluster.start()
         cluster.wait_ready(READY_SECONDS)
-        wait_until(lambda: cluster.count_hints() == 0, READY_SECONDS)
+        wait_while_progressing(lambda: cluster.count_hints() == 0, cluster.describe_hints, "restored hints remain")
         recorder.add(RestoreStart())
         keys, quorum = written_keys(recorder.lines), min(REPLICAS, len(names))
         with Client(*cluster.addresses, deadline_ms=DEADLINE_MS) as client, ThreadPoolExecutor(THREADS) as pool:

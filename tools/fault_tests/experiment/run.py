@@ -8,7 +8,6 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
-from harness.cluster import wait_until
 from harness.hosts import why_unavailable
 from harness.output import Progress
 from msgspec.structs import replace
@@ -32,6 +31,7 @@ from fault_tests.experiment.history import (
 )
 from fault_tests.experiment.levelling import sampling
 from fault_tests.experiment.plan import KEEP_MAJORITY, KINDS, Plan
+from fault_tests.experiment.stalls import wait_while_progressing
 from fault_tests.experiment.upgrade import cluster_key, convert, old_client, program_of, reconfigure, upgrade
 from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
@@ -52,9 +52,6 @@ from zdynamo.devtools.local_cluster import ClusterFailed
 
 REJOIN_SECONDS = 60.0  # Timeout for all nodes to see each other alive after the faults.
 RESUME_SECONDS = 10.0  # After link faults alone, replication and gossip must resume within this time.
-RECOVERED_SECONDS = 120.0  # Timeout for refilling a lost disk.
-CHANGE_SECONDS = 180.0  # Timeout for rebalancing after a join or leave.
-POLL_SECONDS = 0.1  # Polling interval during rebalancing.
 FAULT_GAP_SECONDS = 0.3  # Longest delay between the faults of a step.
 NOTICED_SECONDS = 3.0  # Nodes and clients may take this long to notice that a fault has ended.
 STATUS_ATTEMPTS = 10
@@ -194,13 +191,13 @@ class Experiment:
         self._recorder.add(RebalanceSpan(what=what, at_ms=int(began_ms), ended_ms=int(self._recorder.now_ms())))
 
     def _wait_until(self, condition: Callable[[], bool], problem: str) -> None:
-        """Wait until `condition` returns True, restarting nodes that exit. Raises: ClusterFailed on timeout."""
-        deadline = time.monotonic() + CHANGE_SECONDS
-        while not condition():
+        """Wait until `condition` returns True, restarting nodes that exit. Raises: ClusterFailed after a stall."""
+
+        def is_done() -> bool:
             self._restart_exited()
-            if time.monotonic() > deadline:
-                raise ClusterFailed(f"{problem} after {CHANGE_SECONDS:.0f} s")
-            time.sleep(POLL_SECONDS)
+            return condition()
+
+        wait_while_progressing(is_done, self._cluster.describe_partitions, problem)
 
     def _inject_and_recover(self, fault: Fault | None = None) -> None:
         """Inject and clear one step's faults, beginning with `fault`. Wait until all nodes see each other alive."""
@@ -295,7 +292,11 @@ class Experiment:
             self._recorder.add(record)
         if self._cluster.lost_disk:
             self._progress(description="waiting for the lost disk's data to be recovered")
-            wait_until(lambda: self._cluster.has_recovered() and self._cluster.all_vote(), RECOVERED_SECONDS)
+            wait_while_progressing(
+                lambda: self._cluster.has_recovered() and self._cluster.all_vote(),
+                self._cluster.describe_partitions,
+                "the lost disk's data is not recovered",
+            )
             self._cluster.lost_disk = False
         self._before = ended
 

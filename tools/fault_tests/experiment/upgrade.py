@@ -13,6 +13,7 @@ from harness.releases import build_release
 
 from fault_tests.experiment.history import RebalanceSpan, Recorder, UpgradeSpan
 from fault_tests.experiment.plan import Plan
+from fault_tests.experiment.stalls import wait_while_progressing
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.workloads.old_client import OldClient
 from zdynamo.devtools.local_cluster import Child, ClusterFailed
@@ -85,7 +86,11 @@ def convert(cluster: ChaosCluster, recorder: Recorder, progress: Progress) -> No
     at_ms = int(recorder.now_ms())
     before = cluster.topology().layout
     _run_until_accepted(cluster, "placement", "convert", "--yes")
-    wait_until(lambda: cluster.is_balanced() and cluster.count_unowned_partitions() == 0, STEP_SECONDS)
+    wait_while_progressing(
+        lambda: cluster.is_balanced() and cluster.count_unowned_partitions() == 0,
+        cluster.describe_partitions,
+        "the conversion is incomplete",
+    )
     after = cluster.topology().layout
     moved = sum(len({*new} - {*old}) for old, new in zip(before.owners, after.owners, strict=True))
     what = f"conversion from {before.placement} to {after.placement}, which moved {moved} replicas"

@@ -36,6 +36,10 @@ from zdynamo.system.processes import command
 TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is killed.
 HAS_LEFT = "has left the cluster"  # A node's last message after a successful leave.
 NOT_VOTING = ("linearizable.catching_up", "linearizable.owners_incomplete")  # Counters of partitions.
+UNFINISHED = (  # Counters of partitions with work left. They have few values, so they cannot feign progress for long.
+    "partitions.recovering", "partitions.taking_over", "partitions.unshared", "partitions.given_up",
+    "partitions.left_over", "linearizable.copying", *NOT_VOTING,
+)  # fmt: skip
 SENTINELS = 3  # The number of gateways that Sentinel clients can discover.
 
 # Facilities that a run can require.
@@ -290,6 +294,27 @@ class ChaosCluster(KillableCluster):
     def all_vote(self) -> bool:
         """Return True if every node responds and none must catch up before it votes in linearizable buckets."""
         return self._total(lambda status: sum(status.counters.get(name, 0) for name in NOT_VOTING)) == 0
+
+    def describe_partitions(self) -> list[str]:
+        """Describe each node's view of the layout, and the partitions that it must still copy or hand off."""
+        names = self.names
+        statuses = self._observer.descriptions(names)
+        topologies = self._observer.topologies(names)
+        facts = []
+        for name in names:
+            if name not in statuses or name not in topologies:
+                facts.append(f"{name}: no response")
+                continue
+            status = statuses[name]
+            owned = sum(status.id in owners for owners in topologies[name].owners)
+            facts.append(f"{name}: layout step {topologies[name].layout.step}, owns {owned} partitions")
+            facts += [f"{name}: {each} = {status.counters[each]}" for each in UNFINISHED if status.counters.get(each)]
+        return facts
+
+    def describe_hints(self) -> list[str]:
+        """Describe the hints on each node that responds."""
+        statuses = self._observer.descriptions(self.names)
+        return [f"{name}: {sum(hints.count for hints in status.hints)} hints" for name, status in statuses.items()]
 
     def count_hints(self) -> int | None:
         """Count the hints on all nodes. Return None if a node does not respond."""
