@@ -22,9 +22,11 @@ async def test_waiting_connections_are_accepted_in_batches() -> None:
         bound = socket.create_server(("127.0.0.1", 0))
         for _ in range(TURN_ACCEPTS_MAX + 1):
             stack.enter_context(socket.create_connection(bound.getsockname()))
-        stack.enter_context(closing(PlainListener(Recorder, bound, backlog=128)))
+        listener = stack.enter_context(closing(PlainListener(Recorder, bound, backlog=128)))
 
+        was_behind = False
         while not transports:
+            was_behind |= listener.is_behind
             await asyncio.sleep(0)
         first_batch = len(transports)
         await until(lambda: len(transports) == TURN_ACCEPTS_MAX + 1)
@@ -32,3 +34,4 @@ async def test_waiting_connections_are_accepted_in_batches() -> None:
     for transport in transports:
         transport.close()
     assert first_batch == TURN_ACCEPTS_MAX
+    assert (was_behind, listener.is_behind) == (True, False)

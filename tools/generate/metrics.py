@@ -177,6 +177,8 @@ PANELS: dict[str, tuple[Panel, ...]] = {
                 (rate("zdynamo_redis_conflicts_total", "job"), "conflicts"),
                 (rate("zdynamo_redis_multi_key_blocks_total", "job"), "multi-key blocks"),
                 (rate("zdynamo_redis_refusals_total", "job"), "refusals"),
+                (rate("zdynamo_redis_shed_total", "job"), "shed"),
+                (rate("zdynamo_redis_abandoned_total", "job"), "abandoned connections"),
             ),
         ),
         Panel(

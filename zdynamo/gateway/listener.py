@@ -18,6 +18,7 @@ class Listener(ABC):
     """Accepts connections from its creation until `close`, and attaches a new protocol to each."""
 
     def __init__(self, new_protocol: Callable[[], asyncio.Protocol], listening: socket.socket, *, backlog: int) -> None:
+        self.is_behind = False  # The latest iteration left connections waiting in the kernel.
         self._loop = asyncio.get_running_loop()
         self._new_protocol = new_protocol
         self._listening = listening
@@ -30,6 +31,13 @@ class Listener(ABC):
         """Close the listening socket."""
         self._loop.remove_reader(self._listening.fileno())
         self._listening.close()
+
+    def drop_waiting(self) -> None:
+        """Close the connections that wait in the kernel, without reading them."""
+        self.is_behind = False
+        with suppress(OSError):  # No connection is left.
+            for _ in range(self._backlog):
+                self._listening.accept()[0].close()
 
     @abstractmethod
     def _count_pending(self) -> int:
@@ -48,6 +56,7 @@ class Listener(ABC):
         self._loop.call_later(RETRY_S, self._listen)
 
     def _accept(self) -> None:
+        self.is_behind = True
         if self._count_pending() >= self._backlog:
             self._pause()
             return
@@ -55,6 +64,7 @@ class Listener(ABC):
             try:
                 connection, _ = self._listening.accept()
             except (BlockingIOError, ConnectionAbortedError):  # No connection is waiting, or the client has left.
+                self.is_behind = False
                 return
             except OSError:  # For example, the process has no free descriptor.
                 self._pause()

@@ -27,7 +27,10 @@ NAME_BYTES_MAX = 32  # A longer name is counted as UNSUPPORTED.
 
 # The file is an array of words: a header, then one row per command with a count per outcome and the name.
 WORD_BYTES = 8
-CONNECTIONS, CONFLICTS, MULTI_KEY_BLOCKS, REFUSALS, ISOLATED, DOWN, SWITCHES, ROWS, HEADER_WORDS = range(9)
+HEADER_WORDS = 10
+CONNECTIONS, CONFLICTS, MULTI_KEY_BLOCKS, REFUSALS, ISOLATED, DOWN, SWITCHES, ABANDONED, SHED, ROWS = range(
+    HEADER_WORDS
+)
 ROW_WORDS = len(OUTCOMES) + NAME_BYTES_MAX // WORD_BYTES
 FILE_BYTES = (HEADER_WORDS + COMMANDS_MAX * ROW_WORDS) * WORD_BYTES
 COLUMNS = {outcome: column for column, outcome in enumerate(OUTCOMES)}
@@ -72,6 +75,8 @@ class Metrics:
     isolated = HeaderWord(ISOLATED)  # 1 while the process cannot serve keys.
     gateways_down = HeaderWord(DOWN)  # Entries of redis.gateways that fail their probes.
     gateway_switches = HeaderWord(SWITCHES)  # Changes of the gateway that Sentinel clients are sent to.
+    abandoned = HeaderWord(ABANDONED)  # Connections that their clients closed after waiting for a reply.
+    shed = HeaderWord(SHED)  # Commands that load shedding refused.
 
     def __init__(self, descriptor: int = -1) -> None:
         """Map a file from `create_file`. By default the counters are private to this object."""

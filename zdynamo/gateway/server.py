@@ -8,6 +8,7 @@ from collections.abc import Coroutine, Iterable
 from typing import Any, Generic, Protocol, TypeVar
 
 from zdynamo.gateway.listener import Listener, PlainListener
+from zdynamo.gateway.shedding import Shedder
 from zdynamo.gateway.tls_transport import TlsListener
 from zdynamo.system.processes import files_max
 
@@ -34,9 +35,10 @@ class GatewayServer(ABC, Generic[Connection]):
 
     TLS_REQUIRED = b""  # Sent to a client that connects to a TLS port without TLS.
 
-    def __init__(self, *, finish_s: float, check_s: float = CHECK_S) -> None:
+    def __init__(self, shedder: Shedder, *, finish_s: float, check_s: float = CHECK_S) -> None:
         """Create a server that, at shutdown, gives requests in progress `finish_s` seconds to finish."""
         self.connections: set[Connection] = set()
+        self._shedder = shedder
         self._finish_s = finish_s
         self._check_s = check_s
         self._ended = asyncio.Event()
@@ -52,6 +54,7 @@ class GatewayServer(ABC, Generic[Connection]):
             listener: Listener = PlainListener(self._create_connection, listening, backlog=backlog)
         else:
             listener = TlsListener(self._create_connection, listening, tls, backlog=backlog, refusal=self.TLS_REQUIRED)
+        self._shedder.listener = listener
         watchers = [asyncio.create_task(each) for each in (self._check_periodically(), *self._watchers())]
         try:
             await self._ended.wait()

@@ -55,7 +55,7 @@ class AppState:
         self.report_at_s = 0.0  # No traceback is logged before this monotonic time.
         self.unsent_bytes = 0
         self.stalls = StallDetector()
-        self.shedder = Shedder()
+        self.shedder = Shedder(self.log)
         self.bodies_bytes = 0  # Memory reserved for request bodies.
         self.converting = asyncio.Lock()  # Large bodies are converted one at a time, because that needs much memory.
         self.lock_waiters = 0  # Requests that are waiting for a lock.

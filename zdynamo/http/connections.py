@@ -10,11 +10,14 @@ from typing import cast
 import httptools
 from starlette.types import ASGIApp, Scope
 
+from zdynamo.gateway.shedding import Caller
 from zdynamo.http.app_state import AppState
 from zdynamo.http.exchange import CLOSE, Exchange, encode_head
 from zdynamo.http.framework.problems import Problem, busy, malformed
+from zdynamo.http.framework.request import CALLER
 from zdynamo.http.framework.resource import NOT_ASCII
 from zdynamo.http.shortcut import KeyRequest, Responder
+from zdynamo.system.monotonic import now_ms
 
 CONNECTIONS_MAX = 1_000  # One more replaces the connection that was idle longest, or gets 429 if none is idle.
 HEAD_BYTES_MAX = 64 * 2**10  # Limit of unfinished headers or trailers, checked after each read. More gets 431.
@@ -46,6 +49,7 @@ class Connection(asyncio.Protocol):
         self._connections = connections
         self._connections_max = connections_max
         self._tasks = tasks
+        self._caller = Caller(state.shedder)
         self._loop = asyncio.get_running_loop()
         self._parser: httptools.HttpRequestParser | None = self._create_parser()  # None: discard input.
         self._target = b""
@@ -79,6 +83,7 @@ class Connection(asyncio.Protocol):
         self._connections.add(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._caller.on_disconnect(now_ms())
         self._connections.discard(self)
         self._parser = None
         self._writable.set()
@@ -94,6 +99,7 @@ class Connection(asyncio.Protocol):
         self._writable.set()
 
     def data_received(self, data: bytes) -> None:
+        self._caller.on_input()
         self._unparsed_bytes += len(data)
         if self._parser is None:
             if self._unparsed_bytes > DISCARD_BYTES_MAX:
@@ -112,6 +118,7 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Keep the connection open until all complete requests are answered (RFC 9112, 9.6)."""
+        self._caller.on_disconnect(now_ms())
         self._has_input_ended = True
         if self._arriving_since is not None:
             self._refuse(malformed("the connection closed before the request was complete"))
@@ -227,9 +234,11 @@ class Connection(asyncio.Protocol):
             "query_string": url.query or b"",
             "headers": self._headers,
             "client": self._peer,
+            CALLER: self._caller,
         }
 
     def _start(self, exchange: Exchange) -> None:
+        self._caller.on_input()  # An end of input is not read while this request waits behind another.
         if not KeyRequest(self._state, exchange, self._tasks, self._continue_with).start():
             self._continue_with(self._app)
 
@@ -251,6 +260,8 @@ class Connection(asyncio.Protocol):
 
     def _finish(self) -> None:
         exchange = self._exchanges.popleft()
+        if self._caller.running:
+            self._caller.on_finished(self._caller.running)
         self._idle_since, self._idle_s_max = self._loop.time(), KEEP_ALIVE_S
         if exchange.is_answered and exchange.keep_alive and not self.transport.is_closing():
             self._serve_next()

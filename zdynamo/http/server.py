@@ -50,7 +50,7 @@ class Server(GatewayServer[Connection]):
     """Serves the application."""
 
     def __init__(self, state: AppState, *, connections_max: int = CONNECTIONS_MAX, check_s: float = CHECK_S) -> None:
-        super().__init__(finish_s=FINISH_S, check_s=check_s)
+        super().__init__(state.shedder, finish_s=FINISH_S, check_s=check_s)
         self.state = state
         self.tasks: InProgress = set()  # The requests in progress.
         self._app = application(state)

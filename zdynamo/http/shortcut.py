@@ -25,7 +25,7 @@ from zdynamo.http.framework.csrf import is_allowed_host
 from zdynamo.http.framework.media import stored_body
 from zdynamo.http.framework.parameters import PR, PW, TIMEOUT, TTL, R, W, parse_query, percent_decode
 from zdynamo.http.framework.problems import CONTEXT, Problem
-from zdynamo.http.framework.request import INLINE_BYTES_MAX, parse_context
+from zdynamo.http.framework.request import CALLER, INLINE_BYTES_MAX, parse_context
 from zdynamo.http.framework.resource import NO_STORE, error_response, send_response
 from zdynamo.http.routes.keys import read_response, stored_response
 from zdynamo.protocol.client import Get, Put
@@ -62,6 +62,8 @@ class KeyRequest(Struct, eq=False):
         method, path, headers = scope["method"], _match_path(scope["raw_path"]), dict(scope["headers"])
         if path is None or method not in QUERIES or state.spans or not self.exchange.is_ready:
             return False
+        if state.shedder.is_full_for(operations=1):
+            return False
         if len(headers) != len(scope["headers"]) or not HEADERS.issuperset(headers):
             return False
         if state.names is not None and not is_allowed_host(headers.get(b"host", b""), state.names):
@@ -83,6 +85,7 @@ class KeyRequest(Struct, eq=False):
         except (Problem, ZdynamoError):  # The application reports the same error.
             return False
         state.client.send(message, query.get("timeout_ms"), self._on_outcome)
+        scope[CALLER].on_started()
         self.in_progress.add(self)
         return True
 

@@ -26,7 +26,7 @@ class Server(GatewayServer[Connection]):
     TLS_REQUIRED = b"-ERR this port requires TLS: use a rediss:// URL, or redis-cli --tls\r\n"
 
     def __init__(self, gateway: Gateway) -> None:
-        super().__init__(finish_s=FINISH_S)
+        super().__init__(gateway.shedder, finish_s=FINISH_S)
         self.gateway = gateway
         gateway.isolation.on_change = self._on_isolation_changed
         gateway.isolation.on_verdict = gateway.sentinel.confirm_choice

@@ -255,6 +255,6 @@ async def test_interrupted_commands_report_whether_they_may_have_written(cluster
 
         assert [*map(code_of, await data.replies())] == ["TRYAGAIN", "UNKNOWN", "TRYAGAIN", "TRYAGAIN"]
         assert code_of((await flushing.replies())[1]) == "UNKNOWN"
-        await until(lambda: not data.pipeline.running)
+        await until(lambda: not data.pipeline.caller.running)
         await asyncio.sleep(0)
         assert (data.received, data.is_closed) == (b"", True)

@@ -26,7 +26,7 @@ async def test_commands_run_concurrently_up_to_the_window_and_in_order_per_key(c
 
         peer.send(*(f"INCR order{index % 3}" for index in range(WINDOW + 50)))
 
-        assert peer.pipeline.running == WINDOW
+        assert peer.pipeline.caller.running == WINDOW
         assert await peer.replies() == [index // 3 + 1 for index in range(WINDOW + 50)]
 
 
@@ -37,7 +37,7 @@ async def test_a_later_command_does_not_overtake_the_waiting_part_of_an_mset(clu
 
         peer.send("MSET " + " ".join(f"part{index} 1" for index in range(WINDOW + 1)), f"INCR part{WINDOW}")
 
-        assert peer.pipeline.running == WINDOW
+        assert peer.pipeline.caller.running == WINDOW
         assert await peer.replies() == [OK, 2]
 
 
@@ -54,7 +54,7 @@ async def test_only_keyless_commands_and_watch_are_barriers(
 
         peer.send("GET a", *between, "GET b")
 
-        assert (peer.pipeline.running, peer.received) == (running, b"")
+        assert (peer.pipeline.caller.running, peer.received) == (running, b"")
         assert len(await peer.replies()) == len(between) + 2
 
 
@@ -75,7 +75,7 @@ async def test_strict_mode_runs_one_command_at_a_time(cluster: InProcessCluster)
 
         peer.send("GET a", "GET b", "PING")
 
-        assert peer.pipeline.running == 1
+        assert peer.pipeline.caller.running == 1
         assert await peer.replies() == [None, None, PONG]
 
 
@@ -232,6 +232,6 @@ async def test_only_light_commands_in_a_streak_exceed_the_window(cluster, comman
 
         peer.send(*map(command.format, range(WINDOW + 20)))
 
-        assert peer.pipeline.running == WINDOW + extra
+        assert peer.pipeline.caller.running == WINDOW + extra
         assert len(await peer.replies()) == WINDOW + 20
         assert server.gateway.extra_jobs == others

@@ -2,25 +2,15 @@
 
 import asyncio
 
+import pytest
+from support.redis_gateway import code_of, request
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
 from zdynamo.client.engine.flow.control import CALLS_MAX
-from zdynamo.gateway.shedding import DOUBLING_MS, SHEDDING_MS, Shedder
+from zdynamo.gateway.shedding import RETRY_TICKS, RUNNING_MIN
+from zdynamo.redis.replies import OK
+from zdynamo.redis.session.pipeline import WINDOW
 from zdynamo.system.monotonic import now_ms
-
-
-@in_event_loop
-async def test_turns_are_short_after_a_refusal_and_then_grow_until_shedding_ends():
-    shedder = Shedder()
-    shedder.on_refusal(0)
-    started = []
-
-    for at_ms in (0, DOUBLING_MS, SHEDDING_MS):
-        started.append(sum(not shedder.should_shed(1_000, at_ms + elapsed_ms) for elapsed_ms in range(500)))
-        await asyncio.sleep(0)
-
-    assert started == [11, 21, 500]
-    assert not shedder.is_active
 
 
 @in_event_loop
@@ -55,3 +45,56 @@ async def test_a_full_client_finishes_a_read_modify_write_but_refuses_new_comman
         assert started == 1
         assert "TRYAGAIN" in str(refused)
         assert server.gateway.shedder.is_active
+
+
+def pipelining(server, prefix, count=RUNNING_MIN):
+    peer = Peer(server)
+    peer.send(*(f"SET {prefix}-{number} 1" for number in range(count)))
+    return peer
+
+
+def pass_time(server):
+    for _ in range(RETRY_TICKS):
+        server.gateway.shedder.on_tick(now_ms())
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+@in_event_loop
+async def test_a_retry_storm_sheds_new_pipelines_whole_but_no_single_command(cluster, is_reset):
+    async with unbound_server(cluster) as server:
+        admitted = pipelining(server, "admitted", count=1)
+        for _ in range(2):
+            pass_time(server)
+            impatient = pipelining(server, "impatient")
+            pass_time(server)
+            if is_reset:
+                impatient.connection.connection_lost(ConnectionResetError())
+            else:
+                impatient.connection.eof_received()
+
+        refused, single = Peer(server), Peer(server)
+        refused.send(*[request("SET", "refused", 1)] * 30, "EVAL return 0", "MULTI", "INCR refused", "EXEC", "ECHO x")
+        admitted.send(*[request("SET", "admitted", 1)] * 30)
+        single.send("GET refused")
+        *commands, _, _, block, echo = await refused.replies()
+
+        assert [code_of(reply) for reply in (*commands, block)] == ["TRYAGAIN"] * 32
+        assert echo == b"x"
+        assert await admitted.replies() == [OK] * 31
+        assert await single.replies() == [None]
+        assert (server.gateway.metrics.abandoned, server.gateway.metrics.shed) == (2, 32)
+
+
+@in_event_loop
+async def test_clients_that_send_long_pipelines_and_close_have_them_executed(cluster):
+    async with unbound_server(cluster) as server:
+        peers = [Peer(server) for _ in range(3)]
+
+        for peer in peers:
+            peer.send(*[request("INCR", "unawaited")] * (WINDOW + 1))
+            peer.connection.eof_received()
+            pass_time(server)
+        totals = [total for peer in peers for total in await peer.replies()]
+
+        assert set(totals) == set(range(1, 3 * (WINDOW + 1) + 1))
+        assert server.gateway.shedder.running == server.gateway.shedder.busy_callers == 0

@@ -98,7 +98,7 @@ async def test_an_interrupted_single_command_gets_one_reply(cluster: InProcessCl
         peer.send(request(*words))
 
         peer.connection.interrupt()
-        await until(lambda: not peer.pipeline.running)
+        await until(lambda: not peer.pipeline.caller.running)
 
         assert list(map(code_of, await peer.replies())) == [code]
 

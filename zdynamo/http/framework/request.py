@@ -14,7 +14,7 @@ from zdynamo.client.base import DEADLINE_MS
 from zdynamo.http.app_state import JSON_BYTES_EXTRA, AppState
 from zdynamo.http.framework.documents import prepare_json
 from zdynamo.http.framework.parameters import Query, percent_decode, text
-from zdynamo.http.framework.problems import CONTEXT, Problem, malformed, retry_later, with_position
+from zdynamo.http.framework.problems import CONTEXT, Problem, busy, malformed, retry_later, with_position
 from zdynamo.http.framework.responses import JSON
 from zdynamo.system.monotonic import now_ms
 
@@ -23,6 +23,8 @@ EMPTY_BODIES = (b"", b"{}", b"null")  # Some clients send these when they have n
 EMPTY_BYTES_MAX = 64  # Allows for whitespace.
 INLINE_BYTES_MAX = 64 * 2**10  # A larger body is converted in a thread, so that other requests continue.
 ENDS_WITH_INPUT = "zdynamo.ends_with_input"  # A key of the ASGI scope. See `Request.end_with_input`.
+CALLER = "zdynamo.caller"  # The key of the connection's `Caller` in the ASGI scope.
+SHED = "this gateway is overloaded, and has started no operation: send fewer concurrent requests"
 T = TypeVar("T")
 
 
@@ -42,6 +44,13 @@ class Request:
         self._receive = receive
         self._reserved_bytes = 0
         self._due_ms: int | None = None
+
+    def admit(self, operations: int) -> None:
+        """Count key operations as in progress until the response is sent. Raises: Problem if they are shed."""
+        if self.state.shedder.is_full_for(operations):
+            raise busy(SHED)
+        if caller := self._scope.get(CALLER):
+            caller.on_started(operations)
 
     def header(self, name: str) -> str | None:
         """Return a header's value, or None if it is absent. Raises: Problem if it is repeated."""

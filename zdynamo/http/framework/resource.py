@@ -1,6 +1,7 @@
 """Request dispatch for one path: matching, validation and error responses."""
 
 import asyncio
+import re
 import sys
 import time
 import traceback
@@ -11,7 +12,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from zdynamo.client.base import DEADLINE_MS
-from zdynamo.errors import ZdynamoError
+from zdynamo.errors import Overloaded, ZdynamoError
 from zdynamo.http.app_state import AppState
 from zdynamo.http.framework.auth import authenticate
 from zdynamo.http.framework.csrf import check_host, check_origin
@@ -19,10 +20,13 @@ from zdynamo.http.framework.operation import Operation
 from zdynamo.http.framework.parameters import parse_query, pattern_of
 from zdynamo.http.framework.problems import Problem, interrupted, malformed, problem_of, retry_later
 from zdynamo.http.framework.request import Request
+from zdynamo.system.monotonic import now_ms
 
 READING = ("GET", "HEAD")
 DATA = ("/kvstore", "/v1/buckets/")  # Prefixes of the data routes, which are the only routes traced.
 WATCH = "/v1/buckets/{bucket}/watch"  # Not traced, because the trace of a stream would grow without limit.
+# The routes that load shedding counts and refuses. Watches and locks wait by design, and a lease must stay renewable.
+SHEDDABLE = re.compile(r"/kvstore|/v1/buckets/\{bucket\}/(?!watch|locks)")
 # These headers restrict a write, as do all that start with `If-`. Ignoring one would write more than the client wants.
 RESTRICTIONS = frozenset(b"if range content-range zdynamo-context".split())
 VERSION_CONDITIONS = (b"zdynamo-context", b"if-match")
@@ -39,6 +43,7 @@ class Resource:
         self._state = state
         self._path = path
         self._is_traced = path.startswith(DATA) and not path.startswith(WATCH)
+        self._is_sheddable = bool(SHEDDABLE.match(path))
         self._literal = path.partition("{")[0].encode()
         self._with_slash = None if self._literal.endswith(b"/") else self._literal + b"/"
         self._pattern = pattern_of(path)
@@ -80,6 +85,8 @@ class Resource:
                 check_supported("If-Match", request, operation)
             if not operation.body and request.method not in READING:
                 await request.check_no_body()
+            if self._is_sheddable:
+                request.admit(operations=1)
             response = await operation.handler(request)
         except (Exception, asyncio.CancelledError) as error:
             response = error_response(self._state, request.method, error)
@@ -105,6 +112,8 @@ def error_response(state: AppState, method: str, error: BaseException) -> Respon
     """Return the response to a failed request. For a bug, also print the traceback to standard error."""
     if isinstance(error, Problem):
         return error.response()
+    if isinstance(error, Overloaded):
+        state.shedder.on_refusal(now_ms())
     if isinstance(error, ZdynamoError):
         return problem_of(error, is_write=method not in READING).response()
     if isinstance(error, asyncio.CancelledError):  # The server is shutting down.

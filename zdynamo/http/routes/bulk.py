@@ -21,7 +21,7 @@ from zdynamo.http.framework.media import json_of, stored_json, warning_for
 from zdynamo.http.framework.operation import Answer, Body, operation
 from zdynamo.http.framework.parameters import EXACT, KEEP_TTL, PR, PW, TIMEOUT, TTL, R, W
 from zdynamo.http.framework.problems import Problem, busy, malformed, not_found, problem_of
-from zdynamo.http.framework.request import Request, parse_context
+from zdynamo.http.framework.request import SHED, Request, parse_context
 from zdynamo.http.framework.responses import JSON, stream_if_large
 from zdynamo.http.routes.conditions import keeps_ttl
 from zdynamo.http.routes.siblings import merge_siblings, sibling_document
@@ -92,7 +92,8 @@ async def bulk(request: Request) -> Response:
     if len({each.key for each in operations}) < len(operations):
         raise malformed("a key is repeated: operations are unordered, so send each key once")
     if request.state.shedder.should_shed(request.deadline_ms or DEADLINE_MS, now_ms()):
-        raise busy("this gateway is overloaded, and has started no operation: send fewer concurrent requests")
+        raise busy(SHED)
+    request.admit(len(operations))
     types = {each.key: await data_type_of(each.update, request) for each in operations if each.update is not UNSET}
     requests = await request.convert(
         lambda: [_request(each, request, bucket, types, f"operations[{at}]") for at, each in enumerate(operations)]

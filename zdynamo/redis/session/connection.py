@@ -10,6 +10,7 @@ from zdynamo.redis.sentinel.events import Event
 from zdynamo.redis.session.buffers import SMALL_BYTES_MAX
 from zdynamo.redis.session.pipeline import NO_MEMORY, SHUTTING_DOWN, Pipeline
 from zdynamo.redis.session.state import Gateway
+from zdynamo.system.monotonic import now_ms
 
 PIECE_BYTES = 64 * 2**10  # Output is written in pieces, so that it stays in the budget and progress is visible.
 STUCK_S = 30.0  # A connection that is closing, or at a buffer limit, is closed after this long without progress.
@@ -59,6 +60,7 @@ class Connection(asyncio.Protocol):
         self._gateway.metrics.connections = len(self._connections)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._gateway.metrics.abandoned += self.pipeline.caller.on_disconnect(now_ms())
         self._is_lost = True
         self.pipeline.stop()
         self._advance()
@@ -69,6 +71,7 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Answer the remaining requests before closing."""
+        self._gateway.metrics.abandoned += self.pipeline.caller.on_disconnect(now_ms())
         self._has_eof = self._is_last_input = True
         self._advance()
         return True

@@ -16,6 +16,7 @@ from typing import Any
 from msgspec import Struct
 
 from zdynamo.gateway.redis_metrics import UNSUPPORTED, outcome_of
+from zdynamo.gateway.shedding import Caller
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
 from zdynamo.redis.database.failures import OVERLOADED
 from zdynamo.redis.database.streaks import STREAK_MAX
@@ -34,6 +35,7 @@ WINDOW = 256  # Unanswered commands, and also key operations in progress. Later 
 EXTRA_JOBS_MAX = STREAK_MAX  # For the whole process. Further light commands count towards their window.
 UNSENT_BYTES_MAX = 8 * 2**20  # While this many bytes of replies are unsent, no command starts.
 TURN_REQUESTS_MAX = 512  # After this many requests, other connections get a turn.
+COMMAND_LINES = 7  # Those of a SET. Load shedding estimates the length of a pipeline without parsing it.
 
 STALE = Error(b"TRYAGAIN the gateway was paused, so the command may be stale: send it again")
 SHED = b"-%b\r\n" % OVERLOADED
@@ -74,8 +76,9 @@ class Pipeline:
     """
 
     __slots__ = (
-        "_blocker", "_gateway", "_jobs", "_jobs_bytes", "_on_progress", "_sending", "_stale_until", "_unwatched_until",
-        "_window", "final_error", "is_stopped", "needs_input", "output", "parser", "refusal", "running", "session",
+        "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_on_progress", "_sending", "_stale_until",
+        "_unwatched_until", "_window", "caller", "final_error", "is_stopped", "needs_input", "output", "parser",
+        "refusal", "session",
     )  # fmt: skip
 
     def __init__(self, gateway: Gateway, on_progress: Callable[[bool], None]) -> None:
@@ -86,7 +89,7 @@ class Pipeline:
         self.session = Session(gateway, next(gateway.client_ids), is_authenticated=not gateway.tokens.is_required)
         self.parser = RequestParser()
         self.output = bytearray()
-        self.running = 0  # The key operations in progress.
+        self.caller = Caller(gateway.shedder)
         self.needs_input = True  # The parser has no complete request.
         self.is_stopped = False  # No further request will be taken from the parser.
         self.final_error: Error | None = None  # The reason for stopping, unless the client asked for it.
@@ -95,6 +98,7 @@ class Pipeline:
         self._on_progress = on_progress
         self._jobs: list[Job] = []  # An empty deque would add 700 bytes to each idle connection.
         self._jobs_bytes = 0
+        self._is_input_shed = False  # A pipeline is refused whole, because its client would repeat an admitted part.
         self._window = WINDOW  # Plus one for each extra job.
         self._blocker: Job | None = None  # Later requests wait until this job has finished.
         self._sending: Job | None = None  # Later requests wait until all groups of this job are submitted.
@@ -125,6 +129,10 @@ class Pipeline:
         """Accept input. Return False if it needs no `advance`, because it is one single command that has started."""
         if self.is_stopped:
             return True
+        self.caller.on_input()
+        shedder = self._gateway.shedder
+        may_shed = shedder.running >= shedder.running_max and not self._jobs
+        self._is_input_shed = may_shed and shedder.is_full_for(max(1, data.count(b"\n") // COMMAND_LINES))
         parser = self.parser
         if not (self._jobs or self.output) and (arguments := parser.parse_whole(data)):
             return not self._start(arguments, parser.parsed_bytes - len(data), len(data))
@@ -190,7 +198,7 @@ class Pipeline:
 
     def _start(self, arguments: Arguments, offset: int, size: int) -> bool:
         """Create the job of a request, and return True if it has started as a single command."""
-        if self._gateway.shedder.is_active and self._try_shed(arguments[0].lower(), offset):
+        if (self._is_input_shed or self._gateway.shedder.is_active) and self._try_shed(arguments[0].lower(), offset):
             return False
         job = Job(offset, size + ARGUMENT_OVERHEAD_BYTES * len(arguments))
         self._jobs.append(job)
@@ -213,20 +221,25 @@ class Pipeline:
         return False
 
     def _try_shed(self, name: bytes, offset: int) -> bool:
-        """Refuse a data command and return True if this turn has no time for it. A MULTI block stays whole."""
-        session = self.session
-        if name not in COMMANDS or session.block or session.subscriptions or not session.is_authenticated:
+        """Refuse a data command, a script or a whole MULTI block, and return True, if the gateway is too busy."""
+        session, gateway = self.session, self._gateway
+        starts_work = name == b"exec" if session.block else name in COMMANDS or name in (b"eval", b"evalsha")
+        if not starts_work or session.subscriptions or not session.is_authenticated:
             return False
-        if not self._gateway.shedder.should_shed(self._gateway.settings.timeout_ms, now_ms()):
+        is_late = name in COMMANDS and gateway.shedder.should_shed(gateway.settings.timeout_ms, now_ms())
+        if not (self._is_input_shed or is_late):
             return False
-        self._gateway.metrics.command(name, "unavailable")
+        if session.block:
+            transactions.discard(session, [name])
+        gateway.metrics.shed += 1
+        gateway.metrics.command(name, "unavailable")
         self._jobs.append(Job(offset, 0, reply=SHED))
         return True
 
     def _start_single(self, job: Job, arguments: Arguments) -> bool:
         """Start a data command without a `Fanout` if the database accepts it as single. Otherwise return False."""
         session, gateway, name = self.session, self._gateway, arguments[0].lower()
-        if name not in COMMANDS or self.running >= self._window:
+        if name not in COMMANDS or self.caller.running >= self._window:
             return False
         if session.block or session.subscriptions or not session.is_authenticated:
             return False
@@ -241,11 +254,11 @@ class Pipeline:
         except Exception:  # Nothing was sent. The general path fails in the same way, and reports the failure.
             return False
         job.name, job.writes = name, operation.writes
-        self.running += 1
+        self.caller.on_started()
         return True
 
     def _on_single_result(self, job: Job, result: "Reply | CommandError") -> None:
-        self.running -= 1
+        self.caller.on_finished()
         if job.reply is not None:  # The job was answered early.
             return
         try:
@@ -308,9 +321,9 @@ class Pipeline:
         if job.offset < self._stale_until and fanout.unsent and fanout.writes:
             fanout.fail(STALE)
         try:
-            while fanout.unsent and self.running < self._window:
+            while fanout.unsent and self.caller.running < self._window:
                 group, future = fanout.send_next()
-                self.running += 1
+                self.caller.on_started()
                 future.add_done_callback(partial(self._on_result, job, group))
             if not fanout.unsent:
                 self._sending = None
@@ -320,7 +333,7 @@ class Pipeline:
             self._on_exception(job, error)
 
     def _on_result(self, job: Job, group: Group, future: "asyncio.Future[list[Reply] | None]") -> None:
-        self.running -= 1
+        self.caller.on_finished()
         fanout = job.fanout
         if fanout is None:  # The job was answered early.
             _ignore_result(future)
@@ -337,7 +350,7 @@ class Pipeline:
                         fanout.fail(NO_MEMORY)
             except Exception as error:
                 self._on_exception(job, error)
-        self._on_progress(not self.running or job.size > SMALL_BYTES_MAX)
+        self._on_progress(not self.caller.running or job.size > SMALL_BYTES_MAX)
 
     def _run_barrier(self, job: Job, barrier: Barrier) -> None:
         job.barrier = None

@@ -48,7 +48,7 @@ class Gateway:
         self.isolation = IsolationMonitor(client, settings.timeout_ms)
         self.sentinel = SentinelMonitor(settings.gateways, metrics, log)
         self.stalls = StallDetector()
-        self.shedder = Shedder()
+        self.shedder = Shedder(log)
         self.buffers = BufferBudget()
         self.extra_jobs = 0  # The commands in progress that count towards no connection's window.
         self.connections_max = limit_connections(CONNECTIONS_MAX)
