@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
+from hypothesis.internal.entropy import deterministic_PRNG
 from zmq.utils.garbage import GarbageCollectorThread
 
 from zdynamo.system.machine import BOOT_TIME, DARWIN_BIRTH, LINUX_BIRTH
@@ -33,6 +34,9 @@ settings.register_profile("seeded", settings.get_profile("random"), derandomize=
 settings.load_profile("seeded")
 # Hypothesis also draws literals from all imported modules, so its examples would depend on the tests that ran before.
 providers.is_local_module_file = lambda _: False
+# Register Hypothesis's generator now. On Python 3.14, `gc.freeze` hides its owner, and the first use would warn.
+with deterministic_PRNG():
+    pass
 
 
 def pytest_configure(config: pytest.Config) -> None:
