@@ -27,7 +27,7 @@ VALUE_TYPES: dict[DataType, tuple[tuple[type, ...], str]] = {
 # than `TTL_TOLERANCE` are replaced by the longest of them.
 EXACT_TTLS_MAX = 100
 TTL_TOLERANCE = 0.01
-COUNTER_TOLERANCE_MS = 5_000  # Allows for the duration of a request.
+TOUCHABLE_TTL_MS_MIN = 5_000  # A counter with less time left may expire before a touch reaches it.
 
 
 def has_mixed_expiries(found: Found) -> bool:
@@ -108,7 +108,7 @@ def _counter_updates(
     remaining_ms = end_of(current.expires_ms or 0) - now_ms
     if not current:
         yield creation
-    elif remaining_ms <= COUNTER_TOLERANCE_MS:
+    elif remaining_ms <= TOUCHABLE_TTL_MS_MIN:
         yield make_delete(key, bucket)
         yield creation
     else:

@@ -225,8 +225,8 @@ async def _write(client: LoopClient, batch: list[Line], buckets: Mapping[str, Bu
 
 async def _send(client: LoopClient, writes: list[tuple[Line, WriteRequest]], elapsed_ms: int) -> None:
     """Send writes whose TTLs were computed `elapsed_ms` ago, and record each failure in its line."""
-    puts = (_aged(put, elapsed_ms) for _, put in writes)
-    for (line, _), outcome in zip(writes, await client.ask_many([*puts]), strict=True):
+    requests = (_shorten_ttl(write, elapsed_ms) for _, write in writes)
+    for (line, _), outcome in zip(writes, await client.ask_many([*requests]), strict=True):
         try:
             if not isinstance(outcome, Mutated | Modified):
                 context_of(outcome)
@@ -234,7 +234,7 @@ async def _send(client: LoopClient, writes: list[tuple[Line, WriteRequest]], ela
             line.error = str(error)
 
 
-def _aged(write: WriteRequest, elapsed_ms: int) -> WriteRequest:
+def _shorten_ttl(write: WriteRequest, elapsed_ms: int) -> WriteRequest:
     if isinstance(write, Delete) or write.ttl_ms <= 0:
         return write
     return replace(write, ttl_ms=max(1, write.ttl_ms - elapsed_ms))
@@ -257,9 +257,8 @@ def _updates(
 ) -> Sequence[WriteRequest]:
     """Return the updates for a counter, set or map, if any are needed. Raises: Refused, Malformed."""
     for kind, value, expires_ms in _at_most_one(stored, data_type, now_ms):
-        ttls_ms = [
-            _ttl_ms(at, now_ms) if at >= 0 else bucket_ttl_ms for at in stored.element_expires_ms or [expires_ms]
-        ]
+        expiries_ms = stored.element_expires_ms or [expires_ms]
+        ttls_ms = [_ttl_ms(at_ms, now_ms) if at_ms >= 0 else bucket_ttl_ms for at_ms in expiries_ms]
         return replacing_updates(stored, data_type, decode_value(kind, value), ttls_ms, current, now_ms)
     return []
 
