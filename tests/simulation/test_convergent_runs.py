@@ -5,10 +5,14 @@ from random import Random
 
 import pytest
 
-from zdynamo.simulation.convergent.run import ConvergentRun
+from zdynamo.client.api.validation import make_put
+from zdynamo.client.values import encode_value
+from zdynamo.simulation.convergent.run import CAUGHT_UP_MS, ConvergentRun
+from zdynamo.simulation.convergent.workload import PLAIN_BUCKETS, PLAIN_KEYS
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule
 from zdynamo.simulation.run_base import SHORT_KINDS
 from zdynamo.simulation.runs import RunPlan, run, story
+from zdynamo.simulation.scripts import until_answered
 
 VERIFIED = {
     *(f"{kind} writes verified as {state}" for kind in ("counter", "set", "map") for state in ("present", "removed")),
@@ -65,11 +69,15 @@ def test_the_loss_of_every_replica_is_a_violation() -> None:
 
 @pytest.mark.slow
 def test_a_watch_that_misses_a_change_is_a_violation() -> None:
-    broken = ConvergentRun(plan(2))
+    broken = ConvergentRun(plan(1))
     assert broken.form() and broken.work()
+    broken.simulation.run(CAUGHT_UP_MS)  # A resync that is still due would find the changes.
 
     for node in broken.simulation.nodes.values():
         node.node.replica.observer = None  # The subscriptions receive no more changes.
+    for watch in (each.history for each in broken.consumers if each.history.bucket in PLAIN_BUCKETS):
+        for key in filter(watch.matches, PLAIN_KEYS):  # The random workload may write no watched key.
+            broken._scripts.start(until_answered(make_put(key, encode_value("missed"), watch.bucket)), broken._driver)
 
     assert not broken.work_again()
     assert {violation.promise for violation in broken.violations} == {"watch-converges"}
