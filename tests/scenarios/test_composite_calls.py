@@ -32,6 +32,11 @@ def test_racing_calls_end_as_one_of_their_orders_would(seed):
     assert races.coverage["races of two successful calls"] > races.coverage["races"] / 2
 
 
+def after(delay_ms, call):
+    yield Pause(delay_ms)
+    return (yield call)
+
+
 def race(cluster, calls, random):
     """Start the call of each client at about the same time, and return their results."""
     results = {}
@@ -46,28 +51,46 @@ def race(cluster, calls, random):
     return [results[db] for db in calls]
 
 
-def test_a_write_that_keeps_the_ttl_keeps_a_concurrent_extension():
-    cluster, random = start(), Random(0)
-    db, other = cluster.client(), cluster.client()
+@pytest.mark.parametrize("seed", range(4))
+def test_a_write_that_keeps_the_ttl_keeps_an_extension_that_another_node_coordinates(seed):
+    cluster, random = start(seed), Random(seed)
+    db, other = (cluster.client(via=name) for name in "ab")
+    bucket = LATEST if seed % 2 else "default"
     now_ms = other.topology().wall_ms
     for key in map(str, range(30)):
-        db.put(key, 1, ttl_ms=HOUR_MS, w=3)
-        update = operations.update(other, key, lambda _: 2, resolver=max, keep_ttl=True)
+        other.put(key, 1, ttl_ms=HOUR_MS, w=3, bucket=bucket)
+        extension = operations.expire(db, key, 3 * HOUR_MS, bucket=bucket)
+        put = operations.put(other, key, 2, keep_ttl=True, bucket=bucket)
 
-        race(cluster, {db: operations.expire(db, key, 3 * HOUR_MS), other: update}, random)
+        race(cluster, {db: extension, other: after(10, put)}, random)
 
-        assert db.get(key, r=3).expires_ms > now_ms + 2 * HOUR_MS
+        found = db.get(key, r=3, bucket=bucket)
+        assert found.siblings == [2]
+        assert found.expires_ms > now_ms + 2 * HOUR_MS
 
 
-@pytest.mark.parametrize(("route", "w"), [({}, 2), ({"via": "b"}, 3)], ids=["one coordinator", "reported by a replica"])
-def test_an_lww_delete_that_erases_a_concurrent_creation_returns_true(route, w):
+def test_a_write_that_keeps_the_ttl_ignores_the_longer_ttl_of_an_older_version():
+    cluster = start()
+    db = cluster.client(via="a")
+    db.put("key", 1, ttl_ms=3 * HOUR_MS, w=3)
+    cluster.split(["a", "b"], ["c"])
+    db.put("key", 2, ttl_ms=HOUR_MS)
+    expires_ms = db.get("key").expires_ms
+    cluster.heal()
+
+    db.put("key", 3, keep_ttl=True, w=3)
+
+    assert db.get("key").expires_ms == expires_ms
+
+
+def test_an_lww_delete_that_erases_a_concurrent_creation_returns_true():
     cluster, random = start(), Random(0)
-    db, other = cluster.client(), cluster.client(**route)
+    db, other = cluster.client(), cluster.client()
     for key in map(str, range(30)):
         assert not other.get(key, bucket=LATEST)
         put = operations.put(db, key, 1, if_absent=True, bucket=LATEST)
 
-        _, deleted = race(cluster, {db: put, other: operations.delete(other, key, bucket=LATEST, w=w)}, random)
+        _, deleted = race(cluster, {db: put, other: operations.delete(other, key, bucket=LATEST)}, random)
 
         assert deleted.changed or db.get(key, bucket=LATEST, r=3)
 

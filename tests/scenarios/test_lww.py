@@ -1,6 +1,7 @@
 """In last-write-wins buckets, a delete outranks the puts that it missed, and reaping removes hidden siblings."""
 
 import pytest
+from msgspec.structs import replace
 from support.scenarios import (
     BUCKET,
     DEADLINE_MS,
@@ -14,9 +15,10 @@ from support.scenarios import (
     values,
 )
 
+from zdynamo.client.api import operations
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.protocol.client import Absent, ChangeBucket, Explain, Explained
+from zdynamo.protocol.client import Absent, ChangeBucket, Delete, Explain, Explained
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.testkit import simulate
@@ -137,6 +139,75 @@ def test_deleting_an_absent_key_returns_false_causes_no_event_and_leaves_nothing
     assert first_events == ["synced"] * 2
     assert results == [False, False]
     assert events == [None] * 4
+
+
+class SlowDelete:
+    """A delete whose coordinator, b, hears nothing from a, and waits for the response of c to its read."""
+
+    def __init__(self):
+        self.cluster = lww_cluster()
+        self.writer, self._deleter = (self.cluster.client(via=name).bucket(BUCKET) for name in "ab")
+        self.writer.get("k")
+        self._deleter.get("k")
+        self.connections = self.cluster.simulation.order_connections()
+        self.connections.stall(("a", "b"))
+        self.connections.stall(("a", "c"))
+        self._results = []
+
+    def begin(self):
+        def delete():
+            self._results.append((yield operations.delete(self._deleter, "k", bucket=BUCKET)))
+
+        self.connections.stall(("c", "b"))
+        self._deleter._run_in_background(delete())
+        self.cluster.run(20)
+
+    def finish(self):
+        """Return the result of the delete, and whether the key then exists."""
+        self.cluster.run(10)
+        self.connections.resume(("c", "b"))
+        self.cluster.run_until(lambda: self._results)
+        self.connections.resume(("a", "b"))
+        return self._results[0].changed, self._deleter.get("k", r=3).exists
+
+
+def test_a_delete_that_finds_nothing_spares_a_put_that_is_written_during_its_read():
+    delete = SlowDelete()
+    delete.begin()
+
+    delete.writer.put("k", "session", w=1)
+
+    assert delete.finish() == (False, True)
+
+
+def test_a_delete_returns_true_if_a_replica_reports_an_earlier_put_that_its_read_missed():
+    delete = SlowDelete()
+    delete.writer.put("k", "session", w=1)
+    delete.begin()
+
+    delete.connections.resume(("a", "c"))
+
+    assert delete.finish() == (True, False)
+
+
+@pytest.mark.parametrize("exists", [True, False])
+@pytest.mark.parametrize("next_call", ["put", pytest.param("delete", marks=pytest.mark.slow)])
+def test_a_retried_delete_returns_whether_it_has_removed_a_value_although_its_tombstone_was_replaced(exists, next_call):
+    cluster = lww_cluster()
+    db = cluster.client().bucket(BUCKET)
+    if exists:
+        db.put("k", "old")
+    delete = Delete(request_id(), "", DEADLINE_MS, BUCKET, b"k", confirms_retries=True)
+    send_request(cluster.simulation, "a", delete)
+    if next_call == "put":
+        db.put("k", "new")
+    else:
+        db.delete("k")
+
+    done = send_request(cluster.simulation, "b", replace(delete, attempt=2))
+
+    assert done.changed == (exists or next_call == "put")
+    assert db.get("k").exists == (exists and next_call == "put")
 
 
 def test_a_nearly_full_disk_stores_no_tombstone_for_an_absent_key():

@@ -122,7 +122,8 @@ class Delete(Struct, array_like=True, tag=2, frozen=True):
 class Touch(Struct, array_like=True, tag=11, frozen=True):
     """Extend, on W replicas, the TTL of the values that R replicas return. A touch never conflicts with a put.
 
-    From feature level 3 on, it also renews a whole counter, set or map.
+    From feature level 3 on, it also renews a whole counter, set or map. If a touch with a `condition` changes nothing
+    and returns an empty context, the value has been replaced: read the key again.
     """
 
     request: RequestId

@@ -131,6 +131,7 @@ class SiblingSummary(Struct, array_like=True, frozen=True):
     time: int
     request: bytes
     gone: tuple[bytes, ...]
+    is_value: bool = False  # False for a tombstone, and before release 0.7.
 
 
 class ReplicaStored(Struct, array_like=True, tag=9, frozen=True):
@@ -141,6 +142,8 @@ class ReplicaStored(Struct, array_like=True, tag=9, frozen=True):
     has_future: bool = False  # One of those uncovered siblings has a future timestamp.
     # With `beyond`, all siblings after the merge, which release 0.2 omits. Otherwise the uncovered ones with receipts.
     siblings: tuple[SiblingSummary, ...] = ()
+    # The dot and expiry time of each value, in either record, that the merge has replaced with one that expires sooner.
+    lost_ttls: tuple[tuple[Dot, int], ...] = ()
 
 
 class FetchReplica(Struct, array_like=True, tag=10, frozen=True):

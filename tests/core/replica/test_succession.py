@@ -45,7 +45,12 @@ def test_a_successor_has_the_same_effect_as_a_merge(seed, is_by_time):
         if random.random() < 0.8:
             other.receive(name, message)
         if random.random() < 0.9:
-            assert direct.receive(name, message) == merging.receive(name, replace(message, succession=None))
+            successors = direct.node.replica.successors
+            effects = direct.receive(name, message)
+            (merged,) = merging.receive(name, replace(message, succession=None))
+            if direct.node.replica.successors > successors:  # The coordinator knows the TTL of the predecessor.
+                merged = replace(merged, message=replace(merged.message, lost_ttls=()))
+            assert effects == [merged]
             assert state_of(direct.node, direct.store) == state_of(merging.node, merging.store)
     assert direct.node.replica.successors > 40
     assert merging.node.replica.successors == 0

@@ -13,7 +13,7 @@ from zdynamo.client.api.update import Steps, StepsTo, Update
 from zdynamo.client.api.validation import UNSENT, make_touch
 from zdynamo.client.engine.outcomes import answer_of, changed_by, context_of
 from zdynamo.client.values import encode_value, value_of
-from zdynamo.protocol.client import Absent, DescribeCluster, Found, Mutated, Topology
+from zdynamo.protocol.client import Absent, DescribeCluster, Done, Found, Mutated, Topology
 from zdynamo.protocol.levels import CONDITIONS_LEVEL
 from zdynamo.protocol.linearizable import version_in
 
@@ -40,8 +40,12 @@ class Expire(Update):
         may_extend = not ttl_ms or all(sibling.expires_ms for sibling in found.siblings)
         if may_extend and (yield from self._feature_level()) >= CONDITIONS_LEVEL:
             extension = replace(touch, context=found.context, condition="extends")
-            if changed_by((yield self._call(extension))):
+            done = answer_of((yield self._call(extension)), Done)
+            if done.changed:
                 return True
+            if not done.context:  # A put could undo the write that has overtaken the extension.
+                self._may_be_applied = True
+                raise errors.ConditionFailed(found.context)
         put = self._put_encoded(self._stored(found), ttl_ms=ttl_ms, if_context=found.context)
         context_of((yield self._call(put)))
         return True

@@ -116,6 +116,7 @@ class Update:
         self._r, self._w, self._ttl_ms, self._keeps_ttl = r, w, ttl_ms, keep_ttl
         make_put(key, ("", b""), bucket, w=w, ttl_ms=ttl_ms)  # Validates the write arguments before the first read.
         self._pauses = 0
+        self._may_be_applied = False  # Set by `Expire` when it repeats an extension.
 
     def steps(self) -> Steps:
         """Yield the calls and pauses of the update, and return the resulting value.
@@ -128,7 +129,7 @@ class Update:
             except UNWRITTEN as error:
                 pause = self._pause()
                 if self._left_ms <= pause.ms:
-                    raise _update_error(error) from None
+                    raise _update_error(error, may_be_applied=self._may_be_applied) from None
                 yield pause
 
     def _attempt(self) -> Steps:
@@ -222,7 +223,9 @@ class Update:
         return Pause(min(self._jitter() * longest_ms, max(0, self._left_ms)))
 
 
-def _update_error(error: errors.RequestError) -> errors.RequestError:
+def _update_error(error: errors.RequestError, *, may_be_applied: bool) -> errors.RequestError:
+    if may_be_applied:
+        return errors.DeadlineExceeded("a concurrent write may have undone the new TTL: retry", may_be_applied=True)
     if isinstance(error, errors.ConditionFailed):
         return errors.DeadlineExceeded(
             "concurrent writes kept changing the key until the deadline: nothing was written", may_be_applied=False

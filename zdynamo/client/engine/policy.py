@@ -47,7 +47,7 @@ def retry_policy(request: ClientRequest, routes: Routes, value_bytes: int, *, is
             first_node = "first_owner"
             is_comparable &= routes.topology is None  # The bucket may yet prove to be linearizable.
         elif type(request) is Put and request.ttl_ms == KEEP_TTL:
-            first_node = "first_near"  # Another coordinator could miss the TTL that a concurrent `expire` sets.
+            first_node = "first_near"  # One coordinator orders any number of these puts and `expire` calls.
         elif type(request) is Delete and not request.context and request.bucket in routes.lww:
             first_node = "first_near"  # Another coordinator could hide a conditional put without finding it.
         elif type(request) is Put and not (request.context or request.bucket in routes.lww):

@@ -9,6 +9,7 @@ from itertools import islice, pairwise
 from typing import Literal, Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
@@ -23,6 +24,7 @@ from zdynamo.core.records.record import (
     digest_of,
     encode_record,
     last_written,
+    lost_ttls,
     merge,
     receipts_in,
     uncovered,
@@ -294,7 +296,10 @@ class Replica:
                 return ReplicaRefused(request, "disk")
             new = encoded if merged is record else encode_record(merged)
             self._put(key, NO_BIRTH if stored is None else stored[:BIRTH_BYTES], local, local_encoded, merged, new)
-        return ReplicaStored(request) if merged is record else self.acknowledge(request, record, merged)
+        response = ReplicaStored(request) if merged is record else self.acknowledge(request, record, merged)
+        if stored is None or self.buckets.type_of_key(key).data_type:
+            return response
+        return replace(response, lost_ttls=lost_ttls(merged, local, record))
 
     def accept(self, ballot: Accept) -> RegisterRefusal:
         """Stage a proposed register like `merge`, in a partition that has promised the ballot's term."""
@@ -398,4 +403,4 @@ class Replica:
 
 
 def _summaries(siblings: Sequence[Sibling]) -> tuple[SiblingSummary, ...]:
-    return tuple(SiblingSummary(each.dot, each.time, each.request, each.gone) for each in siblings)
+    return tuple(SiblingSummary(each.dot, each.time, each.request, each.gone, not each.tombstone) for each in siblings)
