@@ -17,7 +17,7 @@ ROCKSDB_REMEDY := install Python 3.11 to 3.14 for x86-64 or ARM64, run 'make cle
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run lab test test-slow test-all test-deploy soak chaos lint bench docs serve-docs options metrics protocol reference learn picture clean
+.PHONY: run lab shop test test-slow test-all test-deploy soak chaos lint bench docs serve-docs options metrics protocol reference learn picture clean
 
 # The cluster is in zdynamo-data/, unless data/ already has one.
 run: $(RUNTIME_INSTALLED)
@@ -28,6 +28,10 @@ run: $(RUNTIME_INSTALLED)
 FILE := docs/lab/mine.py
 lab: $(RUNTIME_INSTALLED)
 	@$(BIN)/python docs/lab/lab.py "$(FILE)"
+
+# Measure the lab's node during faults, or explain one lost item or stale read. Example: make shop EXPLAIN="healthy lost"
+shop: $(RUNTIME_INSTALLED)
+	@$(BIN)/python docs/lab/lab.py "$(FILE)" shop $(EXPLAIN)
 
 # Each worker collects all tests, so more than three cost more than they save. Fewer leave a core idle while tests wait.
 test: $(TEST_INSTALLED)
@@ -52,6 +56,7 @@ soak: $(INSTALLED)
 	$(BIN)/zdynamo simulate --seed $(SEED) --seeds 70 --jobs 2 --consistency latency
 	$(BIN)/zdynamo simulate --seed $(SEED) --seeds 300 --jobs 2 --consistency accidents
 	DISK_FAULTS=all $(PYTEST) -n 2 tests/storage/test_fault_matrix.py tests/storage/test_crashes.py
+	PYTHONPATH=tools:docs/lab $(BIN)/python -m generate.learn.lab_figures
 	$(BIN)/python tools/mutate.py $(ARGS)
 
 # Inject faults into a temporary cluster under load. `make chaos ARGS=--help` lists the options.
@@ -94,9 +99,9 @@ reference: $(RUNTIME_INSTALLED)
 	$(BIN)/python tools/generate/cli_reference.py
 
 # Run the scripts of docs/learn, and rewrite their output in the chapters and the diagrams in docs/learn/diagrams.
-# Also copy the functions of the lab's solution into the chapters.
+# Also copy the functions of the lab's solution into the chapters, and measure the figures of the lab's page.
 learn: $(INSTALLED)
-	PYTHONPATH=tools $(BIN)/python -m generate.learn
+	PYTHONPATH=tools:docs/lab $(BIN)/python -m generate.learn
 
 # Take the screenshots in docs/images, which needs Chromium.
 picture: $(INSTALLED)

@@ -1,7 +1,7 @@
 """A miniature Dynamo node, in seven steps. It keeps its data in memory.
 
 `await self.call("b", "fetch", key)` runs `on_fetch(key)` on member b, and returns the result. It raises Failed if b
-raises Failed, or does not respond in 0.5 s. A node can call itself. Other requests run during every `await`.
+raises Failed, or does not respond in 0.5 s. A node can call itself. Other requests run while a call waits.
 """
 
 import asyncio

@@ -6,22 +6,33 @@ from pathlib import Path
 
 import pytest
 from generate.learn.chapters import FOLDER, LAB_CODE, with_lab_code
-from lab import EXERCISE, run_check, starter
+from generate.learn.lab_figures import design_source
+from lab import EXERCISE, starter
+from runner import run_check
 from steps import STEPS
 
 HERE = Path(__file__).parent
 LAB = FOLDER.parent / "lab"
 SOLUTION = (LAB / "solution.py").read_text()
 MISTAKES = tomllib.loads((HERE / "mistakes.toml").read_text())
+AFFECTED_STEPS = {
+    "always_available": [2, 5, 6, 7],
+    "anti_entropy": [6, 7],
+    "broadcast": [1],
+    "counting": [1, 2, 6, 7],
+    "push_only": [1, 2, 4, 5, 6, 7],
+    "remedies": [2, 5, 6, 7],
+    "rendezvous": [4, 5, 6, 7],
+}
 
 
 @pytest.fixture
 def first_failure(tmp_path):
-    def check_source(source, skipped=()):
+    def check_source(source, steps):
         path = tmp_path / "mine.py"
         path.write_text(source)
         for number, checks in enumerate(STEPS.values(), start=1):
-            if number in skipped:
+            if number not in steps:
                 continue
             for check in checks:
                 if report := run_check(str(path), check):
@@ -34,7 +45,7 @@ def first_failure(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("solved", range(8))
 def test_a_step_fails_until_it_is_solved(solved, first_failure):
-    step, report = first_failure(starter(solved))
+    step, report = first_failure(starter(solved), steps=[solved, solved + 1])
 
     assert step == (solved + 1 if solved < 7 else None), report
     assert "Still waiting" not in report
@@ -45,23 +56,23 @@ def test_a_step_fails_until_it_is_solved(solved, first_failure):
 def test_a_mistake_fails_at_the_step_that_teaches_it(mistake, first_failure):
     source = starter(solved=mistake["step"])
     assert source.count(mistake["right"]) == 1
-    skipped = [step for step in (1, 4) if step < mistake["step"]]  # Later mistakes affect neither gossip nor the ring.
+    written_in = next(step for step in range(8) if mistake["right"] in starter(step))
+    steps = {*range(written_in, mistake["step"])} - {1, 4}  # Later mistakes affect neither gossip nor the ring.
 
-    step, report = first_failure(source.replace(mistake["right"], mistake["wrong"]), skipped)
+    step, report = first_failure(source.replace(mistake["right"], mistake["wrong"]), {*steps, mistake["step"]})
 
     assert step == mistake["step"], report
     assert re.search(r"Expected: .+\nGot: ", report)
-    if step not in (3, 4):  # The ring's functions send no messages.
-        assert re.search(r"Actions.+ n=.+ ask .+Last messages.+ -[>x] ", report, re.DOTALL)
+    calls_a_function = step in (3, 4) or report.startswith(("`quorum`", "`context_of`", "`next_dot`"))
+    if not calls_a_function:
+        assert re.search(r"Actions.+ ask .+Last messages.+ -[>x] ", report, re.DOTALL)
+    assert re.search(mistake.get("shows", ""), report, re.DOTALL), report
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("design", ["broadcast", "counting", "push_only"])
+@pytest.mark.parametrize("design", AFFECTED_STEPS)
 def test_another_correct_design_passes(design, first_failure):
-    overrides = (HERE / "designs" / f"{design}.py").read_text()
-    overrides = re.sub(r"(from|import) solution.*|solution\.", "", overrides)  # Both become one module.
-
-    step, report = first_failure(SOLUTION + overrides)
+    step, report = first_failure(design_source(design), AFFECTED_STEPS[design])
 
     assert step is None, report
 

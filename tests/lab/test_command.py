@@ -4,13 +4,15 @@ import os
 import subprocess
 import sys
 from contextlib import ExitStack
+from itertools import cycle
 from pathlib import Path
 
 import pytest
 from lab import starter
+from solution import preference_list
 from support.clusters import eventually
 
-from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
 
 pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
@@ -43,9 +45,40 @@ def test_the_first_run_creates_the_starter_and_the_second_checks_it(tmp_path):
     )
 
 
-@pytest.mark.parametrize("system", ["macos", "windows"])
-def test_the_solution_passes_on_other_systems(system):
-    assert lab(SOLUTION, system=system).count(": passed\n") == 7
+def test_the_solution_passes_on_windows():
+    assert lab(SOLUTION, system="windows").count(": passed\n") == 7
+
+
+def test_the_shop_explains_a_lost_item_on_macos(tmp_path):
+    path = tmp_path / "mine.py"
+    path.write_text(starter(solved=2))
+
+    report = lab(path, "shop", "healthy", "lost", system="macos")
+
+    item = report.removeprefix("The shop accepted ").split()[0]
+    changes = [line for line in report.splitlines() if ": data[" in line]
+    assert f"{item} is accepted" in report
+    assert changes and item not in changes[-1]
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("1 / 0", "ZeroDivisionError"),
+        ("[each for each in iter(int, 1) if each]", "Endless loop"),
+        ("await asyncio.Event().wait()", "Still waiting"),
+    ],
+)
+def test_the_shop_reports_a_bug_with_its_line(line, message, tmp_path):
+    path = tmp_path / "mine.py"
+    before, anchor, after = starter(solved=2).partition("        fetches = ")
+    path.write_text(f"{before}        if key.startswith('cart-'): {line}\n{anchor}{after}")
+
+    report = lab(path, "shop", code=1)
+
+    assert message in report
+    assert f'mine.py", line {len(before.splitlines()) + 1}' in report
+    assert len(report.splitlines()) < 40, report
 
 
 def test_a_report_does_not_depend_on_the_order_of_sets(tmp_path):
@@ -85,30 +118,46 @@ def test_a_bug_is_reported_briefly_with_its_line(line, message, tmp_path):
     assert len(report.splitlines()) < 20, report
 
 
-@pytest.mark.parametrize("arguments", [[], ["--help"], [SOLUTION, "start"], [SOLUTION, "70000", "start"]])
+@pytest.mark.parametrize(
+    "arguments", [[], ["--help"], [SOLUTION, "start"], [SOLUTION, "shop", "x"], [SOLUTION, "70000", "start"]]
+)
 def test_wrong_arguments_print_the_usage(arguments):
     assert lab(*arguments, code=1).startswith("usage:")
 
 
-def test_three_processes_serve_a_cart_after_one_is_killed():
-    base = free_ports(nodes=1)
-    first, second, third = ports = [str(base + offset) for offset in range(3)]
+def test_five_processes_show_the_owners_and_a_hinted_handoff(tmp_path):
+    base = free_ports(nodes=2)
+    ports = [str(base + offset) for offset in (0, 1, 2, 3, PORTS_PER_NODE)]
+    first, second, third, fallback, last = preference_list(ports, "cart")
+
+    def start(port, system="linux"):
+        command = [*COMMAND, SOLUTION, port, "start", last]
+        with (tmp_path / port).open("w") as output:
+            node = stack.enter_context(subprocess.Popen(command, env=environment(system), stdout=output))
+        stack.callback(node.kill)
+        return node
+
+    def printing(text):
+        return {port for port in ports if text in (tmp_path / port).read_text()}
+
     with ExitStack() as stack:
-        nodes = {}
-        for port, system in zip(ports, ["linux", "macos", "windows"], strict=True):
-            command = [*COMMAND, SOLUTION, port, "start", first]
-            nodes[port] = stack.enter_context(
-                subprocess.Popen(command, env=environment(system), stdout=subprocess.PIPE)
-            )
-            stack.callback(nodes[port].kill)
-            assert b"is running" in nodes[port].stdout.readline()
-        eventually(lambda: all(lab(SOLUTION, port, "members").count("up") == 3 for port in ports))
+        nodes = dict(zip(ports, map(start, ports, cycle(["linux", "macos", "windows"])), strict=True))
+        eventually(lambda: all(printing(f"members['{port}'] = 'up'") == set(ports) for port in ports))
+        assert lab(SOLUTION, last, "members").count("up") == 5
         lab(SOLUTION, first, "put", "cart", "tea")
+        eventually(lambda: printing("data['cart'] = [<'tea'") == {first, second, third})
 
         nodes[first].kill()
+        nodes[first].wait()
         lab(SOLUTION, second, "put", "cart", "milk", system="windows")
         values, _, context = lab(SOLUTION, third, "get", "cart").partition("]")
         lab(SOLUTION, third, "put", "cart", "tea,milk", *context.split())
 
         assert values in ("['tea', 'milk'", "['milk', 'tea'")
         assert lab(SOLUTION, second, "get", "cart").startswith("['tea,milk'] ")
+        eventually(lambda: printing(f"hints[('{first}', 'cart')] = ") & {fallback, last})
+
+        start(first)
+
+        eventually(lambda: first in printing("data['cart'] = [<'tea,milk'"))
+        eventually(lambda: printing(f"hints[('{first}', 'cart')] is gone"))

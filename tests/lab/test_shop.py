@@ -1,0 +1,24 @@
+"""The shop shows the effects that the lab's page claims. `make soak` verifies all of them with ten seeds."""
+
+import re
+
+import pytest
+from generate.learn.lab_figures import EFFECTS, PAGE, RESULT, false_claims, measure, table
+
+
+def test_every_result_on_the_page_has_a_claim():
+    assert [match[2] for match in RESULT.finditer(PAGE.read_text())] == list(EFFECTS)
+
+
+@pytest.mark.slow
+def test_the_challenges_have_solutions_and_the_shop_explains_their_figures():
+    for challenge in ("challenge 1", "challenge 2"):
+        assert false_claims(EFFECTS[challenge], seed=0) == []
+        assert table(EFFECTS[challenge]) in PAGE.read_text(), "run `make learn`"
+
+    lost = measure("step 7", "restarts", 0).explain_lost()
+    stale = measure("challenge 2", "partition", 0).explain_stale()
+
+    assert len(re.findall(r"restart (\w) .+\n.+ \1: data\S+ is gone", lost)) == 3
+    assert re.search(r"missed (\w+)\..+ \1 is accepted.+ -x ", stale, re.DOTALL)
+    assert "cut off only a, b" in stale
