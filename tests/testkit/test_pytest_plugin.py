@@ -48,7 +48,7 @@ class TestShape:
 @pytest.mark.parametrize(
     ("marker", "problem"),
     [
-        ("nodez=3", "zdynamo: got an unexpected keyword argument 'nodez'; zdynamo(nodes=3,*"),
+        ("nodez=3", "zdynamo: got an unexpected keyword argument 'nodez'*; zdynamo(nodes=3,*"),
         ("nodes=27", "zdynamo: nodes is 27: use 1 to 26"),
         ("w=4", "zdynamo: quorum.w is 4, more than cluster.n = 3: lower it to at most 3"),
         ("buckets={'b': {'conflct': 'lww'}}", "zdynamo: buckets.b.conflct is not a setting: *"),
