@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from support.nodes import LoneNode, layout_owned_by, view
 
 from zdynamo.core.timers import NEVER
 from zdynamo.core.tombstone_gc.schedule import OUTDATED_MAX, SWEEP_INTERVAL_MS_MAX, Sweep, TombstoneSchedule
@@ -119,3 +120,13 @@ def test_a_sweep_behind_too_many_outdated_entries_is_found_by_the_next_call() ->
         schedule.drop(partition)
 
     assert (schedule.due(100), schedule.next_due_ms, schedule.due(100)) == (None, 100, OUTDATED_MAX)
+
+
+def test_sweeps_start_together_four_times_per_interval() -> None:
+    schedule = empty_schedule()
+    placement = LoneNode(view("a", "bc", layout=layout_owned_by(*["abc"] * 16, number=1))).node.placement
+
+    due = {now_ms: schedule.postpone(now_ms % 16, placement, now_ms).due_ms for now_ms in range(1_000)}
+
+    assert len({due_ms % 1_000 for due_ms in due.values()}) == 4
+    assert all(1_000 <= due_ms - now_ms < 1_250 for now_ms, due_ms in due.items())
