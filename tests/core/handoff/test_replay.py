@@ -408,6 +408,25 @@ def test_several_batches_of_hints_are_retargeted_to_an_owner_with_a_full_backlog
     assert node.node.replica.hints.backlogs == {}
 
 
+def test_hints_are_retargeted_behind_the_long_backlog_of_a_member_that_is_down(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.handoff.replay.SCAN_MAX", 2)
+    before = layout_owned_by(*["acd"] * 14, "bcd", "cde", number=1)
+    after = layout_owned_by(*["acd"] * 15, "bde", number=2)
+    node = LoneNode(view("e", "abcd", layout=before, down="ab"))
+    for number in range(50):
+        key = node.key(b"%d" % number)
+        target = "b" if partition_of_storage_key(key) == 14 else "a"
+        node.receive("c", StoreHint(number, 1000, 1, 0, key, RECORD, (target,)))
+    assert "b" in node.node.replica.hints.backlogs
+
+    node.step(ViewChanged(view("e", "abcd", layout=after, number=2, down="a")))
+    for _ in range(100):
+        node.monotonic_ms += RETRY_MS // 4
+        node.step(Tick())
+
+    assert "b" not in node.node.replica.hints.backlogs
+
+
 def test_full_backlogs_whose_targets_have_swapped_partitions_reach_every_new_owner():
     owners = ["bcd", "acd", "abd", "abc"]  # Partition 0 has moved away from a, partition 1 from b, and so on.
     before = layout_owned_by(*(owners[1:] + owners[:1]) * 3, *["cde"] * 4, number=1)

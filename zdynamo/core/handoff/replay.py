@@ -188,7 +188,7 @@ class Handoff(Service):
                 return effects
             replay.after = key
             if target not in placement.writers_of(key):
-                self._retarget_cursor = "", b""
+                self._retarget_cursor = self._retarget_cursor or ("", b"")  # A restarted scan might never end.
                 continue
             record = self._replica.fetch(key)
             if record:
