@@ -117,6 +117,7 @@ def test_only_owners_can_report_a_set_absent(zdynamo_simulation, bucket) -> None
 
     for owner in cluster.owners("k", bucket=bucket):
         cluster.kill(owner)
+        cluster.wait_until_down(owner)  # A write that is forwarded to it sooner has an unknown outcome.
 
     with pytest.raises(errors.QuorumNotMet):
         db.delete("k", bucket=bucket)
