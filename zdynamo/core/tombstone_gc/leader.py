@@ -113,6 +113,7 @@ class Reaper(Service):
 
     def _begin_passes(self, placement: Placement, now: Now) -> list[Effect]:
         now_ms = now.monotonic_ms
+        self._schedule.alignment.sample(self._replica.tombstones.demand.values(), now_ms)
         if now_ms >= self._schedule.fresh_due_ms:
             self._schedule.schedule_fresh(placement, now_ms)
         if now_ms < self._scan_at_ms:

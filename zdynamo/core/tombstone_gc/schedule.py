@@ -14,6 +14,7 @@ from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
+from zdynamo.core.tombstone_gc.alignment import Alignment
 from zdynamo.core.tombstone_gc.pace import Work
 from zdynamo.core.tombstone_gc.participant import KEYS_MAX, OLD_KEYS_MAX, Item
 from zdynamo.protocol.levels import LARGE_PASSES_LEVEL
@@ -71,7 +72,7 @@ class TombstoneSchedule:
         """
         self._fresh = fresh
         self._fresh_at_ms = 0  # When to consume `fresh` next.
-        self._phase_ms = random.getrandbits(32)  # Keeps the nodes from sweeping together.
+        self.alignment = Alignment(random, window_ms=max(1, interval_ms // 4))
         self._interval_ms = interval_ms
         self._sweeps: dict[int, Sweep] = {}
         self._queue: list[tuple[int, int]] = []  # (time, partition), valid only if the time is `Sweep.queued_ms`
@@ -120,14 +121,14 @@ class TombstoneSchedule:
             partition = self._fresh.pop()
             if placement.me not in placement.writers[partition]:  # Only owners lead passes.
                 continue
-            due_ms = self._align(now_ms + self._interval_for(partition, placement))
+            due_ms = self.alignment.round_up(now_ms + self._interval_for(partition, placement))
             sweep = self.of(partition)
             self.set(partition, due_ms if sweep is None else min(sweep.due_ms, due_ms)).fresh = True
         self._fresh_at_ms = now_ms + (STEP_INTERVAL_MS if self._fresh else FRESH_MS)
 
     def postpone(self, partition: int, placement: Placement, now_ms: int) -> Sweep:
         """Postpone the partition's sweep by the usual interval, and return the sweep."""
-        return self.set(partition, self._align(now_ms + self._interval_for(partition, placement)))
+        return self.set(partition, self.alignment.round_up(now_ms + self._interval_for(partition, placement)))
 
     def reschedule(self, partition: int, placement: Placement, now_ms: int, wall_ms: int) -> None:
         """Continue an unfinished sweep now, schedule the next sweep, or drop a partition without entries."""
@@ -136,7 +137,7 @@ class TombstoneSchedule:
             self.set(partition, now_ms)
         elif sweep.seen or sweep.found_dead:
             delay_ms = sweep.delay_ms(self._interval_for(partition, placement), wall_ms)
-            self.set(partition, self._align(now_ms + delay_ms))
+            self.set(partition, self.alignment.round_up(now_ms + delay_ms))
         else:
             self.drop(partition)
 
@@ -159,10 +160,6 @@ class TombstoneSchedule:
         owners = placement.writers[partition] if partition < len(placement.writers) else ()
         rank = owners.index(placement.me) if placement.me in owners else len(owners)
         return self._interval_ms * (1 + rank)
-
-    def _align(self, due_ms: int) -> int:
-        """Round a time up by less than a quarter of the interval, so that passes share their frames and fsyncs."""
-        return due_ms + (self._phase_ms - due_ms) % max(1, self._interval_ms // 4)
 
     def _enqueue(self, partition: int, sweep: Sweep) -> None:
         sweep.queued_ms = sweep.due_ms
