@@ -387,3 +387,22 @@ def test_a_reordered_field_neither_alters_nor_excuses_another(db):
         db.bucket("default", type=growing).put("k", growing(tags=[1, 2, 3], cents=1))
 
     assert db.bucket("default", type=stable).get("k").value.cents == 100
+
+
+@pytest.mark.parametrize(("number", "unit"), [(float, 10**9), (Decimal, 10**8), (Decimal, 10**18)])
+def test_a_conversion_to_a_larger_unit_is_not_taken_for_rounding(db, number, unit):
+    kind = create_model("Amount", amount=Annotated[number, AfterValidator(lambda amount: amount / unit)])
+
+    for amount in (unit * 2, unit // 10**7):
+        with pytest.raises(TypeError, match=r"`\$.amount`"):
+            db.bucket("default", type=kind).put("k", kind(amount=amount))
+
+
+@pytest.mark.filterwarnings("ignore::zdynamo.errors.FieldChangedWarning")
+def test_a_rounding_error_near_zero_is_accepted(db):
+    kind = create_model("Rest", rest=Annotated[float, AfterValidator(lambda rest: rest + (0.1 + 0.2 - 0.3))])
+    handle = db.bucket("default", type=kind)
+
+    handle.put("k", kind(rest=0))
+
+    assert handle.get("k").value.rest == pytest.approx(0)

@@ -4,13 +4,13 @@ import dataclasses
 import math
 import re
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from copy import deepcopy
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum, IntEnum, auto
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -26,7 +26,9 @@ INTERCHANGEABLE = ((list, tuple), Set, Mapping, BYTES_LIKE)  # An annotation suc
 CHANGED = "the encoding, a validator or `__post_init__` would change the field whenever it is read"
 MASKED = "pydantic would store a mask instead of the secret: add a field serializer"
 # Rounding errors, including those of single precision below 1. Two readings of `time.time()` must not be this close.
-ROUNDING = {"rel_tol": 1e-15, "abs_tol": 1e-6}
+ROUNDING_MAX = 1e-6
+ROUNDING_SHARE_MAX = 1e-3  # Without this limit, all small numbers would be equivalent.
+DOUBLE_PRECISION = 1e-15
 TEXT_ITEM = re.compile(r"\d+|\D")  # Text can be a joined set. Numbers stay whole, so that timestamps do not match.
 
 
@@ -72,24 +74,26 @@ def find_differences(
             yield Difference(CHANGED, stored if type(given) in SCALARS else max(stored, Stored.AS_GIVEN))
 
 
-def is_equivalent(given: Any, read: Any, stored: Stored = Stored.NORMALIZED) -> bool:
+def is_equivalent(given: Any, read: Any, stored: Stored = Stored.NORMALIZED, noise: float = 0.0) -> bool:
     """Return True if the stored parts differ at most in the order of items and in rounding.
 
     A validator such as `list(set(tags))` or `weight / sum(weights)` changes its own output in these ways for some data.
+    Numbers may differ by `noise`, however small they are.
     """
     if stored is Stored.NEVER or given is read:
         return True
     if isinstance(given, float | Decimal) and isinstance(given, type(read)):
-        return _is_equal(given, read) or math.isclose(given, read, **ROUNDING)
+        rounding = max(noise, min(ROUNDING_MAX, math.fabs(given) * ROUNDING_SHARE_MAX))
+        return _is_equal(given, read) or math.isclose(given, read, rel_tol=DOUBLE_PRECISION, abs_tol=rounding)
     if type(given) is type(read) is str:
         return given == read or sorted(TEXT_ITEM.findall(given)) == sorted(TEXT_ITEM.findall(read))
     if type(given) is not type(read) or not _has_parts(given.__class__):
         return not any(find_differences(given, read, stored))
     if isinstance(given, (*SEQUENCES, Set)):
-        return _has_equivalent_items(given, read, stored)
+        return _has_equivalent_items(given, read, partial(is_equivalent, stored=stored, noise=noise))
     if isinstance(given, Mapping) and given.keys() != read.keys():
         return False
-    return all(is_equivalent(one, other, max(stored, form)) for _, one, other, form in _pair_parts(given, read))
+    return all(is_equivalent(one, other, max(stored, form), noise) for _, one, other, form in _pair_parts(given, read))
 
 
 def copy_value(value: Any) -> Any:
@@ -152,10 +156,12 @@ def _compare_parts(given: Any, read: Any, stored: Stored, is_exact: bool) -> Ite
             yield Difference(found.reason, found.stored, _path_step(given, name) + found.path, field)
 
 
-def _has_equivalent_items(given: Iterable[Any], read: Iterable[Any], stored: Stored) -> bool:
+def _has_equivalent_items(given: Collection[Any], read: Collection[Any], matches: Callable[[Any, Any], bool]) -> bool:
+    if len(given) == len(read) and all(map(matches, given, read)):  # Sorting would separate items that changed inside.
+        return True
     unmatched = deque(sorted(read, key=repr))  # After sorting, the first candidate usually matches.
     for item in sorted(given, key=repr):
-        index = next((index for index, other in enumerate(unmatched) if is_equivalent(item, other, stored)), None)
+        index = next((index for index, other in enumerate(unmatched) if matches(item, other)), None)
         if index is None:
             return False
         del unmatched[index]

@@ -29,6 +29,7 @@ from zdynamo.client.values import Resolver, Value, decode_value, encode_value, v
 from zdynamo.errors import FieldChangedWarning, Malformed
 
 Encoded = tuple[str, bytes]  # The content type and the bytes.
+NOISE = 1e-9  # The rounding error of a result near zero, such as `1 - sum(shares)`.
 
 
 class ValueType(Struct, frozen=True, dict=True):
@@ -80,18 +81,23 @@ class ValueType(Struct, frozen=True, dict=True):
             encoded, read = self._round_trip(value)
             differences = list(find_differences(value, read))
         except UNFIT:  # A validator may still convert a field that was assigned after construction.
-            return self._encode_normalized(value, _normalize(value))
+            return self._encode_normalized(value)
         if not differences or not (forms := {each.stored for each in differences} - {Stored.NEVER}):
             return encoded, differences
         # Order or rounding is no reason to validate again, which would convert a field such as `Base64Bytes` twice.
-        normalized = read if is_equivalent(value, read) else _normalize(value)
+        # Only this comparison allows noise: repeating a validator such as `nanoseconds / 1e9` reduces any number to it.
+        if is_equivalent(value, read, noise=NOISE):
+            if Stored.NORMALIZED in forms:
+                encoded, read = self._round_trip(read)
+            return encoded, list(find_differences(value, read, Stored.AS_GIVEN))
         if Stored.NORMALIZED in forms:
-            return self._encode_normalized(value, normalized)
-        # Validators ran on both separately, so a part that they generate, such as an ID, differs.
-        self._verify_round_trip(read, expected=normalized)
+            return self._encode_normalized(value)
+        # Validators run on both separately, so a part that they generate, such as an ID, differs.
+        self._verify_round_trip(read, expected=_normalize(value))
         return encoded, differences
 
-    def _encode_normalized(self, value: object, normalized: object) -> tuple[Encoded, list[Difference]]:
+    def _encode_normalized(self, value: object) -> tuple[Encoded, list[Difference]]:
+        normalized = _normalize(value)
         encoded, read = self._verify_round_trip(normalized, expected=normalized)
         return encoded, list(find_differences(value, read, Stored.AS_GIVEN))
 
