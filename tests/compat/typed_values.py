@@ -6,12 +6,12 @@ import warnings
 from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Annotated
+from typing import Annotated, NewType
 from uuid import UUID
 
 import attrs
 import msgspec
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, field_validator, model_validator
 from pydantic.dataclasses import dataclass
 from typing_extensions import TypedDict
 
@@ -61,6 +61,51 @@ class ParentInitializer:
 
     def __init__(self, cents):
         self.line = waive(Line(cents))
+
+
+@dataclasses.dataclass
+class ParentOwnInitializer:
+    line: Line
+
+    def __init__(self, cents):
+        self.line = waive(Line(cents))
+
+
+@dataclasses.dataclass
+class ParentSetter:
+    line: Line
+
+    def __setattr__(self, name, line):
+        super().__setattr__(name, waive(line))
+
+
+@attrs.define
+class ParentFieldSetter:
+    line: Line = attrs.field(default=None, on_setattr=lambda _self, _field, line: waive(line))
+
+    def with_line(self, line):
+        self.line = line
+        return self
+
+
+@dataclasses.dataclass
+class Login:
+    password: Annotated[str, Field(max_length=2)]
+
+    @field_validator("password")
+    @classmethod
+    def hash_password(cls, password):
+        return f"hash of {password}"
+
+
+@dataclass
+class InnerValidator:
+    login: Login
+
+
+@dataclass
+class InnerNewType:
+    password: NewType("Hashed", Password)
 
 
 @dataclasses.dataclass
@@ -117,6 +162,11 @@ VALUES = {
         ParentStruct(Line(5)),
         ParentConverter(Line(5)),
         ParentInitializer(5),
+        ParentOwnInitializer(5),
+        ParentSetter(Line(5)),
+        ParentFieldSetter().with_line(Line(5)),
+        InnerValidator({"password": "pw"}),
+        InnerNewType("pw"),
         InnerCode(Gift(5), {"password": "pw"}),
         ConvertedInput({"cents": 5}),
         Lowered("AB"),

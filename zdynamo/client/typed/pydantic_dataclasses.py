@@ -7,8 +7,9 @@ that no hook or validator can have set. That depends on which of them a class de
 
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import is_dataclass
 from functools import lru_cache
-from itertools import repeat
+from itertools import repeat, takewhile
 from typing import Any, get_args, get_type_hints
 
 from msgspec import inspect
@@ -21,6 +22,7 @@ from zdynamo.client.values import NESTING
 FORM_ERRORS = ("_type", "_parsing", "_decode", "is_instance_of")
 # An annotation that has one of these attributes can convert its input.
 CONVERSIONS = ("__get_pydantic_core_schema__", "to_lower", "to_upper")
+ALIASED = ("__value__", "__supertype__")  # The type behind an alias or a `NewType`.
 CONVERTING_SETTINGS = ("str_to_lower", "str_to_upper")
 HOOKS = ("__post_init__", "__attrs_post_init__", "__attrs_init__")  # attrs adds the last next to a custom `__init__`.
 
@@ -113,10 +115,18 @@ def _has_validator(kind: Any, name: str) -> bool:
 
 def _has_hook(kind: Any) -> bool:
     """Return True if a class runs code on a whole instance, which can change any of its parts."""
-    has_initializer = hasattr(kind, "__dataclass_params__") and not kind.__dataclass_params__.init
     return (
-        has_initializer or any(hasattr(kind, name) for name in HOOKS) or bool(_model_validator_modes(kind) - {"before"})
+        any(hasattr(kind, name) for name in HOOKS)
+        or (is_dataclass(kind) and (_has_custom(kind, "__init__") or _has_custom(kind, "__setattr__")))
+        or bool(_model_validator_modes(kind) - {"before"})
     )
+
+
+def _has_custom(kind: Any, method: str) -> bool:
+    """Return True if a method of a dataclass is not generated. The decorator adds its parameters before any method."""
+    owner = next(base for base in kind.__mro__ if method in vars(base))
+    declared = takewhile(lambda name: name != "__dataclass_params__", vars(owner))
+    return owner is not object and method in declared
 
 
 def _may_change_parts(kind: Any) -> bool:
@@ -125,7 +135,7 @@ def _may_change_parts(kind: Any) -> bool:
         _has_hook(kind)
         or bool(_model_validator_modes(kind))
         or any(_has_validator(kind, name) for name in getattr(kind, "__pydantic_fields__", ()))
-        or any(field.converter or field.validator for field in getattr(kind, "__attrs_attrs__", ()))
+        or any(each.converter or each.validator or each.on_setattr for each in getattr(kind, "__attrs_attrs__", ()))
     )
 
 
@@ -141,12 +151,14 @@ def _may_convert(annotation: Any, enclosing: tuple[Any, ...] = ()) -> bool:
         return False
     if any(getattr(annotation, name, None) for name in CONVERSIONS):
         return True
-    parts = [*get_args(annotation), getattr(annotation, "__value__", None)]  # A type alias has a value.
+    parts = [*get_args(annotation), *(getattr(annotation, name, None) for name in ALIASED)]
     if isinstance(annotation, type):
+        members = (member for base in annotation.__mro__ for member in vars(base).values())
+        if _has_hook(annotation) or any(hasattr(member, "decorator_info") for member in members):  # A validator.
+            return True
         with suppress(NameError):
             parts += get_type_hints(annotation, include_extras=True).values()
-    has_hook = isinstance(annotation, type) and _has_hook(annotation)
-    return has_hook or any(_may_convert(part, (*enclosing, annotation)) for part in parts)
+    return any(_may_convert(part, (*enclosing, annotation)) for part in parts)
 
 
 def _default_of(kind: Any, name: str, instance: Any, data: dict[str, Any]) -> Any:
