@@ -126,6 +126,7 @@ def test_a_spreadsheets_csv_is_read_like_a_clean_file():
         ("from_csv.py /dev/stdin --key id", USERS.decode().encode("cp1252"), "--encoding"),
         ("from_csv.py /dev/stdin --key id --key name", USERS + b"Total,,1220,\n", "line 6 has an empty cell"),
         ("from_csv.py /dev/stdin", b"", "empty"),
+        ("from_csv.py /dev/stdin", b"id,,\n1,a,b\n", "line 2 has a value in a column without a name"),
         ("from_csv.py /dev/stdin --key id", b"1,tea\n2,milk\n", "pass --columns"),
         ("from_csv.py /dev/stdin", b'id,name\n1,"a \\"b\\", c"\n', "pass --escape"),
         ("from_csv.py /dev/stdin", b'id,name\n1,"open\n2,milk\n', "line 2 is not valid CSV"),
@@ -219,12 +220,20 @@ def test_an_export_without_a_header_and_with_escapes_keeps_every_row(data, names
         ("--key a", b"a,b\n,\n1,2\n,\n", "line 2 and 1 more: skipped a row whose cells are all empty"),
         ("--key a", b'a,b\n1,"x\n2,y"\n', "line 2: a cell spans lines"),
         ("--key a", b"a,b\n1,\\N\n", "line 2: backslashes were kept"),
+        ("--columns a,b", b"1;2,5\n", "line 1: split the cells at ','; if ';'"),
+        ("--columns a,b --escape", b'1\t"tea"\n', "line 1: quotes were kept"),
     ],
 )
 def test_a_row_that_is_skipped_or_may_be_misread_is_reported(flags, data, warning):
     converted = convert(f"from_csv.py /dev/stdin {flags}", data)
 
     assert converted.returncode == 0 and converted.stderr.decode().startswith(warning)
+
+
+def test_unused_columns_of_a_spreadsheet_are_ignored():
+    converted = convert(r"from_csv.py /dev/stdin --key a --delimiter \t", b"a\tb\t\t\n1\t2\t\t\n")
+
+    assert json.loads(converted.stdout) == {"key": "1", "value": {"a": "1", "b": "2"}}
 
 
 def test_rows_without_a_key_are_numbered():

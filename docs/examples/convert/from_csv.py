@@ -60,6 +60,8 @@ def read_rows(
         for cells in rows:
             if quote and rows.line_num > number and "".join(cells).count(delimiter) >= len(cells) - 1:
                 warn(number, f"a cell spans lines that could be separate rows; if they are, {QUOTING_REMEDY}")
+            if not quote and options.quote is None and any(re.fullmatch('".*"', cell) for cell in cells):
+                warn(number, "quotes were kept; if they enclose cells, pass --quote '\"'")
             yield number, cells
             number = rows.line_num + 1
     except csv.Error as error:
@@ -73,9 +75,12 @@ def choose_delimiter(lines: Iterator[str], first_line: str, options: argparse.Na
     for delimiter in preferred + by_frequency:
         with suppress(csv.Error):
             rows = read_rows(copy(lines), delimiter, options, is_padded=True)
-            cells = next((cells for _, cells in rows if not is_empty(cells)), [])
+            number, cells = next(((number, cells) for number, cells in rows if not is_empty(cells)), (1, []))
             names = [name.strip() for name in options.columns or cells]
             if len(cells) == len(names) and set(options.key) <= set(names):
+                rivals = [each for each in DELIMITERS if each != delimiter and first_line.count(each) == len(cells) - 1]
+                if rivals and len(options.columns) > 1 and not preferred:  # As with the decimal comma in `1;2,5`.
+                    warn(number, f"split the cells at {delimiter!r}; if {rivals[0]!r} separates them, pass --delimiter")
                 return delimiter
     return by_frequency[0]
 
@@ -90,8 +95,8 @@ def check_names(cells: list[str], key_columns: list[str], where: str, remedy: st
     for name in key_columns:
         if name not in names:
             sys.exit(f"{where} has no column {name!r}, only {names!r:.80}: {remedy}")
-    if len(set(names)) < len(names):
-        sys.exit(f"{where} has repeated or empty names: {remedy}")
+    if any(name and names.count(name) > 1 for name in names):  # Spreadsheets export unused columns without a name.
+        sys.exit(f"{where} has repeated names: {remedy}")
     return names
 
 
@@ -118,6 +123,8 @@ def read_records(file: Iterable[str], options: argparse.Namespace) -> Iterator[t
         elif len(cells) != len(names):
             remedy = "correct it, remove any title, or check --delimiter, --escape and --columns"
             sys.exit(f"line {number} has {len(cells)} cells instead of {len(names)}: {remedy}")
+        elif names.count("") > 1 and any(cell and not name for name, cell in zip(names, cells, strict=True)):
+            sys.exit(f"line {number} has a value in a column without a name: name the column, and remove any title")
         else:
             values = [None if cell == NULL else cell.replace(NULL, "N") for cell in cells]
             yield number, {name: value for name, value in zip(names, values, strict=True) if name or value}
@@ -159,7 +166,13 @@ parser.add_argument(
     help="comma-separated names, for a file without a header",
 )
 parser.add_argument("--escape", action="store_true", help=r"a backslash escapes the next character, and \N is null")
-parser.add_argument("--delimiter", choices=list(DELIMITERS), metavar="CHARACTER", help="by default, it is detected")
+parser.add_argument(
+    "--delimiter",
+    type=lambda text: text.replace(r"\t", "\t"),
+    choices=list(DELIMITERS),
+    metavar="CHARACTER",
+    help=r"\t is a tab; by default, it is detected",
+)
 parser.add_argument("--quote", choices=['"', "'", ""], metavar="CHARACTER", help="encloses cells; '' if nothing does")
 parser.add_argument("--encoding", default="utf-8-sig")
 arguments = parser.parse_args()
