@@ -234,8 +234,8 @@ def test_with_two_of_three_down_a_request_exits_with_4_and_local_names_the_dead_
             assert done.stderr.startswith(b"zdynamo: quorum not met: needed 2, got 1")
 
         assert cluster.process.stderr
-        output = [cluster.process.stderr.readline() for _ in range(3)]
-        first, second = sorted(output[1:])  # Either node may exit first.
+        exits = (line for line in cluster.process.stderr if line.startswith("zdynamo: node "))
+        first, second = sorted([next(exits), next(exits)])  # Either node may exit first.
         assert "node b" in first and "was killed by SIGKILL" in first
         assert "node c" in second
         assert cluster.process.poll() is None
