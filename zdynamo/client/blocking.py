@@ -1,5 +1,6 @@
 """The blocking client. Calls wait until the response arrives or the deadline passes."""
 
+import os
 import time
 from _queue import Empty, SimpleQueue  # not from `queue`, where gevent puts its own
 from collections.abc import Callable, Iterator
@@ -268,6 +269,8 @@ class Client(BaseClient[V, N]):
 
     def close(self) -> None:
         """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat."""
+        if isinstance(driver := self._drivers.get(os.getpid()), IoThread):
+            driver.futures.wait_for_callbacks()  # First, because they may call the client.
         self._shut_down()
 
     def __enter__(self) -> Self:

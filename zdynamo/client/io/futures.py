@@ -8,6 +8,7 @@ A worker runs a future's callbacks itself, which saves a thread switch. If it fa
 queue with separate workers, so that results do not wait for callbacks.
 """
 
+import atexit
 from _queue import SimpleQueue  # not from `queue`, where gevent puts its own
 from collections import deque
 from collections.abc import Callable
@@ -15,8 +16,9 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from sys import is_finalizing
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any
+from weakref import WeakSet
 
 from zdynamo.client.io.completions import GRACE_MS, complete, overdue, wait_for_outcome
 from zdynamo.errors import DeadlineExceeded
@@ -24,6 +26,7 @@ from zdynamo.system.daemons import Daemon, current_thread, start_daemon
 from zdynamo.system.greenlets import is_gevent_active, new_queue, spawn_greenlet
 
 BLOCKED_AFTER_S = 0.02  # How long one future may delay others before a new worker starts, or callbacks are deferred.
+STUCK_AFTER_S = 2.0  # Closing and exiting stop waiting for deferred callbacks if none starts for this long.
 IDLE = float("inf")
 THREADS_MAX = 256  # Per queue. With this many workers blocked, its other entries wait for a free worker.
 
@@ -161,6 +164,11 @@ class FutureQueue:
                 self._arrived.put(self._locked.popleft())
         return int(BLOCKED_AFTER_S * 1000)
 
+    def wait_for_callbacks(self) -> None:
+        """Wait until the callbacks deferred so far have started, unless they are stuck."""
+        if self._deferred:
+            self._deferred._drain()
+
     def close(self) -> None:
         """Stop the workers after they complete the queued futures."""
         self._closed = True
@@ -172,6 +180,16 @@ class FutureQueue:
             thread.join(timeout_s)
         if self._deferred and self._deferred._closed:
             self._deferred.join(timeout_s)
+
+    def _drain(self) -> None:
+        if not any(worker.thread and worker.thread.is_alive() for worker in self._workers):  # As after a fork.
+            return
+        for future in list(self._waiting):
+            end_s = monotonic() + STUCK_AFTER_S
+            while future in self._waiting:
+                if monotonic() > end_s:
+                    return
+                sleep(BLOCKED_AFTER_S)
 
     def _begin(self) -> bool:
         """Start a new active worker. Return False if no thread can be started."""
@@ -185,6 +203,8 @@ class FutureQueue:
         for other in hanging:
             other.replaced = True
         self._workers = [*hanging, worker]
+        if self._deferred is None:
+            _callback_queues.add(self)
         return True
 
     def _work(self, worker: Worker) -> None:
@@ -217,3 +237,13 @@ class FutureQueue:
         return self._deferred is not None and (
             waited_s >= BLOCKED_AFTER_S or bool(self._deferred._waiting) or len(self._workers) >= THREADS_MAX
         )
+
+
+_callback_queues: WeakSet[FutureQueue] = WeakSet()
+
+
+@atexit.register
+def _drain_callback_queues() -> None:
+    """Run the deferred callbacks of a program that has waited for its results, and exits without closing its client."""
+    for queue in list(_callback_queues):
+        queue._drain()
