@@ -171,16 +171,23 @@ class ConvergentRun(Run):
     def empty(self) -> bool:
         """Empty every key. Return True if the keys are reaped, and if both running and resumed watches report this."""
         saved = [consumer.saved(f"{consumer.history.name}'") for consumer in self.consumers]
-        session, live = self._session("final"), {place: found for place, found in self._values.items() if found}
-        if not self._complete(session.empty(place, found) for place, found in live.items()) or not self._converge():
-            return False
+        session = self._session("final")
+        live = {place: found for place, found in self._values.items() if found}
+        emptied: set[Key] = set()
+        while live:
+            emptied.update(live)
+            if not self._complete(session.empty(place, found) for place, found in live.items()) or not self._converge():
+                return False
+            # A linearizable put with an unknown outcome can take effect after a read has found its key absent.
+            remaining = (place for place in self._values if place[0] == LINEARIZABLE and place not in emptied)
+            live = {place: self._values[place] for place in remaining if self._values[place]}
         if self.simulation.limits.reap_interval_ms == LATE_REAPING_MS:
             self.simulation.limits = replace(self.simulation.limits, reap_interval_ms=100)
             self._restart_all()
         self._skip_future(self._kept_until_ms())
         if not self._until([_no_records], REAPED_MS):
             return False
-        self.coverage["emptied keys reaped"] += len(live)
+        self.coverage["emptied keys reaped"] += len(emptied)
         self.consumers += map(self._consumer, saved)
         self.coverage["deletions reported after reaping"] += sum(len(history.view()) for history in saved)
         self._values.clear()
