@@ -179,6 +179,14 @@ def test_a_task_waits_for_a_debt_that_exceeds_the_longest_pause_of_the_throttle(
     assert steps == [(1_000, []), (2_000, []), (2_500, [Send("b", REQUEST)])]
 
 
+def test_work_for_peers_does_not_delay_a_task_that_is_already_waiting() -> None:
+    task = started(peers="b", debt_bytes=500)
+
+    task._account.spend(500)
+
+    assert task.step(at_ms=500) == [Send("b", REQUEST)]
+
+
 def test_a_task_checks_its_precondition_again_after_a_pause() -> None:
     task = started(debt_bytes=500)
 

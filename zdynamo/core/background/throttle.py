@@ -127,6 +127,7 @@ class Account:
         """Create an account that may always use the share `floor` of the maximum rate."""
         self._throttle = throttle
         self.rate_min = throttle.rate_max * floor
+        self.spent = 0  # The bytes that have ever been charged.
 
     def spend(self, size: int, *, is_sent: bool = False) -> None:
         """Charge `size` bytes, which include `RECORD_BYTES` for each record.
@@ -134,12 +135,15 @@ class Account:
         Sending a transfer is cheaper, except while the rate is lowered for this node's clients.
         """
         is_cheap = is_sent and self._throttle.bytes_per_s >= self._throttle.rate_max
-        self._throttle.charge(self, size // SEND_DISCOUNT if is_cheap else size)
+        cost = size // SEND_DISCOUNT if is_cheap else size
+        self.spent += cost
+        self._throttle.charge(self, cost)
 
-    def pause_ms(self, now_ms: int) -> int:
+    def pause_ms(self, now_ms: int, *, ignored_bytes: int = 0) -> int:
         """Return how long this work must pause at least, or 0 if it may continue. Call again after the pause."""
         rate = self.rate(now_ms)
-        return min(int(self._throttle.debt_of(self, now_ms) * 1000 / rate), PAUSE_MS_MAX)
+        debt = max(0.0, self._throttle.debt_of(self, now_ms) - ignored_bytes)
+        return min(int(debt * 1000 / rate), PAUSE_MS_MAX)
 
     def rate(self, now_ms: int) -> int:
         """Return the bytes per second that this work may use now, if no other work is waiting."""

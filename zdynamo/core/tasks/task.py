@@ -103,9 +103,14 @@ class Task(ABC):
             pass
 
     async def wait_for_throttle(self, check: Callable[[], None] = lambda: None) -> None:
-        """Return once background work may continue. `check` runs first and after each pause, and may fail the task."""
+        """Return once the account's present debt is paid. Later charges, such as for peers' requests, do not delay it.
+
+        `check` runs first and after each pause, and may fail the task.
+        """
         check()
-        while pause_ms := self._account.pause_ms(self.now.monotonic_ms):
+        account = self._account
+        spent = account.spent
+        while pause_ms := account.pause_ms(self.now.monotonic_ms, ignored_bytes=account.spent - spent):
             await self.sleep(pause_ms)
             check()
 
