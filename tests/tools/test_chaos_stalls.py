@@ -1,9 +1,9 @@
 """The chaos tool waits for slow work, and names stalled work."""
 
 import pytest
-from fault_tests.experiment import stalls
-from fault_tests.experiment.stalls import STALL_SECONDS, StallTimer, wait_while_progressing
+from fault_tests.faults import stalls
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.faults.stalls import STALL_SECONDS, StallTimer, wait_while_progressing
 from support.clusters import eventually
 
 from zdynamo.devtools.local_cluster import ClusterFailed

@@ -17,8 +17,8 @@ from fault_tests.experiment.history import (
     written_keys,
 )
 from fault_tests.experiment.plan import Plan
-from fault_tests.experiment.stalls import wait_while_progressing
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.faults.stalls import wait_while_progressing
 from fault_tests.workloads.drop_workers import read_dropped_bucket
 from fault_tests.workloads.group_workers import read_groups
 from fault_tests.workloads.linearizable_workers import read_linearizable_keys

@@ -31,11 +31,11 @@ from fault_tests.experiment.history import (
 )
 from fault_tests.experiment.levelling import sampling
 from fault_tests.experiment.plan import KEEP_MAJORITY, KINDS, Plan
-from fault_tests.experiment.stalls import wait_while_progressing
 from fault_tests.experiment.upgrade import cluster_key, convert, old_client, program_of, reconfigure, upgrade
 from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.mounts import may_mount
+from fault_tests.faults.stalls import wait_while_progressing
 from fault_tests.workloads.balanced_workers import balanced_load
 from fault_tests.workloads.clients import clients_of
 from fault_tests.workloads.drop_workers import DropWorker

@@ -13,8 +13,8 @@ from harness.releases import build_release
 
 from fault_tests.experiment.history import RebalanceSpan, Recorder, UpgradeSpan
 from fault_tests.experiment.plan import Plan
-from fault_tests.experiment.stalls import wait_while_progressing
 from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.faults.stalls import wait_while_progressing
 from fault_tests.workloads.old_client import OldClient
 from zdynamo.devtools.local_cluster import Child, ClusterFailed
 from zdynamo.protocol.levels import NEWEST

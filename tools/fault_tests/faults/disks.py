@@ -2,13 +2,14 @@
 
 from typing import Annotated, ClassVar, Literal
 
-from harness.cluster import description_of, kill, node_status, wait_until
+from harness.cluster import description_of, kill, node_status
 from harness.disks import invert_byte
 from msgspec import Meta, field
 
 from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.mounts import may_mount
+from fault_tests.faults.stalls import wait_while_progressing
 from fault_tests.relay.links import Impairment, both_ways
 from zdynamo.devtools.local_cluster import Child, ClusterFailed
 from zdynamo.storage.damage import MARKER
@@ -17,7 +18,6 @@ from zdynamo.storage.salvage import DAILY_SALVAGES_MAX
 SCRUB_VARIABLE = "ZDYNAMO_STORAGE_SCRUB_INTERVAL_MS"
 DAMAGED_STORE = "store.damaged"  # A node deletes this directory when it has recovered.
 SALVAGES = "store.salvages"  # A node's counter.
-REPAIR_SECONDS = 120.0
 
 Amounts = Annotated[list[Annotated[int, Meta(ge=0)]], Meta(min_length=1)]
 
@@ -111,14 +111,22 @@ def _supervise_salvage(cluster: ChaosCluster, child: Child, earlier_salvages: in
         status = description_of(child)
         return status is not None and status.counters[SALVAGES] > earlier_salvages
 
+    def describe_scrub() -> list[str]:
+        status = description_of(child)
+        return [f"{status.counters.get('scrub.remaining', 0)} partitions to scrub" if status else "no response"]
+
     try:
-        wait_until(lambda: child.ended is not None or has_salvaged(), REPAIR_SECONDS)
+        wait_while_progressing(lambda: child.ended is not None or has_salvaged(), describe_scrub, "no damage is found")
         if (child.data / "store" / MARKER).exists():
             kill(child)  # The node has exited, so this only releases its pipe.
             cluster.restart_node(child.name)
-        wait_until(lambda: has_salvaged() and not (child.data / DAMAGED_STORE).exists(), REPAIR_SECONDS)
-    except ClusterFailed:
-        raise ClusterFailed(f"{child.name} did not repair its damaged block: {child.last_words()}") from None
+        wait_while_progressing(
+            lambda: has_salvaged() and not (child.data / DAMAGED_STORE).exists(),
+            cluster.describe_partitions,
+            "the recovery is incomplete",
+        )
+    except ClusterFailed as error:
+        raise ClusterFailed(f"{child.name} did not repair its damaged block ({error}): {child.last_words()}") from None
 
 
 class PowerCut(Fault):
