@@ -52,12 +52,18 @@ def test_abandoned_bulk_requests_limit_the_operations_in_progress(http, shedder,
 def test_a_request_beyond_the_limit_is_refused_unexecuted(http, shedder, headers):
     shedder.running_max = 1
 
-    async def put_two():
-        peers = [sending(http, "PUT", f"{KEYS}/storm-{key}", b"x", headers) for key in ("first", "second")]
-        await until(lambda: all(peer.received for peer in peers))
-        return [peer.received.split()[1] for peer in peers]
+    async def put(key):
+        peer = sending(http, "PUT", f"{KEYS}/{key}", b"x", headers)
+        await until(lambda: peer.received)
+        return peer.received.split()[1]
 
-    assert http.run(put_two()) == [b"204", b"429"]
+    assert http.run(put("storm-first")) == b"204"
+    assert shedder.waste == -1  # The request was counted.
+
+    Caller(shedder).on_started()
+    assert http.run(put("storm-second")) == b"429"
+
+    shedder.running_max = RUNNING_MIN
     assert http.run(ask(http.app, "GET", f"{KEYS}/storm-second", b"", {})).status == 404
 
 
