@@ -43,6 +43,11 @@ class Gateway:
         caller.on_disconnect(self.now_ms)
         return caller
 
+    def start_storm(self):
+        for _ in range(2):
+            self.wait(1_000)
+            self.abandon(100, after_ms=1_000).on_finished(100)
+
 
 def count_unserved(clients, length, timeout_ms, *, sheds):
     """Let each client retry one pipeline through a stall of 4 s, and then for 20 s. Connections share the capacity."""
@@ -79,13 +84,44 @@ def test_the_limit_begins_when_a_retry_is_abandoned_and_then_grows_until_it_ends
 
     for _ in range(2):  # The second storm meets the same rules.
         for _ in range(2):
-            gateway.abandon(100, after_ms=1_000)
+            gateway.abandon(100, after_ms=1_000).on_finished(100)
             limits.append(gateway.shedder.running_max)
             gateway.wait(DOUBLING_MS)
         limits.append(gateway.shedder.running_max)
         gateway.wait(STORM_MS - DOUBLING_MS)
 
     assert limits == [math.inf, RUNNING_MIN, 2 * RUNNING_MIN] * 2
+
+
+def test_the_limit_grows_only_after_the_backlog_has_drained():
+    gateway = Gateway()
+    backlog = gateway.start(10_000)
+    gateway.wait(STORM_MS)
+    gateway.start_storm()
+
+    gateway.wait(2 * STORM_MS)
+    assert gateway.shedder.running_max == RUNNING_MIN
+
+    gateway.start(1_000)  # Later work does not delay the growth.
+    backlog.on_finished(10_000)
+    gateway.wait(DOUBLING_MS)
+    assert gateway.shedder.running_max == 2 * RUNNING_MIN
+
+
+@pytest.mark.parametrize("follows_storm", [False, True])
+def test_a_minority_that_abandons_large_requests_neither_starts_nor_prolongs_a_storm(follows_storm):
+    gateway = Gateway()
+    if follows_storm:
+        gateway.start_storm()
+
+    for _ in range(5):
+        for _ in range(7_000 // TICK_MS):
+            gateway.start(TICK_CAPACITY).on_finished(TICK_CAPACITY)
+            gateway.wait(TICK_MS)
+        gateway.abandon(1_000, after_ms=1_000).on_finished(1_000)
+        assert gateway.shedder.running_max > RUNNING_MIN
+
+    assert gateway.shedder.running_max == math.inf
 
 
 def test_an_application_that_restarts_under_load_causes_no_limit():

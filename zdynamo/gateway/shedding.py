@@ -19,7 +19,7 @@ TURNS_PER_TIMEOUT = 100  # Sets the time for which a turn may start requests jus
 DOUBLING_MS = 1_000  # Both limits double at this interval, so that the full load does not return at once.
 SHEDDING_MS = 5_000  # Turns are unlimited this long after the last refusal.
 RUNNING_MIN = 64  # The lowest limit on the operations in progress. Less waste than this is ignored.
-STORM_MS = 10_000  # A retry storm and its limit end this long after most work was last abandoned.
+STORM_MS = 10_000  # A retry storm and its limit end this long after the last backlog of abandoned work.
 TICK_S = 0.04  # The shortest interval between ticks, which stop while the gateway is idle.
 WAITED_TICKS = 2  # A caller that disconnects sooner after its last input did not wait for a reply.
 RETRY_TICKS = 10  # Work that arrives this soon after the first waste may come from an application that is stopping.
@@ -34,6 +34,7 @@ class Shedder:
         self.running = 0  # The key operations in progress.
         self.running_max = math.inf
         self.busy_callers = 0  # Those with operations in progress.
+        self.backlog = 0  # The limit does not grow until this many more operations have finished.
         self.waste = 0.0  # The recent operations that were abandoned, minus the others.
         self.ticks = 0  # Unlike a clock, this does not make a caller appear to have waited through one long turn.
         self.is_ticking = False
@@ -64,6 +65,7 @@ class Shedder:
         if self.running_max == math.inf:
             self._log.note("warning", "gateway.retry_storm", {"operations": self.running})
         self.running_max = RUNNING_MIN
+        self.backlog = self.running
         if self.listener and self.listener.is_behind:  # Otherwise every caller could time out before it is accepted.
             self.listener.drop_waiting()
 
@@ -76,7 +78,11 @@ class Shedder:
     def on_tick(self, now_ms: int) -> None:
         """Raise or lift the limit on the operations in progress."""
         self.ticks += 1
-        self.waste *= WASTE_DECAY
+        # While a storm is suspected, all work served below the limit counts, and outweighs the bursts of a minority.
+        if self._retries_from_tick == math.inf or self.running >= self.running_max:
+            self.waste *= WASTE_DECAY
+        if self.backlog > 0:
+            self._wasted_at_ms = now_ms
         self.is_active &= now_ms - self._refused_at_ms < SHEDDING_MS
         calm_ms = now_ms - self._wasted_at_ms
         if calm_ms >= STORM_MS:
@@ -143,6 +149,7 @@ class Caller:
     def on_finished(self, operations: int = 1) -> None:
         self.running -= operations
         self._shedder.running -= operations
+        self._shedder.backlog -= operations
         self._shedder.busy_callers -= not self.running
 
     def on_disconnect(self, now_ms: int) -> bool:

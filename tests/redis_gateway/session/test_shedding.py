@@ -1,13 +1,14 @@
 """Load shedding in the gateway's event loop."""
 
 import asyncio
+import math
 
 import pytest
 from support.redis_gateway import code_of, request
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
 from zdynamo.client.engine.flow.control import CALLS_MAX
-from zdynamo.gateway.shedding import RETRY_TICKS, RUNNING_MIN
+from zdynamo.gateway.shedding import RETRY_TICKS, RUNNING_MIN, Caller
 from zdynamo.redis.replies import OK
 from zdynamo.redis.session.pipeline import WINDOW
 from zdynamo.system.monotonic import now_ms
@@ -83,6 +84,48 @@ async def test_a_retry_storm_sheds_new_pipelines_whole_but_no_single_command(clu
         assert await admitted.replies() == [OK] * 31
         assert await single.replies() == [None]
         assert (server.gateway.metrics.abandoned, server.gateway.metrics.shed) == (2, 32)
+
+
+def fill_to_limit(shedder):
+    shedder.is_ticking = True  # It therefore sets no timer.
+    shedder.running_max = RUNNING_MIN
+    Caller(shedder).on_started(RUNNING_MIN)
+
+
+@pytest.mark.parametrize(
+    ("split_at", "ticks", "limit", "is_refused"),
+    [
+        pytest.param(0, 1, 2 * RUNNING_MIN, True, id="between commands"),
+        pytest.param(5, RETRY_TICKS, math.inf, True, id="within a command"),
+        pytest.param(0, RETRY_TICKS, RUNNING_MIN, False, id="a later request"),
+        pytest.param(0, 0, math.inf, False, id="a request after the storm"),
+    ],
+)
+@in_event_loop
+async def test_a_refusal_covers_the_next_read_of_the_same_pipeline(cluster, split_at, ticks, limit, is_refused):
+    async with unbound_server(cluster) as server:
+        peer, shedder, command = Peer(server), server.gateway.shedder, request("SET", "tail", 1)
+        fill_to_limit(shedder)
+
+        peer.send(command * RUNNING_MIN + command[:split_at])
+        shedder.ticks += ticks
+        shedder.running_max = limit
+        peer.send(command[split_at:])
+        head, *_, tail = await peer.replies()
+
+        assert code_of(head) == "TRYAGAIN"
+        assert tail == (head if is_refused else OK)
+
+
+@in_event_loop
+async def test_a_value_with_many_lines_is_not_shed_as_a_pipeline(cluster):
+    async with unbound_server(cluster) as server:
+        peer = Peer(server)
+        fill_to_limit(server.gateway.shedder)
+
+        peer.send(request("SET", "lines", "* line\r\n" * 1_000))
+
+        assert await peer.replies() == [OK]
 
 
 @in_event_loop

@@ -8,6 +8,7 @@ key's streak (`database/streaks.py`) is therefore an *extra* job, which does not
 """
 
 import asyncio
+import math
 import traceback
 from collections.abc import Callable, Coroutine
 from functools import partial
@@ -16,7 +17,7 @@ from typing import Any
 from msgspec import Struct
 
 from zdynamo.gateway.redis_metrics import UNSUPPORTED, outcome_of
-from zdynamo.gateway.shedding import Caller
+from zdynamo.gateway.shedding import WAITED_TICKS, Caller
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
 from zdynamo.redis.database.failures import OVERLOADED
 from zdynamo.redis.database.streaks import STREAK_MAX
@@ -35,7 +36,7 @@ WINDOW = 256  # Unanswered commands, and also key operations in progress. Later 
 EXTRA_JOBS_MAX = STREAK_MAX  # For the whole process. Further light commands count towards their window.
 UNSENT_BYTES_MAX = 8 * 2**20  # While this many bytes of replies are unsent, no command starts.
 TURN_REQUESTS_MAX = 512  # After this many requests, other connections get a turn.
-COMMAND_LINES = 7  # Those of a SET. Load shedding estimates the length of a pipeline without parsing it.
+COMMAND_ARGUMENTS = 3  # Those of a SET. Load shedding estimates the length of a pipeline without parsing it.
 
 STALE = Error(b"TRYAGAIN the gateway was paused, so the command may be stale: send it again")
 SHED = b"-%b\r\n" % OVERLOADED
@@ -76,9 +77,9 @@ class Pipeline:
     """
 
     __slots__ = (
-        "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_on_progress", "_sending", "_stale_until",
-        "_unwatched_until", "_window", "caller", "final_error", "is_stopped", "needs_input", "output", "parser",
-        "refusal", "session",
+        "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_on_progress", "_sending",
+        "_shed_until_tick", "_stale_until", "_unwatched_until", "_window", "caller", "final_error", "is_stopped",
+        "needs_input", "output", "parser", "refusal", "session",
     )  # fmt: skip
 
     def __init__(self, gateway: Gateway, on_progress: Callable[[bool], None]) -> None:
@@ -99,6 +100,7 @@ class Pipeline:
         self._jobs: list[Job] = []  # An empty deque would add 700 bytes to each idle connection.
         self._jobs_bytes = 0
         self._is_input_shed = False  # A pipeline is refused whole, because its client would repeat an admitted part.
+        self._shed_until_tick = 0  # Earlier input belongs to the refused pipeline, whose end the protocol omits.
         self._window = WINDOW  # Plus one for each extra job.
         self._blocker: Job | None = None  # Later requests wait until this job has finished.
         self._sending: Job | None = None  # Later requests wait until all groups of this job are submitted.
@@ -131,8 +133,8 @@ class Pipeline:
             return True
         self.caller.on_input()
         shedder = self._gateway.shedder
-        may_shed = shedder.running >= shedder.running_max and not self._jobs
-        self._is_input_shed = may_shed and shedder.is_full_for(max(1, data.count(b"\n") // COMMAND_LINES))
+        if self._is_input_shed or shedder.running >= shedder.running_max:
+            self._admit_or_shed(data)
         parser = self.parser
         if not (self._jobs or self.output) and (arguments := parser.parse_whole(data)):
             return not self._start(arguments, parser.parsed_bytes - len(data), len(data))
@@ -183,6 +185,15 @@ class Pipeline:
                 if job.task is not None:
                     job.task.cancel()
                 self._fail(job, SHUTTING_DOWN)
+
+    def _admit_or_shed(self, data: bytes) -> None:
+        """Decide whether to refuse the pipeline that `data` begins. Input that continues one shares its outcome."""
+        shedder = self._gateway.shedder
+        follows_refusal = shedder.running_max < math.inf and shedder.ticks < self._shed_until_tick
+        if self._jobs or self.parser.buffered_bytes or follows_refusal:
+            return
+        self._is_input_shed = shedder.is_full_for(max(1, data.count(b"\r\n$") // COMMAND_ARGUMENTS))
+        self._shed_until_tick = shedder.ticks + WAITED_TICKS if self._is_input_shed else 0
 
     def _start_next(self) -> None:
         parser = self.parser
