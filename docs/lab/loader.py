@@ -24,7 +24,7 @@ def abort(file: str, reason: str) -> None:
 
 
 def add_counters(tree: ast.AST) -> None:
-    """Call `_count` in each loop and comprehension, and in each coroutine, which could keep starting itself."""
+    """Call `_count` in each loop and comprehension, and in each function, which a library could call endlessly."""
 
     def counter(cost: int, location: ast.AST) -> ast.expr:
         return ast.copy_location(ast.Call(ast.Name("_count", ast.Load()), [ast.Constant(cost)], []), location)
@@ -32,7 +32,9 @@ def add_counters(tree: ast.AST) -> None:
     for node in ast.walk(tree):
         if isinstance(node, ast.comprehension):
             node.ifs.insert(0, counter(1, node.iter))
-        elif isinstance(node, ast.While | ast.For | ast.AsyncFunctionDef):
+        elif isinstance(node, ast.Lambda):
+            node.body = ast.BoolOp(ast.And(), [counter(1, node), node.body])
+        elif isinstance(node, ast.While | ast.For | ast.FunctionDef | ast.AsyncFunctionDef):
             awaits = any(isinstance(each, ast.Await) for each in ast.walk(node))
             node.body.insert(0, ast.Expr(counter(AWAIT_COST if awaits else 1, node)))
     ast.fix_missing_locations(tree)

@@ -95,6 +95,8 @@ def test_a_report_does_not_depend_on_the_order_of_sets(tmp_path):
         ("self.data[key]", "KeyError: 'cart'"),
         ("if key", "SyntaxError"),
         ("while True: key += ''", "Endless loop"),
+        ("any(map(lambda each: each, iter(int, 1)))", "Endless loop"),
+        ("any(map(context_of, iter(list, 1)))", "Endless loop"),
         ("while True: await asyncio.sleep(0)", "Endless loop"),
         ("await asyncio.Event().wait()", "Still waiting"),
         ("while True: await self.call('b', 'fetch', key)", "Still waiting"),
