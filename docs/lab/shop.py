@@ -41,11 +41,12 @@ def cache_preference_lists(code: dict[str, Any]) -> None:
     compute = code["preference_list"]
     lists: dict[str, list[str]] = {}
 
-    def preference_list(members: Iterable[str], key: str) -> list[str]:
+    def preference_list(members: Iterable[str], *arguments: object, **options: object) -> list[str]:
         members = list(members) if isinstance(members, Iterator) else members
-        if (arguments := repr((members, key))) not in lists:
-            lists[arguments] = compute(members, key)
-        return lists[arguments][:]
+        call = repr((members, arguments, options))
+        if call not in lists:
+            lists[call] = compute(members, *arguments, **options)
+        return lists[call][:]
 
     code["preference_list"] = preference_list
 

@@ -4,10 +4,21 @@ import re
 
 import pytest
 from generate.learn.lab_figures import EFFECTS, PAGE, RESULT, false_claims, measure, table
+from shop import cache_preference_lists
 
 
 def test_every_result_on_the_page_has_a_claim():
     assert [match[2] for match in RESULT.finditer(PAGE.read_text())] == list(EFFECTS)
+
+
+def test_a_preference_list_may_have_optional_arguments():
+    code = {"preference_list": lambda members, key, count=None: sorted(members)[:count]}
+
+    cache_preference_lists(code)
+
+    assert code["preference_list"]("cba", "cart") == ["a", "b", "c"]
+    assert code["preference_list"]("cba", "cart", 2) == ["a", "b"]
+    assert code["preference_list"]("cba", "cart", count=1) == ["a"]
 
 
 @pytest.mark.slow
