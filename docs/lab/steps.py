@@ -41,7 +41,10 @@ async def trace_heartbeat(cluster: Cluster, node: str, member: str) -> None:
 
 
 async def membership(cluster: Cluster) -> None:
-    """Nodes keep trying their seeds and down members, and notice each change. Old gossip does not revive a node."""
+    """Nodes keep trying their seeds and down members, and notice each change. Old gossip does not revive a node.
+
+    The nodes join in a chain: the seed of b is a, the seed of c is b, and so on.
+    """
 
     async def expect_members(*, after_s: float) -> None:
         await sleep(after_s)
@@ -65,6 +68,24 @@ async def membership(cluster: Cluster) -> None:
         await expect_members(after_s=1)
     await cluster.start("c")
     await expect_members(after_s=5)
+
+
+async def recovery(cluster: Cluster) -> None:
+    """A member is up as soon as its heartbeat rises, whether that arrives in a request or in a response."""
+    cluster.focus = "gossip"
+    await cluster.start("ab")
+    cluster.cut_off("a")
+    await await_detection(cluster)
+    nodes = {name: cluster.buses[name].node for name in "ab"}
+    cluster.cut_off("")
+    for _ in range(100):
+        before = {name: dict(node.heartbeats) for name, node in nodes.items()}
+        await sleep(0.01)
+        for name, peer in permutations("ab"):
+            node = nodes[name]
+            if node.heartbeats.get(peer) != before[name].get(peer):
+                state = f"down, with heartbeats = {node.heartbeats} and heard_at = {node.heard_at}"
+                expect(node.is_up(peer), f"{name} marks {peer} up at {now():.2f} s, because its heartbeat rose", state)
 
 
 async def put_and_get(cluster: Cluster) -> None:
@@ -93,17 +114,17 @@ async def hashing(cluster: Cluster) -> None:
 
 
 async def replicas(cluster: Cluster) -> None:
-    """A preference list has every member once, and many tokens at different positions even out the load."""
+    """A preference list has every member once. Many tokens even out the load, if each is hashed separately."""
     preference_list = cluster.code["preference_list"]
     for members in map(list, ["abcd", "efgh", "ijkl", "mnop", "qrst"]):
-        load: Counter[str] = Counter()
+        heads: Counter[str] = Counter()
         for number in range(200):
             key = f"key-{number}"
             order = preference_list(members, key)
             expect(isinstance(order, list) and sorted(order) == members, f"{key} lists each of {members} once", order)
-            load[order[0]] += 1
+            heads[order[0]] += 1
             await sleep(0.001)  # A long computation would count as an endless loop.
-        expect(all(15 <= load[each] <= 90 for each in members), f"{members} each head 15 to 90 of 200 lists", load)
+        expect(all(15 <= heads[each] <= 90 for each in members), f"{members} each head 15 to 90 of 200 lists", heads)
 
 
 async def stable_ring(cluster: Cluster) -> None:
@@ -112,12 +133,12 @@ async def stable_ring(cluster: Cluster) -> None:
     elsewhere = load(cluster.code["__file__"], now, hash=lambda value: hash(f"other {value}"))["preference_list"]
     for number in range(20):
         key = f"key-{number}"
-        order = here(list("abcd"), key)
-        other = elsewhere(list("abcd"), key)
+        order = here(list("abde"), key)
+        other = elsewhere(list("abde"), key)
         expect(other == order, f"{key} also has {order} in a process where `hash` and `random` differ", other)
-        joined = here(list("zdcba"), key)
-        is_kept = "z" in joined and [each for each in joined if each != "z"] == order
-        expect(is_kept, f"{key} keeps the order {order} if z joins, and the members are passed in reverse", joined)
+        joined = here(list("edcba"), key)  # The new member changes the rank of others, in either order.
+        is_kept = "c" in joined and [each for each in joined if each != "c"] == order
+        expect(is_kept, f"{key} keeps the order {order} if c joins, and the members are passed in reverse", joined)
         await sleep(0.001)
 
 
@@ -166,6 +187,8 @@ async def overlap(cluster: Cluster) -> None:
         cluster.cut_off(stale)
         began = now()
         await cluster.ask(writer, "put", "cart", value, context)
+        if stale in owners[:number]:  # An `on_put` with failover may wait for the owners before this one.
+            began = now()
         cluster.cut_off(writer)
         for node in (outsider, stale, reader):
             context = await expect_get(cluster, node, [value], exactly=False)
@@ -308,6 +331,9 @@ async def history(cluster: Cluster) -> None:
     cluster.cut_off("c")
     cluster.delay("b")
     context = await expect_get(cluster, "a", ["rice", "salt"])
+    for sibling in await cluster.stored("b"):
+        is_covered = isinstance(context, dict) and context.get(sibling.dot.writer, 0) >= sibling.dot.counter
+        expect(is_covered, f"`on_get` returns the context of all siblings, including {sibling}", context)
     for missing, value in [("c", "jam"), ("b", "oil")]:
         cluster.cut_off(missing)
         await cluster.ask("a", "put", "cart", value, context)
@@ -363,7 +389,10 @@ async def many_hints(cluster: Cluster) -> None:
 
 
 async def delivery(cluster: Cluster) -> None:
-    """Without a fallback, the coordinator keeps each hint until its owner has stored all of it, and no longer."""
+    """Without a fallback, the coordinator keeps each hint until its owner has stored all of it, and no longer.
+
+    An owner that is down must not keep `hand_off` from delivering the hints for other owners.
+    """
 
     async def store_during_a_put(*arguments: object) -> None:
         owner.on_store = store
@@ -372,7 +401,7 @@ async def delivery(cluster: Cluster) -> None:
         await gather(store(*arguments), cluster.ask("a", "put", "cart", "tea", {}), sleep(0.1))
 
     await cluster.start("abc", w=1)
-    cluster.cut_off("c")  # Its hint must not block those for b.
+    cluster.cut_off("c")
     await cluster.ask("a", "put", "list", "eggs", {})
     await sleep(6)
     cluster.break_storage("b")
@@ -392,7 +421,7 @@ async def delivery(cluster: Cluster) -> None:
 
 
 STEPS = {
-    "Membership": [membership],
+    "Membership": [membership, recovery],
     "Put and get": [put_and_get],
     "Consistent hashing": [hashing],
     "Replicas": [replicas, stable_ring],

@@ -20,6 +20,7 @@ AFFECTED_STEPS = {
     "anti_entropy": [6, 7],
     "broadcast": [1],
     "counting": [1, 2, 6, 7],
+    "failover": [1, 5],
     "push_only": [1, 2, 4, 5, 6, 7],
     "remedies": [2, 5, 6, 7],
     "rendezvous": [4, 5, 6, 7],
@@ -65,7 +66,7 @@ def test_a_mistake_fails_at_the_step_that_teaches_it(mistake, first_failure):
     assert re.search(r"Expected: .+\nGot: ", report)
     calls_a_function = step in (3, 4) or report.startswith(("`quorum`", "`context_of`", "`next_dot`"))
     if not calls_a_function:
-        assert re.search(r"Actions.+ ask .+Last messages.+ -[>x] ", report, re.DOTALL)
+        assert re.search(r"Actions.+ (ask|cut off) .+Last messages.+ -[>x] ", report, re.DOTALL)
     assert re.search(mistake.get("shows", ""), report, re.DOTALL), report
 
 
