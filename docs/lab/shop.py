@@ -43,7 +43,7 @@ def cache_preference_lists(code: dict[str, Any]) -> None:
 
     def preference_list(members: Iterable[str], *arguments: object, **options: object) -> list[str]:
         members = list(members) if isinstance(members, Iterator) else members
-        call = repr((members, arguments, options))
+        call = repr((list(members), arguments, options))  # If `members` is `heartbeats`, only its keys matter.
         if call not in lists:
             lists[call] = compute(members, *arguments, **options)
         return lists[call][:]

@@ -21,6 +21,17 @@ def test_a_preference_list_may_have_optional_arguments():
     assert code["preference_list"]("cba", "cart", count=1) == ["a"]
 
 
+def test_a_preference_list_is_not_computed_again_when_a_heartbeat_rises():
+    computed = []
+    code = {"preference_list": lambda members, key: computed.append(key) or list(members)}
+    cache_preference_lists(code)
+
+    code["preference_list"]({"a": 1}, "cart")
+    code["preference_list"]({"a": 2}, "cart")
+
+    assert computed == ["cart"]
+
+
 @pytest.mark.slow
 def test_the_challenges_have_solutions_and_the_shop_explains_their_figures():
     for challenge in ("challenge 1", "challenge 2"):
