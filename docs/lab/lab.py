@@ -1,8 +1,12 @@
-"""usage: lab.py FILE                                create the starter, or check it up to its first failing step
+"""usage:
+lab.py FILE                                create the starter, or check it up to its first failing step
 lab.py FILE shop                           measure the node in four scenarios
 lab.py FILE shop SCENARIO lost | stale     explain one case from healthy, crash, partition or restarts
 lab.py FILE PORT start [SEED_PORT]         run a node
-lab.py FILE PORT members | get KEY | put KEY VALUE [WRITER:COUNTER ...]"""
+lab.py FILE PORT members | get KEY | put KEY VALUE [WRITER:COUNTER ...]
+
+With make: make lab, make shop, or make shop EXPLAIN="healthy lost".
+"""
 
 import asyncio
 import os
