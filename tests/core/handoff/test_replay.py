@@ -427,6 +427,18 @@ def test_hints_are_retargeted_behind_the_long_backlog_of_a_member_that_is_down(m
     assert "b" not in node.node.replica.hints.backlogs
 
 
+def test_hints_for_a_removed_member_do_not_bypass_the_limit_of_an_owner_that_is_down():
+    layout = layout_owned_by(*["abe"] * 16, number=1)
+    node = LoneNode(view("e", "ac", layout=layout, down="a"), limits=NodeLimits(hint_count_max=2))
+
+    for number in range(10):
+        node.receive("c", StoreHint(number, 1000, 1, 0, node.key(b"%d" % number), RECORD, ("b",)))
+        node.monotonic_ms += RETRY_MS
+        node.step(Tick())
+
+    assert {target: each.count for target, each in node.node.replica.hints.backlogs.items()} == {"a": 2}
+
+
 def test_full_backlogs_whose_targets_have_swapped_partitions_reach_every_new_owner():
     owners = ["bcd", "acd", "abd", "abc"]  # Partition 0 has moved away from a, partition 1 from b, and so on.
     before = layout_owned_by(*(owners[1:] + owners[:1]) * 3, *["cde"] * 4, number=1)

@@ -173,6 +173,8 @@ class Handoff(Service):
         for owner in owners:
             if owner != placement.me:
                 self._hints.add(owner, key, size)
+            if before not in placement.members and self._hints.is_full(owner):
+                self._hints.full_heirs[before] = owner
         self._hints.remove(before, key)
         return True
 

@@ -37,6 +37,8 @@ class Hints:
         self._timer = timer
         self.additions = Counter[int]()  # Calls of `add` by partition in this process, used to detect changed records.
         self.backlogs: dict[NodeId, HintBacklog] = {}
+        # A removed member's hints pass to other owners, so its backlog never fills. Such a full owner limits it too.
+        self.full_heirs: dict[NodeId, NodeId] = {}
         for key, size in store.scan(KEY, KEY + b"\xff"):
             target = key[len(KEY) + 1 : len(KEY) + 1 + key[len(KEY)]].decode()
             self._count(target, 1, int.from_bytes(size, "big"))
@@ -46,10 +48,13 @@ class Hints:
 
         The last accepted record may exceed the byte limit.
         """
-        backlog = self.backlogs.get(target) or HintBacklog()
-        if backlog.count < self._count_max and backlog.bytes < self._bytes_max:
+        if not self.is_full(target) and not self.is_full(self.full_heirs.get(target, target)):
             return True
         return self._store.get(_entry(target, key)) is not None
+
+    def is_full(self, target: NodeId) -> bool:
+        backlog = self.backlogs.get(target) or HintBacklog()
+        return backlog.count >= self._count_max or backlog.bytes >= self._bytes_max
 
     def add(self, target: NodeId, key: bytes, size: int) -> None:
         """Stage a hint for a storage key, or update the size in an existing hint."""
