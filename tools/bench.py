@@ -17,7 +17,8 @@ Run a benchmark. Use an otherwise idle machine.
   reclaim       time to free the disk space of deleted values
   expiry        backlog of expired keys at the full write rate
   scrub         latency of requests during a scrub
-  compaction    latency of requests while all nodes compact
+  sessions      CPU time, fsyncs and latency while keys expire as fast as they are written
+  overload      requests at 50% and 120% of the capacity, during a compaction and a wave of expiries
   balance       load balance of placement strategies
   scale         membership cost by cluster size
   capacity      cost of a request, and implied capacity, by cluster size
@@ -32,6 +33,7 @@ Run a benchmark. Use an otherwise idle machine.
   refill        effect of recovering a lost disk on clients
   drain         effect of hinted handoff on clients
   throttle      speed of a refill and an expiry wave under steady load, and the latency of the clients
+  join-in-wave  progress of a join during a wave of expiries, under steady load
 
 The Redis gateway compared with Redis:
 
@@ -47,11 +49,11 @@ from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "calls", "bookkeeping", "memory",
-    "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.compaction", "balance", "scale",
-    "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
+    "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.sessions", "volume.overload", "balance",
+    "scale", "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
     "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow", "rebalance.refill",
-    "rebalance.drain", "rebalance.throttle", "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark",
-    "redis_gateway.idle_connections", "redis_gateway.redis_import",
+    "rebalance.drain", "rebalance.throttle", "rebalance.join_in_wave", "redis_gateway.sentinel_clients",
+    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "redis_gateway.redis_import",
 ]  # fmt: skip
 
 if __name__ == "__main__":

@@ -66,7 +66,7 @@ def test_the_published_page_is_rendered_from_the_saved_results(tmp_path):
 def test_failed_requests_are_an_exact_sum_of_the_rounds(tmp_path):
     figures = {"6,000": {"p99, ms": [1.0, 2.0, 3.0], "Failed": [0.0, 0.0, 1_234.0]}}
 
-    page = report.write_page({"compaction": report.Section("", 3, 0.0, figures)}, tmp_path)
+    page = report.write_page({"overload": report.Section("", 3, 0.0, figures)}, tmp_path)
 
     assert "| 6,000 | 2 (1 to 3) | 1,234 |" in page.read_text()
 
@@ -119,7 +119,7 @@ def test_every_table_has_a_place_on_the_page():
     assert set(TABLES) <= set(report.SECTIONS)
 
 
-@pytest.mark.parametrize("name", ["failover", "routing"])
+@pytest.mark.parametrize("name", ["failover", "routing", "compaction"])
 def test_the_released_name_of_a_section_selects_its_successor(name):
     assert report.RENAMED[name] in report.SECTIONS
 

@@ -6,7 +6,7 @@ from benchmarks import page
 from benchmarks.rebalance import throttle
 from benchmarks.rebalance.throttle import Options, Result, Row, missed_targets
 from benchmarks.report import Report
-from benchmarks.volume import compaction
+from benchmarks.volume.steady_load import on_new_cluster
 from msgspec.structs import replace
 
 ROW = Row("refill", 1_000, 5_000, 10.0, 40.0, 2.0, 4.0, 10.0, 30.0)
@@ -75,12 +75,6 @@ def test_a_wave_is_compared_with_its_control():
 def test_a_small_control_runs():
     measure = partial(throttle.measure_control, replace(ROW, ops_s=100, loaded_s=0.5), Options(seconds=0.1))
 
-    p99_ms, errors = throttle.on_new_cluster(1_000, measure)
+    p99_ms, errors = on_new_cluster(1_000, measure)
 
     assert p99_ms > 0 and not errors
-
-
-def test_small_compactions_fail_no_request():
-    result = compaction.run(compaction.Options(keys=1_000, rate=100, seconds=0.5))
-
-    assert result.holds and result.p99_ms > 0

@@ -156,7 +156,7 @@ CHAPTERS = {  # The sections of each chapter, in the order of the page.
     ),
     "Sites": ("sites",),
     "Data size": (
-        "volume", "ten-million", "throttle", "compaction", "expiry", "scrub", "reclaim", "large-values",
+        "volume", "ten-million", "throttle", "overload", "sessions", "expiry", "scrub", "reclaim", "large-values",
         "large-counters",
     ),
     "Redis": ("sentinel", "redis", "import"),

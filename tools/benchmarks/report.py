@@ -52,7 +52,8 @@ T = TypeVar("T")
 
 PRODUCT = Path(zdynamo.__file__).parent
 ROUNDS = 3
-RENAMED = {"failover": "sentinel", "routing": "batching"}  # Names that earlier releases accepted.
+# Names that earlier releases accepted.
+RENAMED = {"failover": "sentinel", "routing": "batching", "compaction": "overload"}
 CUMULATIVE = ("availability", "throttle")  # The sections in which a run is one round.
 WITH_ETCD: dict[str, Callable[..., Figures]] = {"ranges": throughput.range_reads, "everyday": everyday.beside_etcd}
 REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.

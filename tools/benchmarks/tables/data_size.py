@@ -6,9 +6,8 @@ import sys
 from pathlib import Path
 
 from benchmarks import bookkeeping, reclaim
-from benchmarks.tables.failures import FAILED, count_failed
 from benchmarks.tables.table import Figures, Sample, Table, repeated
-from benchmarks.volume import compaction, expiry, scrub, volume
+from benchmarks.volume import expiry, scrub, volume
 from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.protocol.cluster import Consistency
 
@@ -31,15 +30,6 @@ def expiry_backlog(seconds: float) -> Sample:
             "Backlog after a fifth of the run": rows[expiry.FIFTH].backlog,
             "Backlog at the end": rows[-1].backlog,
         }
-    return sample
-
-
-@repeated
-def compaction_latency(_seconds: float) -> Sample:
-    sample: Sample = {}
-    for options in (compaction.Options(), compaction.Options(rate=6_000, seconds=30)):
-        result = compaction.run(options)
-        sample[f"{options.rate:,.0f}"] = {"p99, ms": result.p99_ms, FAILED: count_failed(result.problems).total()}
     return sample
 
 
@@ -91,15 +81,6 @@ TABLES = {
         to take ten times as long with 100 million keys. That size has not been measured.""",
         measure=ten_million_keys,
         seconds=4.0,
-    ),
-    "compaction": Table(
-        title="Compaction",
-        description="""`tools/bench.py compaction` makes three nodes compact one million keys each at the same time,
-        while a client sends gets and puts at a fixed rate. It measures the next 24 s, or 30 s at the higher rate, which
-        can saturate two cores. Automatic compactions are several times rarer than one in such a period.""",
-        corner="Requests per second",
-        measure=compaction_latency,
-        rounds=5,
     ),
     "expiry": Table(
         title="Expiry",

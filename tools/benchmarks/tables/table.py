@@ -1,6 +1,6 @@
 """The definition of a table of the benchmarks page."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from harness.output import format_figure
 from msgspec import Struct
@@ -28,13 +28,14 @@ class Table(Struct, frozen=True, kw_only=True):
 
 def repeated(measure_round: Callable[[float], Sample]) -> Measure:
     """Turn the measurement of one round, which receives its seconds, into that of all rounds."""
+    return lambda rounds, seconds: combine(measure_round(seconds) for _ in range(rounds))
 
-    def measure(rounds: int, seconds: float) -> Samples:
-        samples: Samples = {}
-        for _ in range(rounds):
-            for row, columns in measure_round(seconds).items():
-                for column, figure in columns.items():
-                    samples.setdefault(row, {}).setdefault(column, []).append(figure)
-        return samples
 
-    return measure
+def combine(rounds: Iterable[Sample]) -> Samples:
+    """Collect the figures of all rounds in each cell."""
+    samples: Samples = {}
+    for sample in rounds:
+        for row, columns in sample.items():
+            for column, figure in columns.items():
+                samples.setdefault(row, {}).setdefault(column, []).append(figure)
+    return samples
