@@ -79,6 +79,7 @@ TABLES = {
         A compaction row lasts until all nodes have compacted their whole stores, at the same time. The two wave rows
         cover consecutive parts of one wave of 30,000 expiries, whereas the [previous
         section](#background-work-under-load) follows a larger wave to its end. A control starts neither.
+        A row that serves less than its load ends with a backlog, so requests could fail in a longer run.
 
         At 120%, the client's process is the bottleneck. Its calls wait until their deadline, and Python's garbage
         collector [scans them](../operations/troubleshooting.md#an-asyncio-client-keeps-a-backlog) while the nodes are
