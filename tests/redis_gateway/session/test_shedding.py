@@ -141,3 +141,14 @@ async def test_clients_that_send_long_pipelines_and_close_have_them_executed(clu
 
         assert set(totals) == set(range(1, 3 * (WINDOW + 1) + 1))
         assert server.gateway.shedder.running == server.gateway.shedder.busy_callers == 0
+
+
+@in_event_loop
+async def test_a_pipeline_of_inline_commands_is_shed(cluster):
+    async with unbound_server(cluster) as server:
+        peer = Peer(server)
+        fill_to_limit(server.gateway.shedder)
+
+        peer.send(b"SET inline 1\r\n" * RUNNING_MIN)
+
+        assert {code_of(reply) for reply in await peer.replies()} == {"TRYAGAIN"}

@@ -192,7 +192,9 @@ class Pipeline:
         follows_refusal = shedder.running_max < math.inf and shedder.ticks < self._shed_until_tick
         if self._jobs or self.parser.buffered_bytes or follows_refusal:
             return
-        self._is_input_shed = shedder.is_full_for(max(1, data.count(b"\r\n$") // COMMAND_ARGUMENTS))
+        is_inline = not data.startswith(b"*")
+        commands = data.count(b"\n") if is_inline else data.count(b"\r\n$") // COMMAND_ARGUMENTS
+        self._is_input_shed = shedder.is_full_for(max(1, commands))
         self._shed_until_tick = shedder.ticks + WAITED_TICKS if self._is_input_shed else 0
 
     def _start_next(self) -> None:
