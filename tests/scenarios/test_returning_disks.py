@@ -269,6 +269,16 @@ def join(simulation):
     simulation.run_until(lambda: all_own(simulation) and not any(cluster_invariants.hints_drained(simulation)))
 
 
+@pytest.mark.parametrize(("emptied", "alerts"), [("abc", True), ("a", False)])
+def test_an_empty_start_is_recognized_after_a_rebalance(emptied, alerts):
+    simulation = small_cluster(partitions=4)
+    join(simulation)
+
+    run_empty(simulation, emptied)
+
+    assert alerting(simulation) == (list(emptied) if alerts else [])
+
+
 def back_up(simulation, name):
     return as_rejoining(simulation.disks[name].copy(), simulation.nodes[name].view)
 

@@ -336,6 +336,8 @@ class Partitions(dict[int, Partition]):
             self[number].own()
             if self[number].unproven and known.layout != placement.layout:  # New owners may have the data.
                 self[number].start_recovery(self[number].unproven)
+            if reason in EMPTY_STARTS and placement.me in placement.readers[number]:  # The partition is not new here.
+                self[number].start_recovery(reason)
             if not placement.is_first:
                 self._update_takeover(self[number], number in was_owned, placement, before)
         if known is not self._node_state or reason or known.layout != placement.layout:
