@@ -321,7 +321,10 @@ def test_a_write_on_a_lagging_member_cancels_the_creation() -> None:
     simulation.network.heal()
     simulation.run_until(lambda: bool(responses))
 
-    assert isinstance(responses[0], Refused) and "already has records on c" in responses[0].reason
+    assert isinstance(responses[0], Refused)
+    if "try again" in responses[0].reason:  # Another member has found the record first.
+        responses[0] = send_request(simulation, "a", create_locks())
+    assert "already has records on c" in responses[0].reason
     assert states(simulation, "a") == []
 
 
