@@ -283,7 +283,7 @@ def back_up(simulation, name):
     return as_rejoining(simulation.disks[name].copy(), simulation.nodes[name].view)
 
 
-KEYS = [b"key %d" % number for number in range(12)]
+KEYS = [b"key %d" % number for number in range(30)]  # Enough for every partition.
 
 
 @pytest.mark.slow
