@@ -2,7 +2,10 @@
 
 import pytest
 
+from zdynamo.core.records.markers import has_recent_retries
+from zdynamo.core.records.record import decode_record
 from zdynamo.simulation.checks.cluster_invariants import records
+from zdynamo.simulation.simulator import START_WALL_MS
 from zdynamo.testkit import simulate
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("consistency", ["eventual", "linearizable"])]
@@ -36,7 +39,9 @@ def test_one_partition_on_slow_disks_keeps_up(consistency):
     write(sim, "early", per_s=150, seconds=40)
     write(sim, "late", per_s=150, seconds=25 if consistency == "eventual" else 85)
 
-    assert copies_with(sim, b"early") == 0
+    early = [stored for name in sim.names for key, stored in records(sim.simulation, name) if b"early" in key]
+    wall_ms = START_WALL_MS + sim.time_ms  # The manual lets a retried write stay for 60 s.
+    assert [each for each in early if not has_recent_retries(decode_record(each), wall_ms, within_ms=60_000)] == []
 
 
 def test_an_outage_of_the_first_owner_keeps_no_values_and_leaves_no_records(consistency):
