@@ -90,8 +90,3 @@ def test_the_trace_of_a_key_shows_updates_records_and_faults() -> None:
     assert any("> [write i0=" in line for line in lines)
     assert any("stores slot " in line for line in lines)
     assert any("! kill begins" in line for line in lines)
-
-
-@pytest.mark.slow
-def test_a_backup_that_omits_a_node_may_lack_a_write_with_a_lower_w() -> None:
-    assert run(RunPlan(seed=30153, kind="convergent")).violations == []

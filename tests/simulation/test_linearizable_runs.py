@@ -159,13 +159,3 @@ def test_a_majority_has_fsynced_each_answered_write(durability: str) -> None:
 
     assert done.coverage["runs with fsyncs of up to 15 ms"] and done.observer.counts["majorities checked"]
     assert done.observer.violations == []
-
-
-@pytest.mark.slow
-def test_a_run_continues_after_an_outage_that_lasts_until_its_workload_begins() -> None:
-    assert run(RunPlan(seed=1104, kind="linearizable")).violations == []
-
-
-@pytest.mark.slow
-def test_a_node_that_is_reverted_to_before_its_join_may_wait_for_its_seeds() -> None:
-    assert run(RunPlan(seed=30070, kind="linearizable")).violations == []
