@@ -223,7 +223,7 @@ REQUESTS: dict[ClientRequest, str] = {
         "c40000c2c20000a0"
     ),
     DescribeCluster(REQUEST, "cl"): "9403c410000102030405060708090a0b0c0d0e0fa2636cc400",
-    DescribeNode(REQUEST, "cl"): "9404c410000102030405060708090a0b0c0d0e0fa2636cc400",
+    DescribeNode(REQUEST, "cl"): "9504c410000102030405060708090a0b0c0d0e0fa2636cc400c2",
     SurveyKeys(REQUEST, "cl", 5000, "default", 7, b"pre", 2): (
         "9a1ac410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c7407c40370726502c40000"
     ),

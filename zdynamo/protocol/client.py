@@ -227,6 +227,7 @@ class DescribeNode(Struct, array_like=True, tag=4, frozen=True):
     request: RequestId
     cluster: str
     token: bytes = b""
+    is_brief: bool = False  # a ping: only the node's identity, version and counter `partitions.recovering` are needed
 
 
 class ListKeys(Struct, array_like=True, tag=5, frozen=True):

@@ -80,6 +80,19 @@ def test_a_node_counts_the_keys_that_have_a_value() -> None:
     assert node.describe().statistics.store.keys == 2
 
 
+def test_a_ping_reports_only_whether_the_node_is_recovering() -> None:
+    node = LoneNode(view(down="b"))
+    node.node.counters["partitions.recovering"] = 3
+
+    brief, full = responses(
+        node.submit(DescribeNode(request_id(1), "", is_brief=True), DescribeNode(request_id(2), ""))
+    )
+
+    assert full.notices
+    assert brief.counters == {"partitions.recovering": 3}
+    assert (brief.request, brief.id, brief.cluster, brief.notices) == (request_id(1), full.id, full.cluster, ())
+
+
 def test_the_probes_of_one_iteration_share_a_description() -> None:
     node = LoneNode()
 

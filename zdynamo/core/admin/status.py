@@ -20,7 +20,12 @@ from zdynamo.protocol.client import (
     Topology,
 )
 from zdynamo.protocol.levels import NEWEST_LEVEL
-from zdynamo.protocol.statistics import Digests, HintsHeld, Statistics, StoreSizes
+from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, Statistics, StoreSizes
+
+NO_STATISTICS = Statistics(
+    r=0, w=0, bounds_us=(), requests=(), turns=Histogram(0, ()), store=StoreSizes(0, 0, 0), digests=Digests(0, 0, 0),
+    buckets_differ=(), views_differ=(),
+)  # fmt: skip
 
 
 class Status(Service):
@@ -58,14 +63,24 @@ class Status(Service):
         return [Reply(client, topology)]
 
     def describe_node(self, client: bytes, request: DescribeNode, placement: Placement, now: Now) -> list[Effect]:
-        """Reply with a description that all requests of this event-loop iteration share.
+        """Reply with a brief description, or with a full one that all requests of this event-loop iteration share.
 
         Clients send this request to probe a node that is slow, and it is never shed. If each one were costly, the
         probes alone would keep the node overloaded.
         """
+        if request.is_brief:
+            return [Reply(client, self._describe_briefly(request.request, placement))]
         if self._described is None or self._described[0] is not now:
             self._described = now, self._describe(placement, now)
         return [Reply(client, replace(self._described[1], request=request.request))]
+
+    def _describe_briefly(self, request: bytes, placement: Placement) -> NodeDescription:
+        view = placement.view
+        counters = {"partitions.recovering": self._counters.get("partitions.recovering", 0)}
+        return NodeDescription(
+            request, view.me.id, view.me.name, view.cluster, counters, notices=(), engine="", durability="",
+            uptime_ms=0, hints=(), statistics=NO_STATISTICS, version=__version__,
+        )  # fmt: skip
 
     def _describe(self, placement: Placement, now: Now) -> NodeDescription:
         view, store, counters = placement.view, self._store, dict(self._counters)
