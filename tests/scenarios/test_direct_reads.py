@@ -1,5 +1,6 @@
 """Direct reads by the production client in a simulated cluster."""
 
+from collections import Counter
 from random import Random
 
 import pytest
@@ -9,6 +10,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import Get
 from zdynamo.simulation.virtual_driver import VirtualDriver
+from zdynamo.testkit import simulate
 
 
 @pytest.mark.parametrize("stale", NAMES)
@@ -34,3 +36,19 @@ def test_repeated_gets_repair_any_replica_and_count_once_each(stale: str) -> Non
     assert list(map(values, outcomes)) == [{b"v"}] * 11
     assert stored_values(simulation, stale, b"k") == {b"v"}
     assert (total("gets"), total("reads.direct"), total("reads.direct_fallbacks")) == (11, 10, 1)
+
+
+def test_a_hot_linearizable_key_leaves_the_gets_of_other_keys_direct() -> None:
+    sim = simulate(nodes=3, partitions=4, buckets={"exact": {"consistency": "linearizable"}})
+    sim.disturb(delay_ms=(1, 1))  # Messages keep their order, as on a TCP connection.
+    client = sim.client()
+    client.put_many({"hot": 0, "cold": 0}, bucket="exact")
+    sim.run(100)
+
+    for number in range(1, 11):
+        client.submit_put("hot", number, bucket="exact")
+        hot = client.submit_get("hot", bucket="exact")
+        assert (hot.result().value, client.get("cold", bucket="exact").value) == (number, 0)
+
+    counters = sum((Counter(node.node.counters) for node in sim.simulation.nodes.values()), Counter())
+    assert (counters["linearizable.reads"], counters["reads.direct"], counters["reads.direct_fallbacks"]) == (20, 10, 0)

@@ -27,6 +27,7 @@ from zdynamo.core.component import Component, Handlers
 from zdynamo.core.congestion import Congestion
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.admission import Admission
+from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.dispatch import Dispatcher
 from zdynamo.core.coordinator.forwarding import remaining_ms_of
 from zdynamo.core.events import (
@@ -213,11 +214,12 @@ class Node:
         self.asked_by = context.pending.asked_by  # Lets the driver trace requests.
         self._admission = Admission(context)
         self._proposer = Proposer(context, random)
-        linearizable = LinearizableRequests(context, self._proposer)
-        dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round, linearizable.begin)
+        direct_reads = DirectReads(context)
+        linearizable = LinearizableRequests(context, self._proposer, direct_reads)
+        dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round, linearizable.begin, direct_reads)
         catch_up = CatchUp(context, on_peer_round, self._stale_registers)
         return [
-            replica_handlers, dispatcher, dispatcher.direct_reads, self._proposer, Acceptor(context, on_peer_round),
+            replica_handlers, dispatcher, direct_reads, self._proposer, Acceptor(context, on_peer_round),
             catch_up, Recovery(context, catch_up), Voters(context),
             ListingRouter(context, self._admission, dispatcher.route), Subscriptions(context),
         ]  # fmt: skip

@@ -47,6 +47,7 @@ STAGES_LEVEL = 5  # Layouts may defer moves to later stages; see `core/ring/layo
 MACHINES_LEVEL = 5  # Fallbacks and backups count the nodes of a machine once; see `core/ring/machines.py`.
 CONDITIONS_LEVEL = 6  # Every node honours the condition of a delete or touch; see `client/api/expire.py`.
 LOSSES_LEVEL = 6  # Every owner remembers the losses of its partitions; see `core/transfer/losses.py`.
+DIRECT_REGISTERS_LEVEL = 6  # Linearizable buckets have direct reads; see `core/coordinator/direct_reads.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
 # The levels of client requests are in `protocol/request_types.py`.

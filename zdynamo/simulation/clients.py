@@ -33,9 +33,7 @@ class RandomRoutes(Routes):
         super().__init__(bootstrap)
         self._random = random
         self._anywhere = anywhere
-
-    def suspend_direct_reads(self) -> None:
-        """Do nothing, so that client-coordinated reads stay enabled and are tested under every fault."""
+        self.ordinary_suspension.length = self.linearizable_suspension.length = 0  # Direct reads meet every fault.
 
     def pick(
         self, request: ClientRequest, first_node: FirstNode, tried: Collection[Link], owners: tuple[Link, ...] = ()

@@ -119,14 +119,14 @@ def test_all_requests_go_to_the_first_owner(message):
     assert client.targets == [A] * 200
 
 
-def test_a_get_is_neither_hedged_nor_read_directly():
+def test_a_get_is_not_hedged():
     client = Driven(hedge_after_ms=10)
     client.submit(EXACT_GET)
 
     client.now_ms = 499
     client.step(Tick())
 
-    assert [(sent.address, sent.message.layout) for sent in client.sent] == [(A, 0)]
+    assert [(sent.address, sent.message.layout) for sent in client.sent] == [(A, 1)]
 
 
 def test_a_version_in_a_response_shows_that_the_bucket_is_linearizable():

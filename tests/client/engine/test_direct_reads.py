@@ -4,17 +4,22 @@ import pytest
 from client.engine.test_core import GET, PUT, A, B, C, call, core_that_knows, question, submitted, topology
 from msgspec.structs import replace
 
-from zdynamo.client.engine.direct_reads import IN_FLIGHT_MAX, WITNESS_WAIT_MS, paired_id
+from zdynamo.client.engine.direct_reads import IN_FLIGHT_MAX, LINEARIZABLE_IN_FLIGHT_MAX, WITNESS_WAIT_MS, paired_id
 from zdynamo.client.engine.events import Answered, Complete, Disconnected, Tick
-from zdynamo.client.engine.routing import SUSPENDED_GETS
-from zdynamo.protocol.client import Absent, Get, GetDigest, Refused, Vote
-from zdynamo.protocol.levels import NEWEST
+from zdynamo.client.engine.routing import MISSES_MAX, SUSPENDED_GETS
+from zdynamo.protocol.client import Absent, Get, GetDigest, Overloaded, Refused, Vote
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.traces import packed
 
+LINEARIZABLE_GET = replace(GET, bucket="locks")
 
-def new_core(hedge_after_ms=0, **states):
+
+def new_core(hedge_after_ms=0, level=NEWEST, **states):
     core = core_that_knows(A, B, C, hedge_after_ms=hedge_after_ms)
-    core.step(Answered(A, replace(topology(question(2), A, B, C, **states), level=NEWEST)), 0)
+    known = topology(question(2), A, B, C, **states)
+    layout = replace(known.layout, buckets=(ClusterBucket(Bucket("locks"), "linearizable", "active"),))
+    core.step(Answered(A, replace(known, layout=layout, level=level)), 0)
     return core
 
 
@@ -77,6 +82,7 @@ def test_a_refusal_by_the_witness_does_not_fail_the_get():
 
     assert read.witness_refuses() == []
     assert is_fallback(read.primary_votes())
+    assert not is_ordinary(read.core)
 
 
 @pytest.mark.parametrize(
@@ -93,8 +99,55 @@ def test_a_late_witness_is_abandoned(hedge_ms, deadline_ms, wait_ms):
     assert is_ordinary(read.core)
 
 
-def test_a_primary_that_coordinates_the_get_suspends_direct_reads():
+@pytest.mark.parametrize("get", [GET, LINEARIZABLE_GET], ids=["ordinary", "linearizable"])
+def test_misses_suspend_direct_reads_only_while_every_get_misses(get):
+    core = new_core()
+
+    assert not any(is_ordinary(core, get) for _ in range(MISSES_MAX))
+    assert all(is_ordinary(core, get) for _ in range(SUSPENDED_GETS))
+    assert not is_ordinary(core, get)
+    assert all(is_ordinary(core, get) for _ in range(SUSPENDED_GETS))
+
+    hit = Read(core, get)
+    hit.primary_votes()
+    hit.witness_votes()
+
+    assert not any(is_ordinary(core, get) for _ in range(3))
+
+
+def test_linearizable_gets_stay_direct_beside_more_calls_than_ordinary_gets():
+    core = new_core()
+    for _ in range(LINEARIZABLE_IN_FLIGHT_MAX - 1):
+        core.step(call(GET, 1_000), 0)
+
+    assert not is_ordinary(core, LINEARIZABLE_GET)
+    core.step(call(GET, 1_000), 0)
+    assert is_ordinary(core, LINEARIZABLE_GET)
+
+
+def test_linearizable_gets_are_ordinary_until_the_upgrade_is_finalized():
+    core = new_core(level=FeatureLevel(active=5, prepared=6))
+
+    assert is_ordinary(core, LINEARIZABLE_GET)
+    assert not is_ordinary(core)
+
+
+@pytest.mark.parametrize(
+    ("distances_ms", "is_direct"), [((80, 0, 0), False), ((0, 80, 80), False), ((80, 80, 80), True)]
+)
+def test_a_linearizable_get_is_direct_only_between_the_nearest_owners(distances_ms, is_direct):
+    core = new_core()
+    for address, distance_ms in zip((A, B, C), distances_ms, strict=True):
+        core._routes.at(address).on_round_trip(distance_ms)
+
+    sent = [type(each.message) for each in core.step(call(LINEARIZABLE_GET, 1_000), 0)]
+
+    assert (GetDigest in sent) == is_direct
+
+
+def test_a_busy_witness_suspends_direct_reads():
     read = Read()
+    read.core.step(Answered(read.second.address, Overloaded(read.second.message.request, 50)), 0)
 
     assert read.core.step(Answered(A, read.result), 0) == read.completed
     assert [is_ordinary(read.core) for _ in range(SUSPENDED_GETS + 1)] == [True] * SUSPENDED_GETS + [False]

@@ -9,7 +9,7 @@ from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.coordinator.direct_reads import BUSY_MS, TURN_REQUESTS_MAX
 from zdynamo.core.events import FromClients, Send, ViewChanged
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import Absent, GetDigest, QuorumNotMet, Refused, Vote
+from zdynamo.protocol.client import Absent, GetDigest, Overloaded, QuorumNotMet, Refused, Vote
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.levels import NEWEST
 
@@ -108,9 +108,10 @@ def test_a_node_coordinates_during_and_shortly_after_a_busy_turn():
 
     assert is_coordinated(node.step(FromClients([(b"client", many)], 0)))
     node.monotonic_ms += BUSY_MS - 1
-    assert is_coordinated(node.submit(get(10, layout=1)))
+    assert is_coordinated(node.submit(get(100, layout=1)))
+    assert responses(node.submit(DIGEST)) == [Overloaded(DIGEST.request, BUSY_MS)]
     node.monotonic_ms += 1
-    assert isinstance(responses(node.submit(get(11, layout=1)))[0], Vote)
+    assert isinstance(responses(node.submit(get(101, layout=1)))[0], Vote)
 
 
 def test_a_node_with_a_wrong_clock_returns_no_result():

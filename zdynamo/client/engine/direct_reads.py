@@ -1,9 +1,11 @@
 """Direct reads: the client coordinates a get with R=2 itself, in one round trip instead of two (paper 6.4).
 
 The client sends the get to one owner, the *primary*, and asks another, the *witness*, for a digest. Each responds with
-a *vote*, the version of its copy. Two equal votes are a quorum. In every other case the primary coordinates an ordinary
-get, which merges the copies and repairs them.
-`core/coordinator/direct_reads.py` decides whether a node may vote.
+a *vote*, the version of its copy. Two equal votes are a quorum. Every other case is a *miss*: the primary coordinates
+an ordinary get, which also repairs the copies. `core/coordinator/direct_reads.py` decides whether a node may vote.
+
+Most misses concern one key, and affect no other get. Direct reads are suspended only if the client or the witness is
+busy, if the witness is late, or if every get misses.
 """
 
 from collections.abc import Collection
@@ -14,13 +16,24 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.client.engine.health import nearest, recovered
-from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.client.engine.routing import Link, Routes, Suspension
 from zdynamo.hedging import NEAR_MS
-from zdynamo.protocol.client import Absent, ClientAnswer, ClientRequest, Found, Get, GetDigest, Vote, WriteRequest
-from zdynamo.protocol.levels import DIRECT_READS_LEVEL
+from zdynamo.protocol.client import (
+    Absent,
+    ClientAnswer,
+    ClientRequest,
+    Found,
+    Get,
+    GetDigest,
+    Overloaded,
+    Vote,
+    WriteRequest,
+)
+from zdynamo.protocol.levels import DIRECT_READS_LEVEL, DIRECT_REGISTERS_LEVEL
 from zdynamo.protocol.traces import is_sampled
 
 IN_FLIGHT_MAX = 4  # With more calls in flight, batching at a coordinator costs less.
+LINEARIZABLE_IN_FLIGHT_MAX = 64  # These gets go to the first owners of their keys, so their batches are smaller.
 WITNESS_WAIT_MS = 20  # If the witness is this much slower than the primary, the client falls back.
 
 
@@ -32,7 +45,7 @@ class InFlight(Protocol):
 class DirectRead(Struct):
     """A client-coordinated read of two replicas: `primary` receives `get`, and `witness` receives `get_digest`."""
 
-    routes: Routes
+    suspension: Suspension
     primary: Link
     get: Get
     witness: Link
@@ -44,20 +57,24 @@ class DirectRead(Struct):
         """Record a replica's response. Return the result, a `Get` for `primary` to coordinate, or None to wait."""
         if response.request != self.get.request:
             self.witness_response = response
+            if type(response) is Overloaded:
+                self.suspension.begin()
         elif type(response) is Vote:
             self.primary_vote = response
         else:  # The primary has coordinated or rejected the get.
-            self.routes.suspend_direct_reads()
+            self.suspension.on_miss()
             return response
         return self.decide() if self.primary_vote and self.witness_response else None
 
     def decide(self) -> Found | Absent | Get:
         """Return the result if two replicas reported the same version, or else a `Get` for `primary` to coordinate."""
         first, second = self.primary_vote, self.witness_response
-        if first is None or type(second) is not Vote or first.node == second.node:
-            self.routes.suspend_direct_reads()
-        elif first.version == second.version and first.result:
+        if first is None or second is None:
+            self.suspension.begin()
+        elif type(second) is Vote and first.node != second.node and first.version == second.version and first.result:
+            self.suspension.misses = 0
             return first.result
+        self.suspension.on_miss()
         return replace(self.get, layout=0, follows_vote=first is not None)
 
 
@@ -71,32 +88,45 @@ def begin_direct_read(routes: Routes, get: Get, primary: Link, in_flight: Collec
 
     `primary` is the replica that returns the value. `in_flight` includes the get itself.
     """
-    if get.bucket in routes.linearizable:
+    is_linearizable = get.bucket in routes.linearizable
+    suspension = routes.linearizable_suspension if is_linearizable else routes.ordinary_suspension
+    if len(in_flight) > (LINEARIZABLE_IN_FLIGHT_MAX if is_linearizable else IN_FLIGHT_MAX):
+        suspension.begin()
         return None
-    if len(in_flight) > IN_FLIGHT_MAX:
-        routes.suspend_direct_reads()
-        return None
-    if routes.suspended_gets:
-        routes.suspended_gets -= 1
+    if suspension.gets_left:
+        suspension.gets_left -= 1
         return None
     topology = routes.topology
-    if topology is None or topology.level.active < DIRECT_READS_LEVEL or get.r not in (0, 2):
+    level = DIRECT_REGISTERS_LEVEL if is_linearizable else DIRECT_READS_LEVEL
+    if topology is None or topology.level.active < level or get.r not in (0, 2):
         return None
     if get.trace and is_sampled(get.trace):  # Only a coordinator produces the spans of the replicas.
         return None
-    for other in in_flight:  # A coordinator orders the get after this client's earlier write.
-        if isinstance(other.request, WriteRequest) and other.request.key == get.key:
-            return None
-    owners = routes.owners(get)
+    if not is_linearizable:  # A proposer does not vote while it has a write of the key.
+        for other in in_flight:  # A coordinator orders the get after this client's earlier write.
+            if isinstance(other.request, WriteRequest) and other.request.key == get.key:
+                return None
+    witness = _choose_witness(routes.owners(get), primary, get.request)
+    if witness is None:
+        return None
+    layout = topology.layout.number
+    get_digest = GetDigest(paired_id(get.request), get.cluster, get.bucket, get.key, layout, get.token)
+    return DirectRead(suspension, primary, replace(get, layout=layout), witness, get_digest)
+
+
+def _choose_witness(owners: tuple[Link, ...], primary: Link, request: bytes) -> Link | None:
+    """Return a second owner, if all owners are healthy and both are among the nearest.
+
+    A coordinator reaches a distant witness as quickly, and can wait longer for it. With a distant primary, which the
+    first owner of a linearizable key can be, a miss would repeat the long round trip.
+    """
     others = [link for link in owners if link is not primary and link.is_healthy]
     if not others or len(others) + 1 != len(owners) or primary not in owners:
         return None
-    witness = others[crc32(get.request) % len(others)]  # Varies, so that repeated gets find any stale replica.
+    if primary.distance_ms > NEAR_MS and primary not in nearest(owners):
+        return None
+    witness = others[crc32(request) % len(others)]  # Varies, so that repeated gets find any stale replica.
     if witness.is_recovering or witness.distance_ms > NEAR_MS:
         others = [link for link in recovered(nearest(owners)) if link is not primary]
-        if not others:  # A coordinator reaches a distant replica as quickly, and can wait longer for it.
-            return None
-        witness = others[crc32(get.request) % len(others)]
-    layout = topology.layout.number
-    get_digest = GetDigest(paired_id(get.request), get.cluster, get.bucket, get.key, layout, get.token)
-    return DirectRead(routes, primary, replace(get, layout=layout), witness, get_digest)
+        return others[crc32(request) % len(others)] if others else None
+    return witness

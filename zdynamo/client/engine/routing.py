@@ -11,6 +11,7 @@ In a linearizable bucket, every request goes to the first healthy owner, because
 from collections.abc import Collection, Iterable, Sequence
 from typing import Literal
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.client.engine.health import NEVER_MS, NodeHealth, Rank, nearest, recovered
@@ -27,7 +28,8 @@ RUN_BYTES_MAX = 256 * 2**10
 PIPELINING_CALLS_MIN = 64  # A client with this many calls in flight is pipelining.
 PIPELINING_MS = 100  # It remains so for this long, because its calls complete in batches.
 SMALL_BYTES_MAX = 2**14  # The transfer time of a larger value makes its latency unpredictable.
-SUSPENDED_GETS = 128  # The number of ordinary gets after a direct read has proved too slow or impossible.
+SUSPENDED_GETS = 128  # The number of ordinary gets after direct reads have proved too slow or impossible.
+MISSES_MAX = 128  # After this many consecutive misses, the cause is lasting. One hot key fails all its gets in flight.
 
 # The healthy owner that a request prefers.
 FirstNode = Literal[
@@ -59,6 +61,22 @@ class Link(NodeHealth, eq=False):
         return self
 
 
+class Suspension(Struct):
+    """Suspends direct reads while they would only add work."""
+
+    length: int = SUSPENDED_GETS
+    gets_left: int = 0
+    misses: int = 0  # Consecutive direct reads that needed a coordinator.
+
+    def begin(self) -> None:
+        self.gets_left = self.length
+
+    def on_miss(self) -> None:
+        self.misses += 1
+        if self.misses >= MISSES_MAX:
+            self.begin()
+
+
 class Routes:
     """The client's routing table: the connection state of each known node, and the owners of each partition."""
 
@@ -76,14 +94,12 @@ class Routes:
         self.can_exclude_fallbacks = True  # False if the cluster has none, or if its feature level is too low.
         self.is_pipelining = False
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
-        self.suspended_gets = 0  # The number of gets before direct reads resume.
+        self.ordinary_suspension = Suspension()
+        self.linearizable_suspension = Suspension()
 
     @property
     def reads_large_values(self) -> bool:
         return self.last_read_bytes > SMALL_BYTES_MAX
-
-    def suspend_direct_reads(self) -> None:
-        self.suspended_gets = SUSPENDED_GETS
 
     def at(self, address: str) -> Link:
         """Return the connection state for an address, creating it if necessary."""

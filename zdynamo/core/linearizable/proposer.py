@@ -108,10 +108,18 @@ class Proposer(Service):
         """Return True if this node can reach a quorum, and either holds the term or is the first live owner."""
         if not self.can_propose(partition, placement) or not self._voters_of(partition, placement).has_quorum:
             return False
-        term = self._terms.get(partition)
-        if term and term.is_held and term.number == self._votes.promised(partition):
+        if self._held_term(partition):
             return True
         return placement.me == next(owner for owner in placement.readers[partition] if not placement.is_down(owner))
+
+    def idle_term(self, key: bytes, partition: int) -> int:
+        """Return the term that this node holds, or 0 if it holds none or the key has a command in progress."""
+        term = self._held_term(partition)
+        return term.number if term and key not in term.proposals else 0
+
+    def _held_term(self, partition: int) -> Term | None:
+        term = self._terms.get(partition)
+        return term if term and term.is_held and term.number == self._votes.promised(partition) else None
 
     @property
     def rewrites_available(self) -> int:

@@ -13,13 +13,15 @@ from functools import partial
 from msgspec.structs import replace
 
 from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Forwarding
 from zdynamo.core.coordinator.plain_writes import NEARLY_FULL, NO_EXPIRY
-from zdynamo.core.events import Effect, Now
-from zdynamo.core.linearizable.commands import Command
+from zdynamo.core.events import Effect, Now, Reply
+from zdynamo.core.linearizable.commands import Command, read
 from zdynamo.core.linearizable.forwarding import ProposerForwarding, ProposerForwards
 from zdynamo.core.linearizable.proposer import NOT_VOTING, Proposer
 from zdynamo.core.pending import Origin, answer
+from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key, storage_key
@@ -35,6 +37,7 @@ from zdynamo.protocol.client import (
     QuorumNotMet,
     Refused,
     Touch,
+    Vote,
 )
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import TIME_MS_MAX, VALUE_BYTES_MAX, version_context, version_in
@@ -50,9 +53,10 @@ BAD_CONTEXT = "the context does not belong to this key of a linearizable bucket:
 class LinearizableRequests(Service):
     """The entry point for the gets and writes of linearizable buckets."""
 
-    def __init__(self, context: NodeContext, proposer: Proposer) -> None:
+    def __init__(self, context: NodeContext, proposer: Proposer, direct_reads: DirectReads) -> None:
         super().__init__(context)
         self._proposer = proposer
+        self._direct_reads = direct_reads
         self._forwards = ProposerForwards(context, self._take_over)
 
     def begin(
@@ -66,7 +70,7 @@ class LinearizableRequests(Service):
         placement: Placement,
         now: Now,
     ) -> list[Effect]:
-        """Refuse, forward or propose an admitted request. `hops` is the number of times that it was forwarded."""
+        """Refuse, forward, vote on or propose an admitted request, which has been forwarded `hops` times."""
         if reason := self._error(message, key):
             self._counters["requests.refused"] += 1
             return answer(origin, Refused(message.request, reason))
@@ -74,11 +78,32 @@ class LinearizableRequests(Service):
         owners = placement.readers[partition]
         if not self._proposer.can_propose(partition, placement):
             return self._forward_to_voters(command, message, hops, placement, now)
+        if type(message) is Get and type(origin) is bytes and (vote := self._vote(message, key, partition, placement)):
+            return [Reply(origin, vote, after=0)]
         if _may_relay(origin, hops, owners):
             command.relay = partial(self._relay, message, hops)
         if owners[0] == placement.me or hops >= HOPS_MAX:
             return self._propose(command, message, placement, now)
         return self._route(command, message, hops, placement, now)
+
+    def _vote(self, get: Get, key: bytes, partition: int, placement: Placement) -> Vote | None:
+        """Return the result of a direct read, which a second owner must confirm, or None if it needs a proposal."""
+        if not get.layout or self._direct_reads.is_busy or placement.readers[partition][0] != placement.me:
+            return None
+        term = self._proposer.idle_term(key, partition)
+        copy = self._direct_reads.read_register(key, get.layout, placement) if term else None
+        if copy is None:
+            return None
+        version, encoded = copy
+        register = decode_register(encoded)
+        if register.stamp and register.term != term:  # It may be uncommitted, however many owners have it.
+            return None
+        if register.expires_ms and (register.has_expired(self._clock.wall_ms) or not self._clock.is_trusted):
+            return None
+        self._counters["linearizable.reads"] += 1
+        self._counters["reads.direct"] += 1
+        self._pending.record_immediate_response()
+        return Vote(get.request, placement.me, version, read(register, key, get.request))
 
     def _route(self, command: Command, message: DataRequest, hops: int, placement: Placement, now: Now) -> list[Effect]:
         """Pass a request to an earlier owner, directly or through another. Propose it if no earlier owner is prompt."""
@@ -140,7 +165,7 @@ class LinearizableRequests(Service):
 
     def _propose(self, command: Command, message: DataRequest, placement: Placement, now: Now) -> list[Effect]:
         if type(message) is Get:
-            self._counters["linearizable.reads"] += 1
+            self._counters["reads.direct_fallbacks" if message.follows_vote else "linearizable.reads"] += 1
             return self._proposer.submit(command, placement, now)
         assert isinstance(message, WRITES), "the dispatcher refuses other requests"
         ttl_ms = getattr(message, "ttl_ms", 0)
