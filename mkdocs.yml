@@ -134,6 +134,7 @@ nav:
       - design/failure-handling.md
       - design/decisions.md
       - design/verification.md
+      - design/limits-of-checks.md
   - Project:
       - ARCHITECTURE.md
       - CONTRIBUTING.md

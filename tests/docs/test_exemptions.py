@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "design" / "verification.md"
+PAGE = ROOT / "docs" / "design" / "limits-of-checks.md"
+VERIFICATION = PAGE.with_name("verification.md")
 ROW = re.compile(r'^\| `([a-z-]+)` \| [^|]+ \| [^|]+ \| "(.+)" \(\[.+\]\(([^#)]+).*\)\) \|$', re.MULTILINE)
 CITATIONS = {name: (sentence, page) for name, sentence, page in ROW.findall(PAGE.read_text())}
 SOURCES = "".join(path.read_text() for path in (ROOT / "zdynamo" / "simulation").rglob("*.py"))
@@ -15,7 +16,7 @@ SOURCES = "".join(path.read_text() for path in (ROOT / "zdynamo" / "simulation")
 def test_every_guarantee_names_invariants_that_the_simulator_reports() -> None:
     section = (ROOT / "docs" / "consistency.md").read_text().split("\n## Guarantees\n")[1].split("\n## ")[0]
     guarantees = re.findall(r"^- \*\*(.+?)\.?\*\*", section, re.MULTILINE)
-    checks = dict(re.findall(r"^\| ([^|]+) \| ([^|]+) \|$", PAGE.read_text(), re.MULTILINE))
+    checks = dict(re.findall(r"^\| ([^|]+) \| ([^|]+) \|$", VERIFICATION.read_text(), re.MULTILINE))
 
     invariants = {name for guarantee in guarantees for name in checks[guarantee].split(", ")}
 

@@ -1,5 +1,5 @@
 """The recorded history of a run, and the invariants that are checked against it.
 
-A tag such as [exemption: unknown-outcome] names a row of "Exemptions" in `docs/design/verification.md`. That row quotes
-the sentence of the manual that warns users of the behaviour.
+A tag such as [exemption: unknown-outcome] names a row of "Exemptions" in `docs/design/limits-of-checks.md`. That row
+quotes the sentence of the manual that warns users of the behaviour.
 """
