@@ -125,6 +125,7 @@ nav:
       - reference/logs.md
       - reference/protocol.md
       - reference/limits.md
+      - reference/semantics.md
       - reference/rare-conditions.md
       - reference/compatibility.md
       - reference/glossary.md
