@@ -120,6 +120,7 @@ nav:
       - reference/python.md
       - reference/cli.md
       - reference/cli-output.md
+      - reference/redis.md
       - reference/configuration.md
       - reference/metrics.md
       - reference/logs.md

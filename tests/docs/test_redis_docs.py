@@ -1,15 +1,15 @@
-"""The command list of the Redis guide."""
+"""The command list of the Redis reference."""
 
 import re
 from pathlib import Path
 
 from zdynamo.redis.session.table import ROWS
 
-GUIDE = (Path(__file__).parents[2] / "docs" / "guide" / "redis.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "redis.md").read_text()
 
 
-def test_the_guide_lists_exactly_the_implemented_commands() -> None:
-    section = GUIDE.split("\n## Commands\n")[1].split("\n## ")[0]
+def test_the_reference_lists_exactly_the_implemented_commands() -> None:
+    section = PAGE.split("\n## Commands\n")[1].split("\n## ")[0]
     table = "".join(line for line in section.splitlines() if line.startswith("|"))
 
     listed = []
