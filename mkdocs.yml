@@ -9,7 +9,7 @@ theme:
   font: false
   features:
     - content.code.copy
-    - navigation.sections
+    - navigation.tabs
     - navigation.top
     - toc.follow
   palette:
@@ -23,7 +23,10 @@ theme:
       toggle: {icon: material/weather-sunny, name: Light}
 
 plugins:
-  - search
+  - search:
+      separator: '[\s\-,.:;()\[\]"/=]+' # so that "(TTL)" and "storage.durability" match their words
+      fields:
+        title: {boost: 3} # with the default of 1,000, one word in any heading outranks a paragraph that has all words
 
 hooks:
   - tools/generate/site.py
@@ -55,10 +58,11 @@ not_in_nav: |
   /troubleshooting.md
 
 nav:
-  - Home: index.md
-  - quickstart.md
-  - consistency.md
-  - durability.md
+  - Start:
+      - Home: index.md
+      - quickstart.md
+      - consistency.md
+      - durability.md
   - Learn:
       - Overview: learn/index.md
       - learn/playground.md

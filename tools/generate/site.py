@@ -1,4 +1,4 @@
-"""MkDocs hooks that add files from outside `docs/`, set heading anchors and reject external resources.
+"""MkDocs hooks that add files from outside `docs/`, set anchors, rank search results and reject external resources.
 
 Pages use repository-relative links, which work on a code host. The hooks rewrite them for the site. The tutorial links
 its scripts, which the site shows in place, and modules, which the site shows on pages outside the navigation.
@@ -10,6 +10,8 @@ from typing import Any
 
 ROOT = Path(__file__).parents[2]
 ROOT_PAGES = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md")
+# These pages mention most topics, and would otherwise outrank the page that has the procedure.
+RANKED_LAST = (*ROOT_PAGES, "design/", "reference/protocol", "reference/benchmarks", "operations/upgrade-earlier")
 FOLDERS = ("configs",)
 LOADED = re.compile(r"""<(?:script|img|iframe|source)\b[^>]*\bsrc=["']?((?:https?:)?//[^"'\s>]+)""")
 # A canonical link loads nothing. `mkdocs serve` adds one to every page.
@@ -66,6 +68,8 @@ def on_files(files: Any, config: Any) -> Any:
 
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     name = page.file.src_uri
+    if name.startswith(RANKED_LAST):
+        page.meta["search"] = {"boost": 0.3}
     return in_site(with_sources(markdown) if name.startswith("learn/") else markdown, name)
 
 
