@@ -67,7 +67,7 @@ def probe_id(at_ms: int) -> bytes:
 
 
 def pinged(address: str, at_ms: int) -> Send:
-    return Send(address, DescribeNode(probe_id(at_ms), "one"))
+    return Send(address, DescribeNode(probe_id(at_ms), "one", is_brief=True))
 
 
 def asked_for_view(address: str, at_ms: int) -> Send:
@@ -790,3 +790,18 @@ def test_a_slow_topology_changes_the_clusters_time_only_if_it_contradicts_it(rea
         discovery.on_topology(routes.links[A], replace(topology(question(1), A), wall_ms=wall_ms), received_at_ms)
 
     assert discovery.cluster_time_ms(500, wall_ms=0) == expected_ms
+
+
+def test_a_put_that_misses_its_quorum_before_the_first_topology_still_excludes_fallbacks():
+    core = ClientCore([A], client=CLIENT)
+    put = submitted(core, PUT, 1_000)
+    core.step(Connected(A), 0)
+
+    effects = core.step(Answered(A, QuorumNotMet(put.id, 2, 1)), 1)
+    effects += core.step(Answered(A, replace(topology(question(1), A, B, C, D, owners=(A, B, C)), level=NEWEST)), 2)
+    effects += core.step(Connected(B), 3)
+    effects += core.step(Answered(B, replace(core.topology, request=probe_id(3), answered_by="b" * 16)), 4)
+    effects += core.step(Tick(), 100)
+
+    attempts = [each for each in effects if type(each) is Send and type(each.message) is Put]
+    assert [(each.address, each.message.owners_only) for each in attempts] == [(B, True)]
