@@ -145,6 +145,14 @@ def test_a_linearizable_get_is_direct_only_between_the_nearest_owners(distances_
     assert (GetDigest in sent) == is_direct
 
 
+def test_with_zones_the_witness_of_a_linearizable_get_is_the_nearest_owner():
+    core = new_core()
+    core._routes.has_zones = True
+    core._routes.at(B).on_round_trip(8)
+
+    assert {Read(core, LINEARIZABLE_GET).second.address for _ in range(10)} == {C}
+
+
 def test_a_busy_witness_suspends_direct_reads():
     read = Read()
     read.core.step(Answered(read.second.address, Overloaded(read.second.message.request, 50)), 0)

@@ -106,7 +106,9 @@ def begin_direct_read(routes: Routes, get: Get, primary: Link, in_flight: Collec
         for other in in_flight:  # A coordinator orders the get after this client's earlier write.
             if isinstance(other.request, WriteRequest) and other.request.key == get.key:
                 return None
-    witness = _choose_witness(routes.owners(get), primary, get.request)
+    witness = _choose_witness(
+        routes.owners(get), primary, get.request, by_distance=is_linearizable and routes.has_zones
+    )
     if witness is None:
         return None
     layout = topology.layout.number
@@ -114,7 +116,7 @@ def begin_direct_read(routes: Routes, get: Get, primary: Link, in_flight: Collec
     return DirectRead(suspension, primary, replace(get, layout=layout), witness, get_digest)
 
 
-def _choose_witness(owners: tuple[Link, ...], primary: Link, request: bytes) -> Link | None:
+def _choose_witness(owners: tuple[Link, ...], primary: Link, request: bytes, *, by_distance: bool) -> Link | None:
     """Return a second owner, if all owners are healthy and both are among the nearest.
 
     A coordinator reaches a distant witness as quickly, and can wait longer for it. With a distant primary, which the
@@ -126,6 +128,8 @@ def _choose_witness(owners: tuple[Link, ...], primary: Link, request: bytes) -> 
     if primary.distance_ms > NEAR_MS and primary not in nearest(owners):
         return None
     witness = others[crc32(request) % len(others)]  # Varies, so that repeated gets find any stale replica.
+    if by_distance:  # A proposer would also wait only for its fastest peer.
+        witness = min(witness, *others, key=lambda link: link.distance_ms)
     if witness.is_recovering or witness.distance_ms > NEAR_MS:
         others = [link for link in recovered(nearest(owners)) if link is not primary]
         return others[crc32(request) % len(others)] if others else None
