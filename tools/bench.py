@@ -10,6 +10,7 @@ Run a benchmark. Use an otherwise idle machine.
   http          HTTP throughput
   large-values  large values on real nodes
   dashboard     throughput lost to an open dashboard
+  counts        bytecodes, turns and frames per request, which do not depend on the machine (make counts)
   calls         function calls per request
   bookkeeping   CPU cost of versioning
   memory        memory and disk use per key
@@ -48,7 +49,8 @@ import sys
 from harness.runner import dispatch
 
 MODULES = [
-    "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "calls", "bookkeeping", "memory",
+    "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "bookkeeping", "memory",
+    "work.counts", "work.calls",
     "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.sessions", "volume.overload", "balance",
     "scale", "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
     "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow", "rebalance.refill",

@@ -4,8 +4,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from benchmarks import balance, batch, bookkeeping, calls, memory, scale, throughput
+from benchmarks import balance, batch, bookkeeping, memory, scale, throughput
 from benchmarks.rebalance import drain, grow, refill
+from benchmarks.work import calls
 from fault_tests import detection
 from fault_tests.floods.garbage import GarbageFlood
 from fault_tests.floods.overload import OverloadPlan, overload
@@ -132,7 +133,7 @@ def test_bookkeeping_measures_every_operation() -> None:
 
 
 def test_calls_are_counted_on_every_thread_of_a_put() -> None:
-    by_thread = calls.group_calls(calls.measure(operations=10, subtract_idle=False), by="thread")
+    by_thread = calls.run(calls.Options(operations=10))["thread"]
 
     threads = "client: caller", "client: I/O", "coordinator: process", "replica 1: process", "replica 2: process"
     assert all(by_thread[thread]["put"] > 0 for thread in threads)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from math import ceil
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import zmq
 
@@ -56,6 +56,15 @@ CAUSE_MS = 200  # How long to wait for a failed thread's error after a dependent
 STOP_S = 7.0  # Time for the last sync on a slow disk. The process then exits even if threads are still running.
 
 
+class Loops(NamedTuple):
+    """A node's event loops. Instead of starting the threads, a caller may run their iterations in its own order."""
+
+    processor: Processor
+    sender: Sender
+    router: Router
+    receiver: tuple[Socket, Socket]  # Messages must be forwarded from the first socket to the second.
+
+
 class Server:
     """A node and its threads. The constructor binds the sockets, and `start` starts the threads."""
 
@@ -69,6 +78,7 @@ class Server:
         create_log: Callable[[str], Log] = Log,
         on_bound: Callable[[], None] | None = None,
         spans: "TracerProvider | None" = None,
+        new_random: Callable[[], random.Random] = random.Random,
     ) -> None:
         """Bind the sockets and open the store. Raises ConfigError, StoreDamaged or StoreFailed.
 
@@ -78,11 +88,13 @@ class Server:
         - `create_log` creates a logger from the node's name.
         - `on_bound` is called after the ports are bound and before the store opens. It may raise ConfigError.
         - `spans` replaces the configured trace provider.
+        - `new_random` creates the random source of each state machine.
         """
         self._config = config
         self._store = store
         self._directory = directory
         self._create_log = create_log
+        self._new_random = new_random
         self._own_context = context is None
         self.context: Context = context or new_context()
         self.addresses = addresses_of(config)
@@ -113,14 +125,14 @@ class Server:
         directory, saved, store = self._open_directory()
         start = now()
         node = Node(
-            store=store, limits=limits_of(config), random=random.Random(), now=start, had_data=bool(saved.cluster),
+            store=store, limits=limits_of(config), random=self._new_random(), now=start, had_data=bool(saved.cluster),
             generation=saved.generation, machine_boot=machine_boot(), place=directory.place,
             buckets=buckets_of(config),
         )  # fmt: skip
         store.commit()  # This must precede the membership saving its next generation.
         membership = Membership(
             saved=saved, profile=profile_of(config, self._name, self.addresses), timing=timing_of(config),
-            random=random.Random(), now=start,
+            random=self._new_random(), now=start,
         )  # fmt: skip
 
         processor = Processor(
@@ -137,6 +149,7 @@ class Server:
         process_id = node.process_id = membership.cluster.me.process_id.encode()
         sender = Sender(channels, process_id=process_id, resolver=self._resolver(), port_keys=self._port_keys)
         inbox = channels.sink("inbox")
+        self.loops = Loops(processor, sender, router, receiver=(peers, inbox))
         self._threads = [
             self._thread("receive", lambda: receive.pump(peers, inbox, pump_control)),
             self._thread("process", processor.run),

@@ -127,6 +127,11 @@ class Readiness:
         for socket in sockets:
             self.watch(socket)
 
+    @property
+    def has_input(self) -> bool:
+        """True if a source may be readable. This consumes no signal."""
+        return bool(self.unread or self._poll.poll(0))
+
     def watch(self, source: Socket | int) -> None:
         descriptor = source if isinstance(source, int) else int(source.getsockopt(zmq.FD))
         self._by_descriptor[descriptor] = source

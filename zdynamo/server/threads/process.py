@@ -102,6 +102,10 @@ class Processor:
         self._readiness.watch(self._synced.fd)
         node.store.on_synced = self._synced.wake
 
+    @property
+    def has_input(self) -> bool:
+        return self._readiness.has_input
+
     def run(self) -> None:
         """Run the event loop until the `END` command arrives. Raises StoreFailed."""
         try:
@@ -113,6 +117,10 @@ class Processor:
             self._node.commit_clean_stop()
         finally:
             self._close()
+
+    def run_once(self) -> None:
+        """Run one iteration without waiting for input. Raises StoreFailed."""
+        self._run_turn(wait_ms_max=0)
 
     def _read_commands(self) -> None:
         for parts in self._readiness.take(self._commands, FRAMES_MAX):
@@ -131,13 +139,13 @@ class Processor:
             self._stop_at_ms = None
             offer(self._drained, [b""])
 
-    def _run_turn(self) -> None:
+    def _run_turn(self, wait_ms_max: int = POLL_MS_MAX) -> None:
         before_ms = monotonic.now_ms()
         due_ms = min(
             self._node.timers.next_due_ms, self._node.store.syncs.due_ms, self._flush_due_ms, self._stop_at_ms or NEVER
         )
         has_queues = self._from_peers.queues or self._from_clients.queues
-        wait_ms = 0 if has_queues else max(0, min(POLL_MS_MAX, due_ms - before_ms))
+        wait_ms = 0 if has_queues else max(0, min(wait_ms_max, due_ms - before_ms))
         ready = self._readiness.wait(wait_ms, sent_on=self._clients if self._client_links.is_unchecked else None)
         self._client_links.is_unchecked = bool(self._from_clients.queues)  # The turn then reads only the queues.
         woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000

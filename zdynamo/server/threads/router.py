@@ -95,14 +95,22 @@ class Router:
     def run(self) -> None:
         """Run until the process thread sends `STOP`. Raises NodeFailed."""
         try:
-            self._apply(self._membership.start(now()))
+            self.start()
             while self._turn():
                 pass
         finally:
             self._close()
 
-    def _turn(self) -> bool:
-        wait_ms = max(0, self._membership.next_due_ms - now().monotonic_ms)
+    def start(self) -> None:
+        """Start the membership. `run` does this itself."""
+        self._apply(self._membership.start(now()))
+
+    def run_once(self) -> None:
+        """Run one iteration without waiting for input. Raises NodeFailed."""
+        self._turn(waits=False)
+
+    def _turn(self, *, waits: bool = True) -> bool:
+        wait_ms = max(0, self._membership.next_due_ms - now().monotonic_ms) if waits else 0
         for ready, _ in self._poller.poll(wait_ms):
             if ready is self._news:
                 for parts in waiting(ready, MESSAGES_MAX):

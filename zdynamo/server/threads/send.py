@@ -116,6 +116,10 @@ class Sender:
         self._lost: set[bytes] = set()  # Peers found unreachable in this iteration.
         self._recheck_at_ms: int | None = None  # When to recheck connections. If None, only when the peers change.
 
+    @property
+    def has_input(self) -> bool:
+        return self._readiness.has_input
+
     def run(self) -> None:
         """Run until an empty message closes the outbox."""
         try:

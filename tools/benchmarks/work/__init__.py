@@ -1,0 +1,1 @@
+"""Deterministic counts of the work per request."""
