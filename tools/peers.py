@@ -63,6 +63,7 @@ SECONDS = 2.0  # Shorter rounds are dominated by noise.
 DRIVERS = ("", "-connections", "-async", "-linearizable", "-redis", "-http")
 ROWS = (
     *(f"{op}{driver}:1" for driver in ("", "-blocking") for op in ("put", "get")),
+    *(f"{op}-{driver}:{count}" for driver, op, count in product(("connections", "redis"), ("put", "get"), (4, 8, 16))),
     "put:256",
     *(f"{op}{driver}:64" for driver in DRIVERS for op in ("put", "get")),
     *(f"put-async+{feature}:64" for feature in FEATURES["async"]),
@@ -212,7 +213,7 @@ def present(options: Options) -> Iterator[tuple[str, Installation]]:
     """Yield each available system with its title, and report missing systems. Raises: WrongUsage."""
     peer_rounds = options.peer_rounds or options.rounds
     if options.baseline:
-        python = _find_python(options.baseline)
+        python = find_python(options.baseline)
         yield BASELINE, Installation(release_version(python), FSYNC, options.rounds, python=python)
     for name in filter(options.systems.__contains__, SYSTEMS):
         if name not in PEERS:
@@ -230,7 +231,7 @@ def present(options: Options) -> Iterator[tuple[str, Installation]]:
                 note(f"{program} was not found: install it, or pass --{name} PATH")
 
 
-def _find_python(baseline: str) -> str:
+def find_python(baseline: str) -> str:
     """Return the interpreter of a release, which is built on first use, or of a checkout. Raises: WrongUsage."""
     if baseline in COMMITS:
         try:

@@ -151,7 +151,7 @@ EARLIER_RELEASE = """**Earlier release.** Each release uses its own nodes, gatew
 CHAPTERS = {  # The sections of each chapter, in the order of the page.
     "Failures": ("availability", "linearizable-faults", "detection"),
     "Throughput": (
-        "peers", "everyday", "linearizable", "batching", "ranges", "watch", "counters", "engines",
+        "peers", "gets", "everyday", "linearizable", "batching", "ranges", "watch", "counters", "engines",
         "workloads", "sizes", "capacity-model", "capacity",
     ),
     "Sites": ("sites",),

@@ -6,6 +6,7 @@ runs on the same machine, good or bad, and the page reports all of them. A run r
 
     tools/bench.py report                                 all sections, which takes over an hour
     tools/bench.py report --only peers --rounds 7
+    tools/bench.py report --only gets --baseline 0.6
     tools/bench.py report --only sentinel redis --seconds 2
     tools/bench.py report --only availability --rounds 1  as root; a round takes about four minutes
     tools/bench.py report --render                        measure nothing
@@ -15,7 +16,7 @@ runs on the same machine, good or bad, and the page reports all of them. A run r
 import hashlib
 import os
 import platform
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -41,8 +42,8 @@ from benchmarks.redis_gateway import (
     writers,
 )
 from benchmarks.systems import fsync_delay
-from benchmarks.tables import TABLES, everyday, throughput
-from benchmarks.tables.table import Figures
+from benchmarks.tables import TABLES, everyday, gets, throughput
+from benchmarks.tables.table import Measure
 from benchmarks.volume import volume
 from benchmarks.watches import watch
 from benchmarks.wide_area import sites
@@ -55,12 +56,12 @@ ROUNDS = 3
 # Names that earlier releases accepted.
 RENAMED = {"failover": "sentinel", "routing": "batching", "compaction": "overload"}
 CUMULATIVE = ("availability", "throttle")  # The sections in which a run is one round.
-WITH_ETCD: dict[str, Callable[..., Figures]] = {"ranges": throughput.range_reads, "everyday": everyday.beside_etcd}
 REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.
     ("availability", "etcd", "etcd"),
     ("sites", "etcd", "etcd"),
     ("linearizable", "etcd", "etcd"),
     ("everyday", "etcd", "etcd"),
+    ("gets", "etcd", "etcd"),
     ("ranges", "etcd", "etcd"),
     ("watch", "etcd", "etcd"),
     ("volume", "etcd", "etcd"),
@@ -166,7 +167,12 @@ def measure_section(name: str, options: Options) -> Section:
     if table := TABLES.get(name):
         rounds = (options.rounds or table.rounds) if table.rounds else 1
         seconds = (options.seconds or table.seconds) if table.seconds else 0.0
-        measure = partial(WITH_ETCD[name], etcd=_etcd(options)) if name in WITH_ETCD else table.measure
+        with_options: dict[str, Measure] = {
+            "ranges": partial(throughput.range_reads, etcd=_etcd(options)),
+            "everyday": partial(everyday.beside_etcd, etcd=_etcd(options)),
+            "gets": partial(gets.compare, etcd=_etcd(options), baseline=options.baseline),
+        }
+        measure = with_options.get(name, table.measure)
         return Section(environment, rounds, seconds, measure(rounds, seconds))
     options = replace(options, rounds=options.rounds or ROUNDS, seconds=options.seconds or peers.SECONDS)
     return _measure_comparison(name, options, environment)

@@ -36,15 +36,15 @@ class Zdynamo:
 
     def __init__(self, cluster: KillableCluster, workloads: Sequence[Workload]) -> None:
         """Create the buckets that the workloads use, and write every key once. Raises: RequestError, SystemFailed."""
-        self.pids = [child.process.pid for child in cluster.children if child.process]
         self._cluster = cluster
+        self.pids = self._running_pids()
         self._address = cluster.addresses[0]
         self._generators: dict[Workload, Generator] = {}
-        buckets = dict.fromkeys([BUCKET, *map(bucket_of, workloads)])
+        buckets = dict.fromkeys([BUCKET, *map(self._bucket_of, workloads)])
         with Client(self._address, deadline_ms=FILL_MS) as client:
             if linearizable.BUCKET in buckets:
                 client.create_bucket(linearizable.BUCKET, consistency="linearizable")
-            self._contexts = {bucket: _fill(client, bucket) for bucket in buckets}
+            self._contexts = {bucket: fill(client, bucket) for bucket in buckets}
         self._names = {bucket: cycle(NAMES) for bucket in buckets}  # Each run continues with the next key.
         self._store = linearizable.ZdynamoStore(cluster)
         keys = [name.encode() for name in NAMES]
@@ -64,12 +64,21 @@ class Zdynamo:
         }
         with ExitStack() as stack:
             if workload.feature == "watch":
-                stack.enter_context(self._watching(bucket_of(workload)))
+                stack.enter_context(self._watching(self._bucket_of(workload)))
             yield stack.enter_context(drivers.get(workload.driver, self._connect_generator)(workload))
 
     def read_back(self, name: str) -> bytes:
         with Client(self._address) as client:
             return bytes(client.get(name, bucket=BUCKET).value)
+
+    def _running_pids(self) -> list[int]:
+        return [child.process.pid for child in self._cluster.children if child.process]
+
+    def _bucket_of(self, workload: Workload) -> str:
+        return bucket_of(workload)
+
+    def _names_of(self, workload: Workload) -> Iterator[str]:
+        return self._names[self._bucket_of(workload)]
 
     @contextmanager
     def _connect_generator(self, workload: Workload) -> Iterator[Load]:
@@ -85,8 +94,8 @@ class Zdynamo:
 
     @contextmanager
     def _connect_async(self, workload: Workload) -> Iterator[Load]:
-        client, bucket = AsyncClient(self._address), bucket_of(workload)
-        names, contexts = self._names[bucket], self._contexts[bucket]
+        client, bucket = AsyncClient(self._address), self._bucket_of(workload)
+        names, contexts = self._names_of(workload), self._contexts[bucket]
 
         async def put_with_context() -> None:
             name = next(names)
@@ -101,8 +110,8 @@ class Zdynamo:
 
     @contextmanager
     def _connect_blocking(self, workload: Workload) -> Iterator[Load]:
-        bucket = bucket_of(workload)
-        names, contexts = self._names[bucket], self._contexts[bucket]
+        bucket = self._bucket_of(workload)
+        names, contexts = self._names_of(workload), self._contexts[bucket]
 
         def put_with_context() -> None:
             name = next(names)
@@ -184,12 +193,12 @@ def _run_blocking(call: Callable[[], object], seconds: float) -> tuple[list[floa
     return latencies, errors
 
 
-def _fill(client: Client, bucket: str) -> dict[str, bytes]:
+def fill(client: Client, bucket: str, names: Sequence[str] = NAMES, ttl_ms: int | None = None) -> dict[str, bytes]:
     """Write every key, and return the contexts. Raises: SystemFailed."""
     contexts = {}
-    for start in range(0, len(NAMES), FILL_KEYS):
-        values = dict.fromkeys(NAMES[start : start + FILL_KEYS], VALUE)
-        for name, result in client.put_many(values, bucket=bucket).items():
+    for start in range(0, len(names), FILL_KEYS):
+        values = dict.fromkeys(names[start : start + FILL_KEYS], VALUE)
+        for name, result in client.put_many(values, bucket=bucket, ttl_ms=ttl_ms).items():
             if not isinstance(result, bytes):
                 raise SystemFailed(f"zdynamo failed to store the initial keys: {result}")
             contexts[name] = result
@@ -197,7 +206,7 @@ def _fill(client: Client, bucket: str) -> dict[str, bytes]:
 
 
 @contextmanager
-def zdynamo(workloads: Sequence[Workload], *, fsync: bool) -> Iterator[Zdynamo]:
+def zdynamo(workloads: Sequence[Workload], *, fsync: bool, system: type[Zdynamo] = Zdynamo) -> Iterator[Zdynamo]:
     """Start and fill a cluster, in memory or with fsync before each acknowledgement.
 
     The first node has the gateways that the workloads use. If they need a token, the cluster has a key, and the token
@@ -224,4 +233,4 @@ def zdynamo(workloads: Sequence[Workload], *, fsync: bool) -> Iterator[Zdynamo]:
         ):
             raise SystemFailed(f"a gateway failed to start: {first.last_words()}")
         wait_until(lambda: "redis" not in drivers or has_buckets(cluster.topology()))
-        yield Zdynamo(cluster, workloads)
+        yield system(cluster, workloads)

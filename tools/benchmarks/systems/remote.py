@@ -2,10 +2,10 @@
 
 import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from multiprocessing import Pipe
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import psutil
 from harness.resources import cpu_seconds
@@ -15,6 +15,7 @@ from benchmarks.systems.system import Sample, SystemFailed, Workload
 from benchmarks.systems.worker import Start
 
 TOOLS = Path(__file__).resolve().parents[2]
+T = TypeVar("T")
 
 
 class RemoteSystem:
@@ -50,6 +51,13 @@ class RemoteSystem:
             nodes_us=(_cpu_us(self._nodes) - nodes_before) / sample.requests,
             gateway_us=(_cpu_us(gateways) - gateways_before) / sample.requests,
         )
+
+    def call(self, method: Callable[[Any], T]) -> T:
+        """Call a method of the system in its process. It may restart nodes. Raises: SystemFailed."""
+        self._pipe.send(method)
+        result: T = self._receive()
+        self.wait_ready()
+        return result
 
     def close(self) -> None:
         self._pipe.close()

@@ -17,7 +17,10 @@ Start = Callable[[], AbstractContextManager[System]]
 
 
 def serve(parent: Connection) -> None:
-    """Send the nodes' process IDs. Then, for each workload, send None after the warm-up and then the sample."""
+    """Send the nodes' process IDs. Then, for each workload, send None after the warm-up and then the sample.
+
+    For a function, send its result for the system, and then the process IDs again.
+    """
     start: Start = parent.recv()
     try:
         with start() as system:
@@ -25,7 +28,12 @@ def serve(parent: Connection) -> None:
                 raise SystemFailed("a system did not return a value that it had stored")
             parent.send(system.pids)
             while True:
-                workload, seconds = parent.recv()
+                request = parent.recv()
+                if callable(request):
+                    parent.send(request(system))
+                    parent.send(system.pids)
+                    continue
+                workload, seconds = request
                 with system.connect(workload) as load:
                     parent.send(sample(load, seconds, partial(parent.send, None)))
     except ZdynamoError as error:

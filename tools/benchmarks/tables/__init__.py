@@ -1,5 +1,9 @@
 """The tables of the benchmarks page that are a grid of figures. To add one, also list it in `page.CHAPTERS`."""
 
-from benchmarks.tables import background, data_size, everyday, failures, resources, throughput
+from benchmarks.tables import background, data_size, everyday, failures, gets, resources, throughput
 
-TABLES = failures.TABLES | throughput.TABLES | everyday.TABLES | data_size.TABLES | background.TABLES | resources.TABLES
+TABLES = {
+    name: table
+    for module in (failures, throughput, gets, everyday, data_size, background, resources)
+    for name, table in module.TABLES.items()
+}

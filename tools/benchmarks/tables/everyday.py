@@ -31,11 +31,10 @@ ROWS = tuple(f"{workload}:{count}" for workload, count in product(WORKLOADS, IN_
 
 def beside_etcd(rounds: int, seconds: float, etcd: str = "etcd", rows: Sequence[str] = ROWS) -> Figures:
     """Measure each row on zdynamo and etcd, at each fsync time. Raises: SystemFailed, WrongUsage."""
-    if not (program := which(etcd)):
-        raise WrongUsage(f"{etcd} was not found: install it, or pass --etcd PATH")
+    program = find_etcd(etcd)
     starts = (
         partial(zdynamo, list(map(parse_row, rows)), fsync=True),
-        partial(start_etcd, str(Path(program).absolute())),
+        partial(start_etcd, program),
     )
     with run_folder("everyday") as folder, ExitStack() as stack:
         delay = FsyncDelay(folder)
@@ -47,7 +46,7 @@ def beside_etcd(rounds: int, seconds: float, etcd: str = "etcd", rows: Sequence[
 
         def measure(row: str, fsync_ms: float, system: RemoteSystem) -> float:
             delay.change(fsync_ms)
-            return _rate(system.measure(parse_row(row), seconds))
+            return rate_of(system.measure(parse_row(row), seconds))
 
         rates = alternate(rounds, {cell: partial(measure, *cell) for cell in product(rows, FSYNCS_MS, (ours, theirs))})
     figures: dict[str, dict[str, Cell]] = {row: {} for row in rows}
@@ -55,8 +54,15 @@ def beside_etcd(rounds: int, seconds: float, etcd: str = "etcd", rows: Sequence[
     for row, fsync_ms in product(rows, FSYNCS_MS):
         own = rates[row, fsync_ms, ours]
         figures[row][f"{fsync_ms} ms"] = own
-        figures[row][f"{fsync_ms} ms, / etcd {version}"] = _ratios(own, rates[row, fsync_ms, theirs])
+        figures[row][f"{fsync_ms} ms, / etcd {version}"] = ratios_of(own, rates[row, fsync_ms, theirs])
     return figures
+
+
+def find_etcd(etcd: str) -> str:
+    """Return the absolute path of the executable. Raises: WrongUsage."""
+    if not (program := which(etcd)):
+        raise WrongUsage(f"{etcd} was not found: install it, or pass --etcd PATH")
+    return str(Path(program).absolute())
 
 
 def batching(rounds: int, seconds: float) -> Samples:
@@ -69,7 +75,7 @@ def batching(rounds: int, seconds: float) -> Samples:
             rounds, {(count, name): partial(_put, *targets[name], count, seconds) for count, name in cells}
         )
     return {
-        str(count): {name: _ratios(rates[count, name], rates[count, "default"]) for name in remedies}
+        str(count): {name: ratios_of(rates[count, name], rates[count, "default"]) for name in remedies}
         for count in IN_FLIGHT
     }
 
@@ -91,18 +97,18 @@ def _put(address: str, bucket: str, in_flight: int, seconds: float) -> float:
     run = partial(run_calls, lambda: client.put(next(names), VALUE, bucket=bucket), RequestError, in_flight)
     with asyncio.Runner() as runner:
         try:
-            return _rate(sample(lambda duration_s: runner.run(run(duration_s)), seconds))
+            return rate_of(sample(lambda duration_s: runner.run(run(duration_s)), seconds))
         finally:
             runner.run(client.close())
 
 
-def _rate(measured: Sample) -> float:
+def rate_of(measured: Sample) -> float:
     if measured.errors:
         raise SystemFailed(f"{measured.errors} requests failed during the measurement")
     return measured.ops_s
 
 
-def _ratios(rates: list[float], references: list[float]) -> list[float]:
+def ratios_of(rates: list[float], references: list[float]) -> list[float]:
     return [rate / reference for rate, reference in zip(rates, references, strict=True)]
 
 
