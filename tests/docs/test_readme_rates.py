@@ -18,7 +18,7 @@ def test_the_rates_in_the_readme_equal_those_in_the_summary_of_the_benchmarks() 
     summary = first_table((ROOT / "docs" / "reference" / "benchmarks.md").read_text())
 
     quoted = first_table(performance)
-    measured = [[label.replace(" per second", ""), zdynamo, etcd] for label, _version, zdynamo, etcd in summary]
+    measured = [[label.replace(" per second", ""), zdynamo, etcd] for label, zdynamo, etcd in summary]
 
     assert len(quoted) == 3
     assert [row for row in quoted if row not in measured] == []

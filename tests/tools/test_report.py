@@ -6,7 +6,7 @@ import msgspec
 import peers
 import pytest
 from benchmarks import report
-from benchmarks.tables import TABLES, everyday, summary, throughput
+from benchmarks.tables import TABLES, everyday, gets, summary, throughput
 from harness.output import format_figure
 from msgspec.structs import replace
 
@@ -33,7 +33,10 @@ def test_page_is_rendered_from_saved_results_including_their_errors(tmp_path, pe
     result = report.run(report.Options(render=True, folder=tmp_path))
 
     assert "| Workload | zdynamo | etcd 3.4 | Ratio |" in page.read_text()
-    assert "| put-async:64 | 1,000, 3 errors | 2,000 | 0.5 | 9.5 | 7 | 120 + 1 | 90 + 1 |" in page.read_text()
+    assert (
+        "| Puts, `AsyncClient`, 64 in flight | 1,000, 3 errors | 2,000 | 0.5 | 9.5 | 7 | 120 + 1 | 90 + 1 |"
+        in page.read_text()
+    )
     assert not result.holds
 
 
@@ -104,15 +107,24 @@ def test_the_summary_quotes_the_tables_including_their_errors(tmp_path, peers_js
 
     opening = (tmp_path / "benchmarks.md").read_text().split("\n## ")[0]
     assert [line for line in opening.splitlines() if line.startswith("| [")] == [
-        "| [Puts per second, 64 in flight](#comparison-with-etcd-and-redis) "
-        f"| {__version__} | 1,000, 3 errors | 2,000 |"
+        "| [Puts per second, 64 in flight](#comparison-with-etcd-and-redis) | 1,000, 3 errors | 2,000 |"
     ]
+    assert f"three nodes of zdynamo {__version__}," in opening
 
 
 def test_the_published_summary_has_every_row():
     page = (report.Options().folder / "benchmarks.md").read_text()
 
     assert [title for title, *_ in summary.ROWS if f"| [{title}](" not in page] == []
+
+
+def test_each_figure_of_a_saved_cell_has_its_own_table(tmp_path):
+    section = report.Section("", 1, 0.0, {"Put": {"3 nodes": "200 (180 to 210); 0.37; 1.0"}})
+
+    text = report.write_page({"capacity": section}, tmp_path).read_text()
+
+    for title, cell in {"CPU µs per request": "200 (180 to 210)", "Relative capacity": "1.0"}.items():
+        assert f"| {title} | 3 nodes |\n|---|--:|\n| Put | {cell} |" in text
 
 
 def test_every_table_has_a_place_on_the_page():
@@ -217,3 +229,11 @@ def test_an_emulated_fsync_limits_the_rate_of_sequential_puts_on_both_systems(mo
 
     assert 0 < rate <= 20
     assert rate / ratio <= 20
+
+
+def test_the_page_omits_the_gets_of_an_earlier_release(tmp_path):
+    figures = {"Hot key": {"Gets per second": 900.0, f"Ratio to {gets.BASELINE} 0.6.0": 1.5, "Terms": "0"}}
+
+    page = report.write_page({"gets": report.Section("", 1, 1.0, figures)}, tmp_path)
+
+    assert "| Hot key | 900 | 0 |" in page.read_text()

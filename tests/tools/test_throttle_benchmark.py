@@ -29,7 +29,7 @@ def test_a_repeated_run_does_not_replace_a_failed_one(tmp_path):
     text = page.write_page(report.sections, tmp_path).read_text()
 
     assert "| p99, undisturbed | 10 (10 to 10) |\n| p99 | 30 (30 to 900) |" in text
-    assert "| Slowdown | 3 (3 to 90) |\n| Runs that missed a target | 1 of 3 |" in text
+    assert "| Slowdown | 3 (3 to 90) |\n| Runs with failed requests | 1 of 3 |" in text
     assert "| Failed requests | 5 |" in text
 
 
@@ -47,7 +47,6 @@ def test_failed_requests_are_summed_by_work_and_error(tmp_path):
     text = page.write_page(report.sections, tmp_path).read_text()
 
     assert [line for line in text.splitlines() if line.startswith(("| Runs", "| Failed"))] == [
-        "| Runs that missed a target | 1 of 3 | 2 of 3 |",
         "| Runs with failed requests | 0 of 3 | 2 of 3 |",
         "| Failed requests | 0 | 1,033 |",
         "| Failed with `Overloaded` | 0 | 1,031 |",

@@ -10,13 +10,12 @@ from textwrap import fill
 from harness.output import draw_lines, format_figure
 from msgspec import Struct
 from msgspec.structs import astuple
-from peers import BASELINE, FSYNC, MEMORY, Comparison, Row
+from peers import BASELINE, FSYNC, MEMORY, Comparison, Row, parse_row
 
 from benchmarks.consensus import linearizable as consensus
 from benchmarks.failures.availability import SETTLING_SECONDS, FailureTable
 from benchmarks.failures.clusters import SLOW_MS
 from benchmarks.failures.load import DEADLINE_SECONDS
-from benchmarks.rebalance.throttle import SLOWDOWN_MAX, SPEED_SHARE_MIN
 from benchmarks.rebalance.throttle import Result as ThrottleResult
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
@@ -25,6 +24,7 @@ from benchmarks.redis_gateway.sentinel_clients import Comparison as SentinelComp
 from benchmarks.redis_gateway.writers import INTERVAL_MS
 from benchmarks.tables import TABLES, summary
 from benchmarks.tables.failures import FAILED, FAULTS, count_failed
+from benchmarks.tables.notes import NOTES
 from benchmarks.tables.table import Cell, Figures
 from benchmarks.volume import volume as large
 from benchmarks.watches.watch import Result as WatchResult
@@ -37,8 +37,8 @@ small difference between medians shows nothing."""
 FIGURES = """Figures have two significant digits. A figure from several rounds is their median, followed by their range
 if they were saved. Failed requests are exact sums over all rounds. Unless stated otherwise, clusters have three nodes,
 N=3, R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache."""
-COMMANDS = """**The last line of each section names the version that it measured,** which includes that release's
-development commits. It also gives any difference in the machine or date, and the section's name for this command:"""
+COMMANDS = """The line in italics below a measurement gives its version, its rounds, any difference in the machine or
+date, and its name for this command:"""
 COMMAND = "```sh\nmake bench ARGS='--only NAME'\n```"
 COMMAND_EFFECT = """The command measures your checkout on your machine, and rewrites that section. `--rounds` and
 `--seconds` change the length of a measurement. `availability` and `throttle` keep all runs on one machine, including
@@ -79,16 +79,15 @@ zdynamo's throughput divided by the other system's: below 1, zdynamo is slower. 
 latency in milliseconds and CPU time per operation in microseconds are medians over all its rounds. A ratio compares
 rates of the same round, so it can differ from the quotient of the medians.
 CPU time is that of the nodes, plus the gateway if there is one, plus the client."""
-PEERS_ROWS = """`put:64` means 64 concurrent puts from one minimal pipelining client, and `connections` uses independent
-clients. `async` is `AsyncClient` and `blocking` is `Client`; both are compared with etcd's Python client aetcd, and
-with a minimal Redis client. `redis` and `http` use one gateway with one connection per request, and are compared with
-etcd's gRPC and JSON interfaces."""
+PEERS_ROWS = """Requests *in flight* share one pipelining client, whereas each *connection* is an independent client
+with one request. Unless a row names `Client` or `AsyncClient`, the clients are minimal load generators. Those two are
+compared with etcd's Python client aetcd, and with a minimal Redis client. The Redis gateway and HTTP rows use one
+gateway, and are compared with etcd's gRPC and JSON interfaces."""
 THROTTLE = """`tools/bench.py throttle` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends
 gets and puts of random keys at half of its maximum rate, regardless of the responses. Latencies are in milliseconds and
 count from the intended send time. The undisturbed figures are measured before the work, and include no compaction."""
-THROTTLE_TARGETS = """A run misses its targets if a request fails, the slowdown exceeds {slowdown:g}, or a refill falls
-below {share:.0%} of its idle speed. The slowdown is the p99 divided by the undisturbed one, or by that of the control
-if the table has one. A control repeats the load of a wave for as long, on a new cluster without expiry."""
+THROTTLE_SLOWDOWN = """The slowdown is the p99 divided by the undisturbed one, or by that of the control if the table
+has one. A control repeats the load of a wave for as long, on a new cluster without expiry."""
 THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recovery to its end. A wave lasts from the
 expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
 removed. On two cores, the client and the nodes use nearly all CPU time even when undisturbed. The worst
@@ -118,9 +117,10 @@ of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s an
 with the memory engine was:"""
 VOLUME = """`tools/bench.py volume` stores {keys:,} keys on each node, which fit in zdynamo's cache, and keeps
 {in_flight} requests for random keys in flight. A put completes after fsync on two nodes, and only etcd's reads are
-linearizable. etcd's gets are several times slower than in the other sections, and are omitted because this unexplained
-figure would favour zdynamo. Only zdynamo restarts with an empty page cache. The restarted etcd member is a follower.
+linearizable. Only zdynamo restarts with an empty page cache. The restarted etcd member is a follower.
 Rows other than gets and puts are measured once. See [Sizing](../operations/sizing.md#size-a-node) for larger stores."""
+VOLUME_NOTE = """The table omits etcd's gets. They are several times slower here than in the other sections, which may
+be an artefact of this benchmark, and would favour zdynamo."""
 TEN_MILLION = "The last column of the previous table is a separate measurement."
 SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
 [Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
@@ -146,8 +146,7 @@ DURABILITY = {
     FSYNC: "**On disk.** A put completes after fsync on two nodes. etcd's reads are linearizable in every row.",
     MEMORY: "**In memory.** A put completes on two nodes. Redis reads one node, and zdynamo reads two.",
 }
-EARLIER_RELEASE = """**Earlier release.** Each release uses its own nodes, gateways and clients, with fsync.
-`tools/peers.py --help` explains the further rows."""
+EARLIER_RELEASE = """**Earlier release.** Each release uses its own nodes, gateways and clients, with fsync."""
 CHAPTERS = {  # The sections of each chapter, in the order of the page.
     "Failures": ("availability", "linearizable-faults", "detection"),
     "Throughput": (
@@ -225,8 +224,8 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     rendered = {name: list(_render(name, sections, folder)) for name in SECTIONS if name in sections}
     versions = {name: each.environment.split(", ")[0].removeprefix("zdynamo ") for name, each in sections.items()}
     blocks = ["# Benchmarks"]
-    if rows := list(summary.summarize(rendered, versions)):
-        blocks += [summary.DESCRIPTION, _table(summary.HEADER, rows, labels=2)]
+    if rows := list(summary.summarize(rendered)):
+        blocks += [summary.describe(versions), _table(summary.HEADER, rows)]
     blocks += [introduction, FIGURES, COMMANDS, COMMAND, COMMAND_EFFECT]
     for chapter, names in CHAPTERS.items():
         measured = {name: sections[name] for name in names if name in sections}
@@ -234,6 +233,7 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
         for name, section in measured.items():
             blocks += rendered[name]
             blocks.append(_describe_measurement(name, section, usual))
+            blocks += NOTES.get(name, ())
     page = folder / "benchmarks.md"
     page.write_text("\n\n".join(map(_wrap, blocks)) + "\n")
     return page
@@ -330,15 +330,14 @@ def _throttle(runs: list[ThrottleResult]) -> Iterator[str]:
     )
     rows.append(["Slowdown", *map(format_figure, slowdowns)])
     yield _table(["Measurement", *columns], [*rows, *_throttle_failures(runs)])
-    yield THROTTLE_TARGETS.format(slowdown=SLOWDOWN_MAX, share=SPEED_SHARE_MIN)
+    yield THROTTLE_SLOWDOWN
     yield THROTTLE_METHOD
 
 
 def _throttle_failures(runs: list[ThrottleResult]) -> Iterator[list[str]]:
-    """Yield the rows that count bad runs and failed requests, with a column for each kind of work."""
+    """Yield the rows that count failed requests, with a column for each kind of work."""
     works = dict.fromkeys(row.work for run in runs for row in run.results)
     problems = [[[each for each in run.problems if each.startswith(work)] for run in runs] for work in works]
-    yield ["Runs that missed a target", *(f"{sum(map(bool, column))} of {len(runs)}" for column in problems)]
     failing = (sum(bool(count_failed(run)) for run in column) for column in problems)
     yield ["Runs with failed requests", *(f"{count} of {len(runs)}" for count in failing)]
     failed = [count_failed(chain(*column)) for column in problems]
@@ -365,7 +364,7 @@ def _comparison(comparison: Comparison) -> Iterator[str]:
 def _pair(own: Row, other: Row) -> list[str]:
     ratio = own.round_ratios(other.system) or own.ratios[other.system]
     figures = map(format_figure, (ratio, own.p99_ms, other.p99_ms))
-    return [own.label, _rate(own), _rate(other), *figures, _cpu(own), _cpu(other)]
+    return [parse_row(own.label).title, _rate(own), _rate(other), *figures, _cpu(own), _cpu(other)]
 
 
 def _rate(row: Row) -> str:
@@ -419,6 +418,7 @@ def _volume(result: large.Result, ten_million: Figures) -> Iterator[str]:
         header.append("zdynamo, [ten million keys](#ten-million-keys)")
         rows = [[*row, format_figure(ten_million.get(row[0], {}).get("Result"))] for row in rows]
     yield _table(header, rows)
+    yield VOLUME_NOTE
 
 
 def _sentinel(comparison: SentinelComparison) -> Iterator[str]:
@@ -446,20 +446,27 @@ def _import(result: ImportResult) -> Iterator[str]:
 
 def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
     table = TABLES[name]
-    columns = list(dict.fromkeys(column for cells in figures.values() for column in cells))
-    formats = {column: _format_sum if column == FAILED else table.format_cell for column in columns}
-    rows = [[row, *(formats[column](cells.get(column)) for column in columns)] for row, cells in figures.items()]
     yield f"### {table.title}"
     if table.sentence:
-        yield f"{table.description} {table.sentence.format(rows[0][1])}"
+        yield f"{table.description} {table.sentence.format(_format_rows(figures)[0][1])}"
         return
     yield from table.description.split("\n\n")
-    yield _table([table.corner, *columns], rows)
+    grids = table.arrange(figures) if table.arrange else {table.corner: figures}
+    yield from (_table([corner, *_columns(grid)], _format_rows(grid)) for corner, grid in grids.items())
     if table.has_plot:
         plot = f"{GENERATED}/{name}.svg"
         medians = {row: list(map(_median, cells.values())) for row, cells in figures.items()}
-        draw_lines(folder / plot, columns, medians, "o", xlabel=table.corner, ylim=(0, None))
+        draw_lines(folder / plot, _columns(figures), medians, "o", xlabel=table.corner, ylim=(0, None))
         yield f"![{table.title}]({plot})"
+
+
+def _columns(figures: Figures) -> list[str]:
+    return list(dict.fromkeys(column for cells in figures.values() for column in cells))
+
+
+def _format_rows(figures: Figures) -> list[list[str]]:
+    formats = {column: _format_sum if column == FAILED else format_figure for column in _columns(figures)}
+    return [[row, *(formats[column](cells.get(column)) for column in formats)] for row, cells in figures.items()]
 
 
 def _format_sum(cell: Cell | None) -> str:

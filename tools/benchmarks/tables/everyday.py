@@ -116,11 +116,11 @@ TABLES = {
     "everyday": Table(
         title="Few requests in flight",
         description="""The workloads of the [comparison](#comparison-with-etcd-and-redis), by fsync time: zdynamo's
-        operations per second with `durability = "always"`, and their ratio to etcd's. `mixed` is half gets.
+        operations per second with `durability = "always"`, and their ratio to etcd's. Mixed rows are half gets.
 
         **The disks are emulated.** Data is in memory, and a seccomp filter delays each fsync of both systems. Where
         fsyncs are short, the shared cores limit both.""",
-        corner="Workload",
+        arrange=lambda figures: {"Workload": {parse_row(row).title: cells for row, cells in figures.items()}},
         measure=beside_etcd,
         seconds=0.5,
     ),

@@ -18,6 +18,7 @@ from benchmarks.systems.remote import RemoteSystem, release_version
 from benchmarks.systems.system import Workload, version_of
 from benchmarks.tables.everyday import find_etcd, rate_of, ratios_of
 from benchmarks.tables.table import Cell, Figures, Table
+from zdynamo.console import note
 
 SITUATIONS = {  # A restart is last, because its new terms would affect the later rows.
     "": "Linearizable",
@@ -37,6 +38,7 @@ ROWS = {
     },
 }
 OURS = "zdynamo"
+BASELINE = "baseline"
 
 
 class Round(NamedTuple):
@@ -52,7 +54,7 @@ def compare(
     pythons = {OURS: sys.executable}
     if baseline:
         python = find_python(baseline)
-        pythons[release_version(python)] = python
+        pythons[f"{BASELINE} {release_version(python)}"] = python
     start = partial(zdynamo, list(rows.values()), fsync=True, system=Gets)
     figures = {}
     with ExitStack() as stack:
@@ -63,6 +65,7 @@ def compare(
             if not workload.feature:
                 measurements[f"etcd {version_of(program)}"] = partial(_measure_etcd, peer, workload, seconds)
             figures[row] = _cells(alternate(rounds, measurements, row))
+            note("; ".join([row, *(f"{name}: {format_figure(cell)}" for name, cell in figures[row].items())]))
     return figures
 
 
@@ -85,7 +88,7 @@ def _cells(results: dict[str, list[Round]]) -> dict[str, Cell]:
     rates = {name: [each.rate for each in rounds] for name, rounds in results.items()}
     counters = {name: [each.counters for each in rounds if each.counters] for name, rounds in results.items()}
     cells: dict[str, Cell] = {"Gets per second": rates[OURS]}
-    cells |= {f"/ {name}": ratios_of(rates[OURS], theirs) for name, theirs in rates.items() if name != OURS}
+    cells |= {f"Ratio to {name}": ratios_of(rates[OURS], theirs) for name, theirs in rates.items() if name != OURS}
     cells["Direct, %"] = format_figure(list(map(_direct_percent, counters[OURS])))
     for name in filter(counters.get, counters):
         claims = sum(each["linearizable.claims"] for each in counters[name])
@@ -98,19 +101,24 @@ def _direct_percent(counters: Counter[str]) -> float:
     return 100 * direct / (counters["gets"] + counters["linearizable.reads"])
 
 
+def _without_baseline(figures: Figures) -> dict[str, Figures]:
+    """The manual describes one release. The comparison with an earlier one is printed, and saved with the figures."""
+    rows = {row: {name: cell for name, cell in figures[row].items() if BASELINE not in name} for row in figures}
+    return {"Workload": rows}
+
+
 TABLES = {
     "gets": Table(
         title="Gets",
         description="""The clusters of the [comparison](#comparison-with-etcd-and-redis) serve only gets, in
-        alternating rounds. Columns with `/` divide zdynamo's rate by that of etcd, or of the release that `--baseline`
-        names. *Direct* is the share of gets that needed no message between nodes. *Terms* counts the attempts to claim
-        a partition's term, over all rounds.
+        alternating rounds. *Direct* is the share of gets that needed no message between nodes. *Terms* counts the
+        attempts to claim a partition's term, over all rounds.
 
         Only the *ordinary* rows are eventually consistent. *One at a time* uses `Client`, and *64 in flight*
         `AsyncClient`. With a *hot key*, a second client writes one key continuously, and every tenth get reads it. The
         2,000 *expired keys* are written again before each round. *After a restart*, one node has been killed and
         restarted before each round, so that the first get of about a third of the keys must rewrite the key.""",
-        corner="Workload",
+        arrange=_without_baseline,
         measure=compare,
         rounds=7,
         seconds=1.0,

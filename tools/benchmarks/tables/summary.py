@@ -3,9 +3,10 @@
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-HEADER = ["Measurement", "Version", "zdynamo", "etcd"]
-DESCRIPTION = """These medians are from three nodes that call fsync before they acknowledge a write. etcd is always
-linearizable, and zdynamo only where stated. Each link leads to the method and to further results."""
+HEADER = ["Measurement", "zdynamo", "etcd"]
+DESCRIPTION = """These medians are from three nodes of zdynamo {versions}, which call fsync before they acknowledge a
+write. etcd is always linearizable, and zdynamo only where stated. Each link leads to the method and to further
+results."""
 
 Position = tuple[str, str]  # The first characters of a row, and of a column's heading.
 
@@ -15,10 +16,10 @@ def _side_by_side(row: str) -> tuple[Position, Position]:
 
 
 ROWS: list[tuple[str, str, tuple[Position, Position]]] = [  # The title, the section, and the cells of both systems.
-    ("Puts per second, one at a time", "peers", _side_by_side("put-blocking:1 ")),
-    ("Puts per second, 64 in flight", "peers", _side_by_side("put-async:64 ")),
-    ("Puts per second, 64 connections", "peers", _side_by_side("put-connections:64 ")),
-    ("Gets per second, 64 in flight", "peers", _side_by_side("get-async:64 ")),
+    ("Puts per second, one at a time", "peers", _side_by_side("Puts, `Client`")),
+    ("Puts per second, 64 in flight", "peers", _side_by_side("Puts, `AsyncClient`, 64 ")),
+    ("Puts per second, 64 connections", "peers", _side_by_side("Puts, 64 connections")),
+    ("Gets per second, 64 in flight", "peers", _side_by_side("Gets, `AsyncClient`, 64 ")),
     ("Linearizable puts per second", "linearizable", _side_by_side("Puts of existing keys")),
     ("Linearizable gets per second", "linearizable", _side_by_side("Gets")),
     ("Linearizable write gap after `kill -9`, ms", "linearizable", _side_by_side("Write gap after kill")),
@@ -28,13 +29,19 @@ ROWS: list[tuple[str, str, tuple[Position, Position]]] = [  # The title, the sec
 ]
 
 
-def summarize(rendered: Mapping[str, Sequence[str]], versions: Mapping[str, str]) -> Iterator[list[str]]:
+def describe(versions: Mapping[str, str]) -> str:
+    """Return the text above the summary, given the version that each section measured."""
+    quoted = {versions[name] for _, name, _ in ROWS if name in versions}
+    return DESCRIPTION.format(versions=" or ".join(sorted(quoted)))
+
+
+def summarize(rendered: Mapping[str, Sequence[str]]) -> Iterator[list[str]]:
     """Yield the rows whose cells exist. `rendered` has the Markdown blocks of each section, heading first."""
     for title, name, positions in ROWS:
         cells = [_find_median(rendered.get(name, ()), *position) for position in positions]
         if all(cells):
             anchor = rendered[name][0].removeprefix("### ").lower().replace(" ", "-")
-            yield [f"[{title}](#{anchor})", versions[name], *cells]
+            yield [f"[{title}](#{anchor})", *cells]
 
 
 def _find_median(blocks: Sequence[str], row: str, column: str) -> str:

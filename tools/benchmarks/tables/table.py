@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping
 
-from harness.output import format_figure
 from msgspec import Struct
 
 Cell = list[float] | float | str  # All rounds, a single figure, or formatted text.
@@ -23,7 +22,8 @@ class Table(Struct, frozen=True, kw_only=True):
     seconds: float = 0.0  # If zero, a round has no fixed duration.
     has_plot: bool = False
     sentence: str = ""  # If set, the only figure replaces its `{}`, and the page has no table.
-    format_cell: Callable[[Cell | None], str] = format_figure
+    # Turns the saved figures into one or more tables, by the heading of their first column.
+    arrange: Callable[[Figures], Mapping[str, Figures]] | None = None
 
 
 def repeated(measure_round: Callable[[float], Sample]) -> Measure:

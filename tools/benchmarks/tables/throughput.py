@@ -13,7 +13,7 @@ from harness.output import track
 
 from benchmarks.cluster_size import capacity
 from benchmarks.ranges import ranges
-from benchmarks.tables.table import Cell, Figures, Samples, Table
+from benchmarks.tables.table import Figures, Samples, Table
 from zdynamo import Client, Value
 from zdynamo.devtools.load import LoadGenerator, Measurement
 from zdynamo.devtools.local_cluster import ClusterFailed
@@ -22,6 +22,7 @@ IN_FLIGHT = (1, 16, 64, 256)
 KEYS = 10_000
 KEYS_BY_VALUE_BYTES = {100: KEYS, 1_000: KEYS, 10_000: 100, 100_000: 100, 1_000_000: 100}
 YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # Share of gets, by workload.
+CAPACITY_TITLES = ("Frames per request", "Relative capacity")
 COUNTER_BUCKET = "counters"
 ZIPFIAN = 0.99  # YCSB's exponent.
 SEQUENCE_LENGTH = 200_000  # A workload repeats after this many operations.
@@ -132,9 +133,12 @@ def modelled_capacity(_rounds: int, _seconds: float) -> Figures:
     return capacity.tabulate(capacity.run(capacity.Options(only="model")).modelled)
 
 
-def _omit_calls(cell: Cell | None) -> str:
-    """Drop the two counts of function calls from a cell of the model. They remain in the saved figures."""
-    return str(cell).split("; ", 2)[-1]
+def _split_cells(titles: Sequence[str], figures: Figures) -> dict[str, Figures]:
+    """Return one table for each of the last figures in a cell. The model's counts of calls precede those."""
+    return {
+        title: {row: {size: str(cell).split("; ")[at] for size, cell in figures[row].items()} for row in figures}
+        for at, title in enumerate(titles, start=-len(titles))
+    }
 
 
 def real_capacity(rounds: int, seconds: float) -> Figures:
@@ -193,15 +197,14 @@ TABLES = {
         rate at which the busiest node would fill one core, relative to three nodes. See [Size a
         cluster](../operations/sizing.md) for its use.
 
-        This table is from a model, which runs the real node and client code in virtual time, with one core each.
+        These tables are from a model, which runs the real node and client code in virtual time, with one core each.
         Function calls and frames are counted, and estimated prices turn them into CPU time. The model omits gossip,
         idle connections, fsyncs and the client's socket calls, so its capacity is optimistic.
 
         Pipelined gets cost more CPU time in a larger cluster. With three nodes, a client sends them all to one owner in
         one frame. With more, they span several sets of owners and need more frames. A capacity below 1 reflects this
         cost on the busiest node, and does not mean that a client's throughput falls.""",
-        corner="Frames; capacity",
-        format_cell=_omit_calls,
+        arrange=partial(_split_cells, CAPACITY_TITLES),
         measure=modelled_capacity,
         rounds=0,
     ),
@@ -209,7 +212,7 @@ TABLES = {
         title="Cluster size with real nodes",
         description="""`tools/bench.py capacity --only real` measures the same workloads and implied capacity as
         [Cluster size](#cluster-size). The nodes use RocksDB and share one core, and their idle cost is subtracted.""",
-        corner=capacity.REAL_CELL,
+        arrange=partial(_split_cells, ("CPU µs per request", *CAPACITY_TITLES)),
         measure=real_capacity,
         seconds=capacity.Options().seconds,
     ),
