@@ -17,7 +17,7 @@ ROCKSDB_REMEDY := install Python 3.11 to 3.14 for x86-64 or ARM64, run 'make cle
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run lab shop test test-slow test-all test-deploy soak chaos lint bench docs serve-docs options metrics protocol reference learn picture clean
+.PHONY: run lab shop test test-slow test-all test-deploy soak chaos lint bench counts docs serve-docs options metrics protocol reference learn picture clean
 
 # The cluster is in zdynamo-data/, unless data/ already has one.
 run: $(RUNTIME_INSTALLED)
@@ -71,6 +71,10 @@ lint: $(INSTALLED)
 # Generate docs/reference/benchmarks.md on an idle machine. Example: make bench ARGS='--only engines'
 bench: $(INSTALLED)
 	$(BIN)/python tools/bench.py report $(ARGS)
+
+# Update tools/benchmarks/work/counts.csv, the work per request. This needs Python 3.11, but no idle machine.
+counts: $(INSTALLED)
+	$(BIN)/python tools/bench.py counts --update
 
 # Build site/ from docs/ and mkdocs.yml. A broken link or anchor fails the build.
 docs: $(DOCS_INSTALLED)
