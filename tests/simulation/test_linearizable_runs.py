@@ -142,6 +142,16 @@ def test_most_ballots_of_the_bundled_workload_travel_in_bundles() -> None:
 
 
 @pytest.mark.slow
+def test_the_read_heavy_workload_completes_direct_reads_under_faults() -> None:
+    done = LinearizableRun(plan(3, "stall-accept", "power-cut", "lost-disk", "join", seconds=20))
+
+    assert done.form() and done.work()
+
+    assert list(done.check()) == []
+    assert done.faults.log and done.coverage["direct reads"] >= 50
+
+
+@pytest.mark.slow
 def test_the_trace_of_a_key_shows_operations_registers_and_faults() -> None:
     lines = story(plan(1, "kill", seconds=20), (BUCKET, b"stock"))
 

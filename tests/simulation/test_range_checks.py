@@ -3,6 +3,7 @@
 import pytest
 
 from zdynamo.client.api.ranges import EncodedRange, make_range
+from zdynamo.simulation.linearizable.run import is_read_heavy
 from zdynamo.simulation.ranges import range_error, spanned_keys
 from zdynamo.simulation.runs import RUNS, RunPlan
 
@@ -33,7 +34,8 @@ def test_a_wrong_order_bound_length_or_cursor_is_reported(numbers, cursor):
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "seconds"), [("eventual", 10), ("linearizable", 100)])
 def test_a_run_with_groups_checks_returned_and_omitted_keys(kind, seconds):
-    runs = (RUNS[kind](RunPlan(seed=seed, kind=kind, nodes=3, faults=(), seconds=seconds), None) for seed in range(100))
+    seeds = (seed for seed in range(100) if kind == "eventual" or not is_read_heavy(seed))  # Those take far longer.
+    runs = (RUNS[kind](RunPlan(seed=seed, kind=kind, nodes=3, faults=(), seconds=seconds), None) for seed in seeds)
 
     result = next(run for run in runs if run._has_groups()).result()
 

@@ -5,8 +5,9 @@ from support.nodes import request_id
 from support.scenarios import cluster
 
 from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import digest_of
 from zdynamo.core.records.register import RECEIPT_BYTES, SEQUENCE_BITS, TIME_BYTES, Register, encode_register
-from zdynamo.protocol.client import Mutated
+from zdynamo.protocol.client import Absent, Mutated, Vote
 from zdynamo.protocol.linearizable import Accept
 from zdynamo.simulation.checks.register_invariants import RegisterObserver
 
@@ -40,6 +41,45 @@ def test_an_answer_requires_fsyncs_on_a_majority_of_the_disks(simulation, synced
     assert observe(simulation, synced_on=synced_on) == [
         ("durable-at-reply", f"{count} of 2 disks had fsynced an answered write")
     ]
+
+
+def read_directly(simulation, *, held_term=0, called_ms=0):
+    """Report a proposal in `held_term` and a direct read of a tombstone of term 1, and return the broken invariants."""
+    observer = RegisterObserver(simulation, simulation.nodes["a"].view.cluster)
+    key = simulation.storage_key("b", b"k")
+    tombstone = encode_register(WRITE)
+    for name in "ab":
+        observer.on_synced(name, {key: bytes(BIRTH_BYTES) + tombstone})
+    observer.on_message("c", Accept(1, 1, 0, simulation.storage_key("b", b"other"), held_term, tombstone))
+    vote = Vote(request_id(2), "a", (digest_of(tombstone),), Absent(request_id(2), b""))
+    observer.on_answer(vote)
+    observer.on_outcome(key, vote.result, called_ms)
+    assert observer.counts["direct reads"] == 1
+    return [each.promise for each in observer.violations]
+
+
+def test_a_direct_read_needs_a_majority_that_accepted_the_register_in_the_latest_term():
+    simulation = cluster(partitions=1)
+
+    def promise_term_2(name):
+        simulation.nodes[name].node.replica.votes.promise(0, 2)
+        simulation.run(500)
+
+    promise_term_2("c")
+    assert read_directly(simulation, held_term=2, called_ms=simulation.time_ms) == []
+    assert read_directly(simulation, held_term=2, called_ms=simulation.time_ms + 1) == ["reads-are-current"]
+
+    promise_term_2("b")
+    assert read_directly(simulation) == ["reads-are-committed"]
+
+
+def test_a_get_that_falls_back_after_a_vote_is_not_a_direct_read(simulation):
+    observer = RegisterObserver(simulation, simulation.nodes["a"].view.cluster)
+
+    observer.on_answer(Vote(request_id(2), "a", (7,), Absent(request_id(2), b"")))
+    observer.on_outcome(simulation.storage_key("b", b"k"), Absent(request_id(2), b""), called_ms=0)
+
+    assert (observer.violations, observer.counts["direct reads"]) == ([], 0)
 
 
 def test_a_term_must_be_durable_before_it_is_used(simulation):

@@ -9,18 +9,21 @@ from collections.abc import Iterator
 
 from msgspec import msgpack
 
+from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import digest_of
 from zdynamo.core.records.register import SEQUENCE_BITS, TIME_BYTES, Register, decode_register, issued_ms_of
 from zdynamo.core.replica.votes import PARTITION_KEY, PartitionVote
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
-from zdynamo.protocol.client import ClientAnswer, ConditionFailed, Done, Found, Mutated, WrongType
+from zdynamo.protocol.client import Absent, ClientAnswer, ConditionFailed, Done, Found, Mutated, Vote, WrongType
 from zdynamo.protocol.cluster import Layout
 from zdynamo.protocol.linearizable import Accept, ballots_in, version_context, version_in
 from zdynamo.protocol.peer import PeerMessage
 from zdynamo.simulation.checks.client_invariants import Violation
-from zdynamo.simulation.checks.cluster_invariants import place_of, records
+from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, place_of, records
+from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
 
@@ -39,13 +42,16 @@ class RegisterObserver:
         self.cluster = cluster
         self._holders: dict[tuple[int, int], SimulatedNode] = {}  # By partition and term.
         self._terms: dict[int, int] = {}  # By partition, the highest term that has been held.
+        self._held_since_ms: defaultdict[int, dict[int, int]] = defaultdict(dict)  # By partition and term.
         self._proposals: dict[tuple[bytes, int], bytes] = {}  # By storage key and stamp.
         self._highest: dict[bytes, Register] = {}  # By storage key, the proposal with the highest stamp.
         self._by_request: dict[bytes, tuple[bytes, bytes]] = {}  # The storage key and the start of the receipt.
         # By value and version, the writing proposal of each key. Keys of different partitions can share a version.
         self._by_version: defaultdict[tuple[bytes, int], dict[bytes, Register]] = defaultdict(dict)
         self._answered: defaultdict[bytes, dict[bytes, None]] = defaultdict(dict)  # By storage key, ordered receipts.
-        self._synced: defaultdict[bytes, list[tuple[str, bytes]]] = defaultdict(list)  # Nodes and records, by key.
+        # By storage key, each fsynced record with its node and the node's promise at that time.
+        self._synced: defaultdict[bytes, list[tuple[str, bytes, int]]] = defaultdict(list)
+        self._votes: dict[bytes, Vote] = {}  # By request.
         self._layouts: dict[int, Layout] = {}
         self._newest: Placement | None = None
 
@@ -56,7 +62,7 @@ class RegisterObserver:
             return
         self.ballots["in bundles" if len(ballots) > 1 else "alone"] += len(ballots)
         for ballot in ballots:
-            if _durable_vote(node, partition_of_storage_key(ballot.key)).promised < ballot.term:
+            if _durable_vote(node.disk, partition_of_storage_key(ballot.key)).promised < ballot.term:
                 self._report("one-holder", f"{sender} used term {ballot.term} before it was durable", ballot.key)
             if type(ballot) is Accept:
                 self._check_proposal(node, ballot)
@@ -72,6 +78,7 @@ class RegisterObserver:
                 "one-holder", f"two processes, of {holder.name} and {node.name}, hold term {message.term}", key
             )
         self._terms[partition] = max(self._terms.get(partition, 0), message.term)
+        self._held_since_ms[partition].setdefault(message.term, self._simulation.time_ms)
         if (known := self._proposals.get((key, register.stamp))) is not None:
             if known != message.record:
                 self._report("one-holder", f"two different proposals have the stamp {register.stamp}", key)
@@ -87,11 +94,14 @@ class RegisterObserver:
 
     def on_synced(self, node: str, changes: dict[bytes, bytes | None]) -> None:
         for key, stored in changes.items():
-            if stored:
-                self._synced[key].append((node, stored))
+            if stored and key < RECORDS_END:
+                vote = _durable_vote(self._simulation.disks[node], partition_of_storage_key(key))
+                self._synced[key].append((node, stored[BIRTH_BYTES:], vote.promised))
 
     def on_answer(self, answer: ClientAnswer) -> None:
         """Record the writes that an answer reveals: its own, or all that preceded the value that it returns."""
+        if isinstance(answer, Vote):  # It reveals nothing until a client returns its result.
+            self._votes[answer.request] = answer
         if isinstance(answer, Done | Mutated | ConditionFailed | WrongType):
             requests = [answer.request]
         elif isinstance(answer, Found):
@@ -111,19 +121,45 @@ class RegisterObserver:
             self._check_majority(partition_of_storage_key(found[0][0]))
             self._check_synced(*found[-1])
 
+    def on_outcome(self, key: bytes, outcome: Outcome, called_ms: int) -> None:
+        """Count and check a call on a storage key, if its client has returned the result of a vote."""
+        if not isinstance(outcome, Found | Absent):
+            return
+        vote = self._votes.pop(outcome.request, None)
+        if vote and vote.result is outcome:
+            self.counts["direct reads"] += 1
+            self.on_answer(outcome)
+            if (digest := vote.version[0]) != digest_of(b""):  # Otherwise, the key has no register.
+                self._check_direct_read(key, digest, called_ms)
+
     def check_majorities(self) -> None:
         """Check that no majority of voters lacks an answered write or has forgotten a held term."""
         self._update_layouts()
         for partition in self._terms:
             self._check_majority(partition)
 
+    def _check_direct_read(self, key: bytes, digest: int, called_ms: int) -> None:
+        """Check that a register is committed, and that no later term was held when its read began."""
+        copies = [copy for copy in self._synced[key] if digest_of(copy[1]) == digest]
+        term = decode_register(copies[0][1]).term if copies else 0
+        acceptors = {node for node, _, promised in copies if promised <= term}  # A later copy commits nothing.
+        self._update_layouts()
+        if len(acceptors) < self._smallest_majority(key):
+            self._report("reads-are-committed", "a direct read returned a register that no majority has accepted", key)
+        held_since_ms = self._held_since_ms[partition_of_storage_key(key)]
+        if any(other > term and since_ms < called_ms for other, since_ms in held_since_ms.items()):
+            self._report("reads-are-current", f"a direct read relied on term {term} after a later one was held", key)
+
+    def _smallest_majority(self, key: bytes) -> int:
+        partition = partition_of_storage_key(key)
+        return min(majority_of(layout.owners[partition]) for layout in self._layouts.values())
+
     def _check_synced(self, key: bytes, receipt: bytes) -> None:
         """Check that as many disks as form a majority of owners have fsynced an answered write."""
-        partition = partition_of_storage_key(key)
-        majority = min(majority_of(layout.owners[partition]) for layout in self._layouts.values())
+        majority = self._smallest_majority(key)
         disks: set[str] = set()
-        for node, stored in reversed(self._synced[key]):
-            if _includes(decode_register(stored[BIRTH_BYTES:]), {receipt: None}):
+        for node, encoded, _ in reversed(self._synced[key]):
+            if _includes(decode_register(encoded), {receipt: None}):
                 disks.add(node)
             if len(disks) == majority:
                 return
@@ -150,7 +186,7 @@ class RegisterObserver:
         if self._newest is None or partition not in self._terms:
             return
         majority = majority_of(self._newest.readers[partition])
-        votes = {node: _durable_vote(node, partition) for node in self._voters(partition, self._newest.layout)}
+        votes = {node: _durable_vote(node.disk, partition) for node in self._voters(partition, self._newest.layout)}
         if len(votes) < majority:
             return
         self.counts["majorities checked"] += 1
@@ -207,8 +243,8 @@ def _includes(register: Register, receipts: dict[bytes, None]) -> bool:
     return all(receipt in kept or issued_ms_of(receipt) <= register.horizon_ms for receipt in receipts)
 
 
-def _durable_vote(node: SimulatedNode, partition: int) -> PartitionVote:
-    stored = node.disk.store.get_synced(PARTITION_KEY + partition.to_bytes(PREFIX_BYTES, "big"))
+def _durable_vote(disk: Disk, partition: int) -> PartitionVote:
+    stored = disk.store.get_synced(PARTITION_KEY + partition.to_bytes(PREFIX_BYTES, "big"))
     return msgpack.decode(stored, type=PartitionVote) if stored else PartitionVote()
 
 

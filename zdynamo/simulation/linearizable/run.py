@@ -1,8 +1,8 @@
 """A seeded run of a linearizable bucket. It is short and has few partitions, so that thousands of seeds are cheap.
 
-N is 3 or 5. Receipts expire early, so keys are reaped and recreated. Some runs also change bucket settings, or send
-many calls together to nodes with slow commits. Clients also rewrite keys as the Redis gateway does, keeping the expiry
-and requiring that nothing has changed since a read.
+N is 3 or 5. Receipts expire early, so keys are reaped and recreated. Some runs also change bucket settings, send many
+calls together to nodes with slow commits, or mostly make direct reads. Clients also rewrite keys as the Redis gateway
+does, keeping the expiry and requiring that nothing has changed since a read.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,7 +18,7 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import SEQUENCE_BITS, decode_register
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import DataRequest
-from zdynamo.protocol.levels import BUNDLES_LEVEL
+from zdynamo.protocol.levels import BUNDLES_LEVEL, DIRECT_REGISTERS_LEVEL
 from zdynamo.simulation.checks import cluster_invariants, linearizability
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, Audit, place_of
@@ -38,10 +38,11 @@ from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS
 from zdynamo.simulation.faults.schedule import FaultSchedule, FaultSkipped
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
 from zdynamo.simulation.linearizable.administrator import Administrator
-from zdynamo.simulation.linearizable.workload import BUCKET, BUNDLED, LinearizablePlan, LinearizableWorkload
+from zdynamo.simulation.linearizable.workload import BUCKET, BUNDLED, READ_HEAVY, LinearizablePlan, LinearizableWorkload
 from zdynamo.simulation.run_base import (
     CONVERGENCE_MS,
     REAPED_MS,
+    SHORT_KINDS,
     Run,
     RunPlan,
     RunResult,
@@ -59,6 +60,10 @@ SLOW_GOSSIP_RATIO = 0.6  # These runs are cheaper, and their faults usually end 
 SETTINGS_RATIO = 0.25
 BUNDLED_EVERY = 3  # One in this many seeds runs the `BUNDLED` workload.
 BUNDLED_COMMIT_MS = (1, 20)  # Its commits take this long, so that crashes and power cuts interrupt some of them.
+READ_HEAVY_EVERY = 6  # One in this many seeds runs the `READ_HEAVY` workload.
+READ_HEAVY_CLUSTERS = ((3, 3), (3, 3), (3, 4))  # With N=5, no read is direct.
+READ_HEAVY_LANES = 2  # With more faults at a time, some owner is nearly always down, and no read is direct.
+READ_HEAVY_FAULTS = ("stall-accept", "isolate", "one-way")  # Added to its faults, because they change terms.
 LONG_TTL_MS = 600_000  # Outlasts the run, but not the error of a minority's clocks.
 MARGIN_MS = 1_000  # The sessions work this long before and after that error.
 UNAVAILABLE_MS = 3_000  # How long a run that has lost a majority keeps trying to read.
@@ -79,7 +84,7 @@ class LinearizableRun(Run):
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         """Derive the run from the plan's seed. It records the stored versions of every key, not only `versions_of`."""
         random = self._random = Random(plan.seed)
-        n, count = random.choice(CLUSTERS)
+        n, count = random.choice(READ_HEAVY_CLUSTERS if is_read_heavy(plan.seed) else CLUSTERS)
         count = plan.nodes or count
         n = n if n <= count else 3
         limits = NodeLimits(
@@ -96,13 +101,17 @@ class LinearizableRun(Run):
         if random.random() < SLOW_GOSSIP_RATIO:
             simulation.timing = replace(simulation.timing, heartbeat_ms=600, ping_ms=1_500)
         chosen = choose_fault_kinds(plan, random)
-        faults = FaultSchedule(simulation, self._fork(), chosen, losses=n // 2, lanes=LANES, pace=PACE)
+        lanes = READ_HEAVY_LANES if is_read_heavy(plan.seed) else LANES
+        faults = FaultSchedule(simulation, self._fork(), chosen, losses=n // 2, lanes=lanes, pace=PACE)
         self.is_bundled = plan.seed % BUNDLED_EVERY == BUNDLED_EVERY - 1
         if self.is_bundled:
             self.oldest_level = BUNDLES_LEVEL
+        if is_read_heavy(plan.seed):
+            self.oldest_level = DIRECT_REGISTERS_LEVEL
+            faults.add_kinds({name: SHORT_KINDS[name] for name in READ_HEAVY_FAULTS if name in plan.faults})
         super().__init__(plan, random, simulation, faults, count)
         self.durability = random.choice(("always", "interval", "never"))
-        load = LinearizablePlan(think_ms=random.choice((250, 500, 1_000)))
+        load = READ_HEAVY if is_read_heavy(plan.seed) else LinearizablePlan(think_ms=random.choice((250, 500, 1_000)))
         self.workload = LinearizableWorkload(simulation, self._fork(), BUNDLED if self.is_bundled else load)
         self.administrator = Administrator(simulation, self._fork())
         self.history: list[Operation] = []
@@ -168,7 +177,8 @@ class LinearizableRun(Run):
             return True
         if not self._until([self.backup.finished, *CONVERGED], CONVERGENCE_MS):
             return False
-        workload.plan = replace(workload.plan, ttls_ms=(LONG_TTL_MS,), ttl_ratio=0.5)
+        readers = min(1, workload.plan.readers)  # More would double the cost of the run.
+        workload.plan = replace(workload.plan, ttls_ms=(LONG_TTL_MS,), ttl_ratio=0.5, readers=readers)
         workload.begin(MINORITY_MS + 2 * MARGIN_MS, self.observer.cluster)
         self._run_for(MARGIN_MS)
         with suppress(FaultSkipped):
@@ -233,6 +243,7 @@ class LinearizableRun(Run):
         cluster = self.simulation.views[0].cluster
         self.observer = RegisterObserver(self.simulation, cluster)
         self.simulation.on_answer, self.simulation.on_message = self.observer.on_answer, self.observer.on_message
+        self.workload.on_outcome = self.observer.on_outcome
         return cluster
 
     @property
@@ -282,6 +293,10 @@ class LinearizableRun(Run):
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         at_ms = self.simulation.time_ms
         self._commits += ((at_ms, name, key, stored) for key, stored in staged.items() if key < RECORDS_END)
+
+
+def is_read_heavy(seed: int) -> bool:
+    return seed % READ_HEAVY_EVERY == READ_HEAVY_EVERY // 2
 
 
 def _findings(history: list[Operation]) -> Iterator[Violation]:

@@ -3,7 +3,7 @@
 Locks run the production lease logic. Every text value is unique, so that a read identifies its writes.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -25,9 +25,10 @@ from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome
+from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.values import encode_value
 from zdynamo.errors import RequestError
-from zdynamo.keyspace import GROUP_END, partition_of_storage_key
+from zdynamo.keyspace import GROUP_END, partition_of_storage_key, storage_key
 from zdynamo.protocol.client import (
     Absent,
     ClientRequest,
@@ -53,6 +54,7 @@ COUNTER, LOG, LOCK, STOCK, SESSION = b"counter", b"log", b"lock", b"stock", b"se
 STOCK_MAX = 2  # Small, so that increments often reach a bound.
 IDLE_KEYS = (b"idle-0", b"idle-1", b"idle-2")  # Used rarely and soon deleted, so that they are reaped and recreated.
 TTLS_MS = (50, 300, 1_500)
+READER_THINK_MS = 20
 
 
 class LinearizablePlan(Struct, kw_only=True):
@@ -60,6 +62,7 @@ class LinearizablePlan(Struct, kw_only=True):
 
     clients: int = 3
     sessions: int = 2  # of each client
+    readers: int = 0  # Sessions that only read. They share a further client, which no network partition confines.
     think_ms: int = 500  # twice the mean pause between two actions of a session
     beat_ms: int = 0  # If set, all sessions send their calls at the multiples of this time.
     hot_keys: tuple[bytes, ...] = HOT_KEYS
@@ -85,6 +88,14 @@ class LinearizablePlan(Struct, kw_only=True):
 BUNDLED = LinearizablePlan(
     clients=1, sessions=32, think_ms=100, beat_ms=200, hot_keys=tuple(b"hot-%d" % number for number in range(24))
 )
+# Most calls are gets that begin as direct reads. Short deadlines leave uncommitted registers behind.
+READ_HEAVY = LinearizablePlan(
+    readers=10,
+    think_ms=400,
+    deadlines_ms=(40, 150, 400),
+    ttl_ratio=0.3,
+    hot_keys=tuple(b"hot-%d" % number for number in range(8)),
+)
 
 
 class LinearizableWorkload:
@@ -102,6 +113,7 @@ class LinearizableWorkload:
         self.numbers = count(1)
         self.scripts = Scripts(simulation)
         self.scripts.beat_ms = plan.beat_ms
+        self.on_outcome: Callable[[bytes, Outcome, int], None] = lambda storage_key, outcome, called_ms: None
 
     def begin(self, for_ms: int, cluster: str) -> None:
         """Start the sessions. After `for_ms`, each stops when its current action completes."""
@@ -110,6 +122,15 @@ class LinearizableWorkload:
             driver = self.connect(cluster, is_faulty=True)
             for session in range(self.plan.sessions):
                 self.start(_Session(self).steps(), driver, f"c{number}.{session}")
+        if self.plan.readers:
+            driver = self._connect_readers(cluster)
+            for number in range(self.plan.readers):
+                self.start(_Session(self).reads(), driver, f"reader {number}")
+
+    def _connect_readers(self, cluster: str) -> UnreliableDriver:
+        names = tuple(sorted(self.simulation.disks))
+        random = Random(self.random.getrandbits(64))
+        return UnreliableDriver(self.simulation, names, random=random, routes=_DirectRoutes, cluster=cluster)
 
     def connect(self, cluster: str, *, is_faulty: bool = False) -> UnreliableDriver:
         return connect(self.simulation, Random(self.random.getrandbits(64)), cluster, is_faulty=is_faulty)
@@ -124,12 +145,16 @@ class LinearizableWorkload:
 
         def record(outcome: Outcome) -> None:
             returned = self.recorder.now()
-            calls = (
-                RecordedCall(name, each, called, returned, answer) for each, answer in self._seen(request, outcome)
-            )
-            self.recorder.calls += calls
+            for each, answer in self._seen(request, outcome):
+                self.recorder.calls.append(RecordedCall(name, each, called, returned, answer))
+                self.on_outcome(self._storage_key(each.key), answer, int(called))
 
         return record
+
+    def _storage_key(self, key: bytes) -> bytes:
+        """Return the storage key, even while no node has a layout."""
+        bucket = BUCKET.encode()
+        return storage_key(bucket, key, self.simulation.partitions, grouped=(bucket,) if self.plan.is_grouped else ())
 
     def _seen(self, request: ClientRequest, outcome: Outcome) -> Iterator[tuple[DataRequest, Outcome]]:
         """Yield the key operations that a call amounts to. A key that a listing omits must have been absent."""
@@ -145,6 +170,21 @@ class LinearizableWorkload:
             partition = partition_of_storage_key(self.simulation.storage_key(BUCKET, key))
             if partition in listed and key not in listed[partition]:  # [exemption: listed-key]
                 yield make_get(key, BUCKET), Absent(UNSENT, version_context(0, key))
+
+
+class _TrustedLink(Link, eq=False):
+    @property
+    def is_healthy(self) -> bool:
+        return self.up
+
+
+class _DirectRoutes(Routes):
+    """Attempts direct reads even from owners that are slow or cut off, which a production client soon avoids."""
+
+    def __init__(self, bootstrap: Iterable[str]) -> None:
+        super().__init__(bootstrap)
+        self.links = {address: _TrustedLink(address, bootstrap=True) for address in self.links}
+        self.linearizable_suspension.length = 0
 
 
 class _Session:
@@ -179,6 +219,11 @@ class _Session:
                 return
             (action,) = self._random.choices(list(self._actions), list(self._actions.values()))
             yield from action()
+
+    def reads(self) -> Steps:
+        while self._simulation.time_ms < self._workload.until_ms:
+            yield Pause(1 + self._random.random() * READER_THINK_MS)
+            yield from self._read()
 
     def _read(self) -> Steps:
         key = self._random.choice((*self._hot_keys, *self._workload.plan.keys))
