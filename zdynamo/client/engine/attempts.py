@@ -308,7 +308,8 @@ class Attempts:
         attempt = call.attempts if is_counted else call.attempts_open
         if attempt == 1:
             call.first_coordinator = link
-        if link is call.first_coordinator:
+            call.first_coordinator_has_retry = False
+        elif link is call.first_coordinator:
             call.first_coordinator_has_retry = attempt > 1
         message = call.message(self._discovery.cluster, now_ms, attempt=attempt, confirms=self._routes.has_receipts)
         if call.attempts_open > 1 and type(message) is Put and self._wall_ms:

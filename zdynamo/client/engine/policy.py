@@ -14,7 +14,6 @@ from zdynamo.protocol.client import (
     Mutate,
     Put,
 )
-from zdynamo.protocol.request_types import WRITE_REQUESTS
 
 HEDGED_NAMES_MAX = 8  # A set or map remembers each name of a retried update, so larger updates wait for the timeout.
 
@@ -34,31 +33,34 @@ def retry_policy(request: ClientRequest, routes: Routes, value_bytes: int, *, is
     """Return a request's policy, from what the client now knows. A request that `is_bound` has only one node."""
     if not (isinstance(request, DataRequest) or (type(request) is ListKeys and request.with_values)):
         return RetryPolicy()
-    is_write = type(request) in WRITE_REQUESTS
     is_linearizable = type(request) is Mutate or request.bucket in routes.linearizable
-    first_node: FirstNode = "first_owner" if is_linearizable else "any_near"
     is_comparable = value_bytes <= SMALL_BYTES_MAX and not is_bound
+    first_node: FirstNode = "first_owner" if is_linearizable else "any_near"
     # An older node may drop a receipt, and would compete with the first owner of a linearizable key.
-    may_hedge = (routes.has_receipts and routes.topology is not None) or not (is_write or is_linearizable)
+    may_hedge = is_comparable and (routes.has_receipts and routes.topology is not None)
     may_resend = True
-    needs_confirmation = is_write and routes.has_receipts and not is_linearizable
+    needs_confirmation = False
     if isinstance(request, ConditionalRequest) and not is_linearizable:
+        needs_confirmation = routes.has_receipts
         if request.condition:  # A second coordinator allows a second winner.
             first_node = "first_owner"
             is_comparable &= routes.topology is None  # The bucket may yet prove to be linearizable.
-        elif type(request) is Put and request.ttl_ms == KEEP_TTL:
-            first_node = "first_near"  # One coordinator orders any number of these puts and `expire` calls.
+            may_hedge &= is_comparable
+        elif type(request) is Put:
+            if request.ttl_ms == KEEP_TTL:
+                first_node = "first_near"  # One coordinator orders any number of these puts and `expire` calls.
+            elif not (request.context or request.bucket in routes.lww):
+                first_node = "first_near_unless_pipelining"  # Two coordinators would create siblings.
         elif type(request) is Delete and not request.context and request.bucket in routes.lww:
             first_node = "first_near"  # Another coordinator could hide a conditional put without finding it.
-        elif type(request) is Put and not (request.context or request.bucket in routes.lww):
-            first_node = "first_near_unless_pipelining"  # Two coordinators would create siblings.
     elif type(request) is Modify:
         may_resend = request.is_repeatable  # An increment without an ID would count twice.
-        may_hedge &= is_comparable and _has_few_names(request)
+        may_hedge &= may_resend and is_comparable and _has_few_names(request)
         needs_confirmation = True
         if may_resend and not is_linearizable:  # Avoids merging large records. Increments gain more from batching.
             first_node = "first_near"
-    may_hedge &= may_resend and is_comparable
+    elif not is_linearizable:  # Any node can serve an ordinary read twice.
+        may_hedge = is_comparable
     return RetryPolicy(first_node, is_linearizable, is_comparable, may_hedge, may_resend, needs_confirmation)
 
 

@@ -189,7 +189,7 @@ class Connection:
 def cut(messages: list[ClientRequest]) -> list[list[ClientRequest]]:
     """Split messages into frames of about `FRAME_BYTES`. A larger message gets a separate frame."""
     frames: list[list[ClientRequest]] = []
-    frame_bytes = 0
+    free_bytes = 0  # In the last frame.
     for message in messages:
         message_bytes = REQUEST_BYTES
         if type(message) is Put:
@@ -200,9 +200,9 @@ def cut(messages: list[ClientRequest]) -> list[list[ClientRequest]]:
             message_bytes += len(message.key) + len(message.value)
         elif type(message) is Delete or type(message) is Touch:
             message_bytes += len(message.key) + len(message.context)
-        if not frames or frame_bytes + message_bytes > FRAME_BYTES:
+        if message_bytes > free_bytes:
             frames.append([])
-            frame_bytes = 0
+            free_bytes = FRAME_BYTES
         frames[-1].append(message)
-        frame_bytes += message_bytes
+        free_bytes -= message_bytes
     return frames

@@ -40,7 +40,7 @@ class Round(Struct):
     began_at_ms: int
     load: int = 0  # The calls in flight with the first of them.
     finished: int = 0
-    served: int = 0
+    unserved: int = 0
     latencies_ms: int = 0
     deadlines_ms: int = 0
     slowest_ms: int = 0
@@ -88,7 +88,8 @@ class Window:
         if is_served or (type(outcome) in UNSERVED and call.due_ms - now_ms <= call.deadline_ms // 4):
             totals.load = totals.load or max(self.load, load_at_start)
             totals.finished += weight
-            totals.served += weight * is_served
+            if not is_served:
+                totals.unserved += weight
             totals.latencies_ms += weight * latency_ms
             totals.deadlines_ms += weight * call.deadline_ms
             totals.slowest_ms = latency_ms if latency_ms > totals.slowest_ms else totals.slowest_ms
@@ -107,17 +108,18 @@ class Window:
 
     def _resize(self, totals: Round, latency_ms: float) -> None:
         load = totals.load
+        served = totals.finished - totals.unserved
         self.deadline_ms = totals.deadlines_ms / totals.finished
         self.latency_ms = latency_ms
-        if totals.served > totals.finished / 2:
+        if served > totals.finished / 2:
             self._update_baselines(load, latency_ms)
         presumed_size = max(WINDOW, min(PRESUMED_WINDOW_MAX, PRESUMED_CALLS_PER_MS * latency_ms))
         if load < WINDOW_MIN:
-            if totals.served and latency_ms < self.deadline_ms / 4:
+            if served and latency_ms < self.deadline_ms / 4:
                 self.size = self._standard_size = presumed_size
             return
         self._standard_size = min(self._standard_size, presumed_size)
-        calls_per_ms = load / latency_ms * totals.served / totals.finished
+        calls_per_ms = load / latency_ms * served / totals.finished
         by_queueing = max(self._standard_size, calls_per_ms * (2 * min(self._standard_ms, latency_ms) + BATCHING_MS))
         if by_queueing > load:  # The round has not shown that a larger window would queue.
             by_queueing = max(by_queueing, self.size)
