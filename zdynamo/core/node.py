@@ -271,6 +271,10 @@ class Node:
         view = self.placement.view
         return Frame(view.cluster, view.me.id, view.me.generation, to, self._handshakes.generation_of(to), messages)
 
+    def generation_of(self, peer: NodeId) -> int | None:
+        """Return the generation to which a member's frames are addressed, or None for a non-member."""
+        return self._handshakes.generation_of(peer) if self.placement and peer in self.placement.members else None
+
     def is_disconnected_from(self, member: NodeId) -> bool:
         """Return True if a member has sent nothing since its connection broke."""
         return member in self._peer_timeouts.lost

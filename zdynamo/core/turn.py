@@ -65,7 +65,7 @@ class Turn:
         self._effects: list[Effect] = []
         self._disk_space: DiskSpace = "enough"  # The last state that was logged.
         self._syncs = node.store.syncs
-        self._held = HeldEffects(self._syncs, node.counters, self._generation_of)
+        self._held = HeldEffects(self._syncs, node.counters, node.generation_of)
 
     @property
     def has_held_effects(self) -> bool:
@@ -85,7 +85,7 @@ class Turn:
             effects += step(lost, now)
         if len(incoming.frames) > 1:
             incoming.frames.sort(key=is_data_frame)
-        if self._node.placement is not None:
+        if (incoming.frames or incoming.requests) and self._node.placement is not None:
             self._node.store.prefetch(KeysToRead(incoming.frames, incoming.requests, self._node.placement))
         for frame in incoming.frames:
             effects += step(FromPeer(frame, incoming.waited_ms), now)
@@ -98,7 +98,7 @@ class Turn:
         """Commit and return the effects that may leave. Raises: StoreFailed, after which the node must stop."""
         self._node.store.commit()
         effects, self._effects = self._effects, []
-        if self._syncs.is_running:
+        if effects and self._syncs.is_running:
             effects = self._held.hold(effects)
         if self._held.queues:
             effects = self._held.release() + effects
@@ -107,10 +107,6 @@ class Turn:
             self._disk_space = disk_space
             effects.append(_disk_space_event(disk_space))
         return _by_recipient(effects) if effects else Outgoing(effects)
-
-    def _generation_of(self, peer: NodeId) -> int | None:
-        placement = self._node.placement
-        return self._node.frame(peer, ()).to_generation if placement and peer in placement.members else None
 
 
 def _by_recipient(effects: list[Effect]) -> Outgoing:

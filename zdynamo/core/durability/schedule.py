@@ -48,7 +48,8 @@ class SyncSchedule:
         self.slow_ms = 0  # The duration of an fsync at the last `update` if the disk was slow, otherwise 0.
         self.is_lagging = False  # The disk was slow then, or its latest fsync took at least `LAGGING_MS`.
         self.durations = DurationRecorder()
-        self._samples: deque[_Sample] = deque(maxlen=SAMPLES)
+        self._latest = _Sample(at_ms=0, duration_ms=0)
+        self._slow_samples: deque[_Sample | None] = deque(maxlen=SAMPLES)  # None for an fsync that was not slow.
         self._started_at_ms = NEVER  # Of the running fsync.
         self._is_dirty = False  # A commit has followed the start of the latest fsync.
         self._syncing_since_ms = NEVER  # The oldest commit that the running fsync covers, if it can become overdue.
@@ -70,7 +71,7 @@ class SyncSchedule:
     @property
     def pong_delay_ms(self) -> int:
         """How long a pong may wait for this disk: for the running fsync and the next one, or not at all."""
-        latest_ms = self._latest_ms()
+        latest_ms = self._latest_ms(self.running_ms)
         return 2 * latest_ms if latest_ms > PROMPT_MS else 0
 
     @property
@@ -111,21 +112,25 @@ class SyncSchedule:
         self.unsynced = {key: fsync for key, fsync in self.unsynced.items() if fsync > self.finished}
         self._started_at_ms = self._syncing_since_ms = NEVER
         self.durations.add(duration_us)
-        self._samples.append(_Sample(self.now_ms, duration_us // 1_000))
+        self._latest = _Sample(self.now_ms, duration_us // 1_000)
+        self._slow_samples.append(self._latest if self._latest.duration_ms > SLOW_MS else None)
 
     def update(self) -> None:
         """Recompute the state of the disk and `due_ms`. Call this only at the end of a commit."""
-        needed = max(self.requested, self.awaited)
+        awaited = self.awaited
+        needed = max(self.requested, awaited)
         if needed > self.started and not (self._is_dirty or self.is_running):  # There is nothing to fsync.
             self.started = self.finished = needed
             self.unsynced.clear()
         running_ms = self.running_ms
-        self.slow_ms = self._measure_slowness()
+        latest_ms = self._latest_ms(running_ms)
+        typical_ms = self._typical_slow_ms() if any(self._slow_samples) else 0
+        self.slow_ms = max(typical_ms, running_ms) if running_ms >= STALLED_MS else typical_ms
         is_slow = running_ms >= SLOW_MS or self.slow_ms > 0
-        delays_all_writes = self.awaited > self.finished and self._latest_ms() > PROMPT_MS
+        delays_all_writes = awaited > self.finished and latest_ms > PROMPT_MS
         self.is_behind = delays_all_writes or (needed > self.finished and is_slow)
         self.is_hung = running_ms >= HUNG_MS
-        self.is_lagging = self.slow_ms > 0 or self._latest_ms() >= LAGGING_MS
+        self.is_lagging = self.slow_ms > 0 or latest_ms >= LAGGING_MS
         self.due_ms = self.now_ms + SLOW_MS - running_ms % SLOW_MS if self.is_running else self._start_at_ms()
         if self.slow_ms:
             self.due_ms = min(self.due_ms, self.now_ms + SAMPLE_AGE_MS_MAX)
@@ -135,17 +140,16 @@ class SyncSchedule:
             return (f"slow disk: an fsync has been running for {self.running_ms // 1_000} s",)
         return (f"slow disk: fsync takes {self.slow_ms} ms",) if self.slow_ms else ()
 
-    def _latest_ms(self) -> int:
-        is_recent = self._samples and self._samples[-1].at_ms > self.now_ms - SAMPLE_AGE_MS_MAX
-        return max(self.running_ms, self._samples[-1].duration_ms if is_recent else 0)
+    def _latest_ms(self, running_ms: int) -> int:
+        at_ms, duration_ms = self._latest
+        return duration_ms if duration_ms > running_ms and at_ms > self.now_ms - SAMPLE_AGE_MS_MAX else running_ms
 
     def _start_at_ms(self) -> int:
         if self.requested > self.started or self.required > self.started:
             return self.now_ms
         return min(NEVER, self._dirty_since_ms + self._interval_ms // 2)
 
-    def _measure_slowness(self) -> int:
+    def _typical_slow_ms(self) -> int:
         oldest_ms = self.now_ms - SAMPLE_AGE_MS_MAX
-        slow = [each.duration_ms for each in self._samples if each.duration_ms > SLOW_MS and each.at_ms > oldest_ms]
-        typical_ms = sorted(slow)[-SLOW_SAMPLES] if len(slow) >= SLOW_SAMPLES else 0
-        return max(typical_ms, self.running_ms) if self.running_ms >= STALLED_MS else typical_ms
+        slow = [each.duration_ms for each in self._slow_samples if each and each.at_ms > oldest_ms]
+        return sorted(slow)[-SLOW_SAMPLES] if len(slow) >= SLOW_SAMPLES else 0

@@ -95,9 +95,8 @@ class Processor:
         self._woken_us = 0  # When the current iteration began.
         self._stop_at_ms: int | None = None
         self._ended = False
-        self._readiness = Readiness(
-            clients, self._inbox, self._views, self._from_router, self._failures, self._commands
-        )
+        self._control_channels = {self._views, self._from_router, self._failures, self._commands}
+        self._readiness = Readiness(clients, self._inbox, *self._control_channels)
         self._synced = new_waker()
         self._readiness.watch(self._synced.fd)
         node.store.on_synced = self._synced.wake
@@ -154,6 +153,29 @@ class Processor:
         self._polled_at_ms = woken_ms
         if self._synced.fd in ready:
             self._synced.drain()
+        if not ready.isdisjoint(self._control_channels):
+            self._read_control_channels(ready, incoming)
+        if self._inbox in ready or self._from_peers.queues:
+            self._read_frames(incoming, woken_ms)
+        if self._clients in ready or self._from_clients.queues:
+            self._read_requests(incoming, woken_ms)
+        moment = now()
+        if moment.monotonic_ms - woken_ms > LATE_MS:  # The process may have been paused while it read the sockets.
+            incoming.waited_ms += moment.monotonic_ms - woken_ms
+        if has_queues or self._readiness.unread:
+            self._queue_backlogs(arrived_at_ms=woken_ms - incoming.waited_ms)
+        if self._client_links.unsent:
+            self._client_links.count_sent()
+        self._turn.begin(incoming, moment)
+        outgoing = self._turn.end()
+        if outgoing.effects or self._peer_links.is_active:
+            self._execute(outgoing)
+        if woken_ms >= self._flush_due_ms:
+            self._flush(woken_ms)
+        self._node.turns.add(time.monotonic_ns() // 1_000 - self._woken_us)
+        self._node.store.dispatch_sync()
+
+    def _read_control_channels(self, ready: set[Socket | int], incoming: Incoming) -> None:
         if self._commands in ready:
             self._read_commands()
         # A view must precede messages to the members that it adds.
@@ -162,25 +184,12 @@ class Processor:
             self._read_router(incoming)
         if self._failures in ready:
             self._read_failures(incoming)
-        if self._inbox in ready or self._from_peers.queues:
-            self._read_frames(incoming, woken_ms)
-        if self._clients in ready or self._from_clients.queues:
-            self._read_requests(incoming, woken_ms)
-        moment = now()
-        if moment.monotonic_ms - woken_ms > LATE_MS:  # The process may have been paused while it read the sockets.
-            incoming.waited_ms += moment.monotonic_ms - woken_ms
+
+    def _queue_backlogs(self, arrived_at_ms: int) -> None:
         for intake in (self._from_peers, self._from_clients):
             has_backlog = intake.queues or intake.source in self._readiness.unread
-            if has_backlog and (dropped := intake.drain(woken_ms - incoming.waited_ms)):
+            if has_backlog and (dropped := intake.drain(arrived_at_ms)):
                 self._node.counters["intake.dropped"] += dropped
-        if self._client_links.unsent:
-            self._client_links.count_sent()
-        self._turn.begin(incoming, moment)
-        self._execute(self._turn.end())
-        if woken_ms >= self._flush_due_ms:
-            self._flush(woken_ms)
-        self._node.turns.add(time.monotonic_ns() // 1_000 - self._woken_us)
-        self._node.store.dispatch_sync()
 
     def _read_view(self, incoming: Incoming) -> None:
         for parts in self._readiness.take(self._views, 1):

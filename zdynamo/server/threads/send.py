@@ -143,10 +143,9 @@ class Sender:
             if not parts[0]:
                 return False
             self._handle(parts)
-        now_ms = self._now_ms()
-        if self._recheck_at_ms is not None and now_ms >= self._recheck_at_ms:
+        if self._recheck_at_ms is not None and self._now_ms() >= self._recheck_at_ms:
             self._connect()
-        while self._non_members and self._non_members[0][1] <= now_ms:
+        while self._non_members and self._non_members[0][1] <= self._now_ms():
             self._non_members.pop(0)[0].close(0)
         if self._full or self._lost:
             self._report_failures()
