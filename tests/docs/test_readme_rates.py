@@ -1,4 +1,4 @@
-"""The README repeats three rates from the summary of the benchmarks."""
+"""The README repeats three rates and the latencies during a pause from the benchmarks."""
 
 import re
 from pathlib import Path
@@ -17,8 +17,18 @@ def test_the_rates_in_the_readme_equal_those_in_the_summary_of_the_benchmarks() 
     performance = (ROOT / "README.md").read_text().split("\n## Performance\n")[1]
     summary = first_table((ROOT / "docs" / "reference" / "benchmarks.md").read_text())
 
-    quoted = first_table(performance)
-    measured = [[label.replace(" per second", ""), zdynamo, etcd] for label, zdynamo, etcd in summary]
+    *quoted, _latencies = first_table(performance)
+    measured = [[label, zdynamo, etcd] for label, zdynamo, etcd in summary]
 
     assert len(quoted) == 3
     assert [row for row in quoted if row not in measured] == []
+
+
+def test_the_latencies_in_the_readme_equal_those_of_the_benchmark_of_node_failures() -> None:
+    performance = (ROOT / "README.md").read_text().split("\n## Performance\n")[1]
+    failures = (ROOT / "docs" / "reference" / "benchmarks.md").read_text().split("\n### Node failures\n")[1]
+
+    paused = [p99_9 for _system, fault, *_, p99_9, _late_p99 in first_table(failures) if fault == "Paused"]
+    zdynamo, leader, follower = (cell.split()[0] for cell in paused)
+
+    assert first_table(performance)[-1][1:] == [f"{zdynamo} ms", f"{leader} ms (leader), {follower} ms (follower)"]
