@@ -365,7 +365,7 @@ class KeyUser:
         ).steps()
 
     def _expiry(self, ttl_ms: int | None) -> Expiry:
-        """Return the expiry that the latest call has set, to the precision that `docs/consistency.md` guarantees."""
+        """Return the expiry that the latest call has set, to the precision stated in `docs/reference/semantics.md`."""
         if not ttl_ms:
             return NEVER
         skew_ms = self._simulation.limits.clock_skew_ms
