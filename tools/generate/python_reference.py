@@ -63,7 +63,11 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
         "`AsyncWatch` has the attributes of `Watch`, and its `close`. The [guide](../guide/watch.md) has examples.",
         [zdynamo.Watch, zdynamo.AsyncWatch, zdynamo.WatchEvent, zdynamo.KeyEvent, zdynamo.StatusEvent],
     ),
-    "Exceptions": ("Import these from `zdynamo.errors`.", [errors]),
+    "Exceptions": (
+        "Import these from `zdynamo.errors`. Troubleshooting gives their\n"
+        "[remedies](../operations/troubleshooting.md#python-exceptions).",
+        [errors],
+    ),
     "Merge functions": (
         "Import the decorator from `zdynamo`. A bucket selects one of the other functions with a setting such as\n"
         '`conflict = "merge:zdynamo.merge:union"`.',
