@@ -26,7 +26,7 @@ plugins:
   - search:
       separator: '[\s\-,.:;()\[\]"/=]+' # so that "(TTL)" and "storage.durability" match their words
       fields:
-        title: {boost: 3} # with the default of 1,000, one word in any heading outranks a paragraph that has all words
+        title: {boost: 6} # with the default of 1,000, one word in any heading outranks a paragraph that has all words
 
 hooks:
   - tools/generate/site.py

@@ -10,8 +10,8 @@ from typing import Any
 
 ROOT = Path(__file__).parents[2]
 ROOT_PAGES = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md")
-# These pages mention most topics, and would otherwise outrank the page that has the procedure.
-RANKED_LAST = (*ROOT_PAGES, "design/", "reference/protocol", "reference/benchmarks", "operations/upgrade-earlier")
+# The search prefers these pages, because the references and the changelog mention almost every topic.
+TASK_PAGES = ("guide/", "operations/", "quickstart.md", "consistency.md", "durability.md")
 FOLDERS = ("configs",)
 LOADED = re.compile(r"""<(?:script|img|iframe|source)\b[^>]*\bsrc=["']?((?:https?:)?//[^"'\s>]+)""")
 # A canonical link loads nothing. `mkdocs serve` adds one to every page.
@@ -68,8 +68,8 @@ def on_files(files: Any, config: Any) -> Any:
 
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     name = page.file.src_uri
-    if name.startswith(RANKED_LAST):
-        page.meta["search"] = {"boost": 0.3}
+    if name.startswith(TASK_PAGES):
+        page.meta["search"] = {"boost": 3}
     return in_site(with_sources(markdown) if name.startswith("learn/") else markdown, name)
 
 
