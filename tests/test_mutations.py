@@ -1,5 +1,7 @@
 """Every mutation applies to the current code. `tools/mutate.py` checks that the quick tests catch them."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import mutate
@@ -20,10 +22,15 @@ def test_every_mutation_names_existing_tests_and_a_guarantee() -> None:
 
 
 @pytest.mark.slow
-def test_every_mutated_module_compiles() -> None:
+def test_every_mutated_module_compiles_and_uses_only_defined_names(tmp_path: Path) -> None:
     for mutation in MUTATIONS:
         if mutation.file.endswith(".py"):
-            compile(mutation.applied(ROOT), mutation.name, "exec")
+            source = mutation.applied(ROOT)
+            compile(source, mutation.name, "exec")
+            (tmp_path / f"{mutation.name}.py").write_text(source)
+    options = ["--isolated", "--no-cache", "--target-version=py311", "--select=F821,F823", "--output-format=concise"]
+
+    assert subprocess.call([sys.executable, "-m", "ruff", "check", *options, tmp_path]) == 0
 
 
 def test_mutation_names_are_unique() -> None:

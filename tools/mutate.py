@@ -3,7 +3,8 @@
 
 tools/mutations/ has one file of mutations for each package. Each mutation is applied to a copy of the source tree, and
 its quick tests run until one fails. "SURVIVED" means that all tests passed, so a test is missing. "does not apply"
-means that the mutation's text does not occur exactly once in its file, so the mutation is out of date.
+means that the mutation's text does not occur exactly once in its file, so the mutation is out of date. A mutation that
+fails its test with an undefined variable is reported as "could not be run".
 
     tools/mutate.py                      all mutations, two at a time
     tools/mutate.py hint pw              mutations whose name contains one of these words
@@ -130,6 +131,8 @@ def run_tests(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
             f"pytest exited with status {process.returncode}"
         ]
         return "could not be run", output[-1]
+    if (failed[2] or "").startswith(("NameError", "UnboundLocalError")):  # The test has not checked the rule.
+        return "could not be run", failed[2]
     return "caught", failed[1]
 
 

@@ -46,6 +46,7 @@ STRAGGLERS = "zdynamo/core/replica/partitions.py"
         ({"old": "no such text"}, "does not apply", f"not exactly once in {STRAGGLERS}"),
         ({"old": "self.round"}, "does not apply", f"not exactly once in {STRAGGLERS}"),
         ({"new": "if )"}, "could not be run", ""),
+        ({"new": "return renamed"}, "could not be run", "name 'renamed' is not defined"),
         ({"tests": ("tests/core/no_such.py",)}, "could not be run", ""),
     ],
 )
