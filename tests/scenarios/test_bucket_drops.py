@@ -395,3 +395,13 @@ def test_creations_and_drops_beyond_their_limits_are_refused_until_a_drop_ends(m
 
     db.drop_bucket("other")
     assert db.create_bucket("other").created
+
+
+def test_a_drop_removes_more_records_of_a_partition_than_fit_in_one_slice(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.background.slices.SLICE_RECORDS", 2)
+    sim, db = cluster(nodes=1)
+    db.put_many(dict.fromkeys("abcdefghijkl", 1), bucket="shop")
+
+    db.drop_bucket("shop", force=True)
+
+    assert stored(sim) == []

@@ -225,3 +225,13 @@ def test_the_only_copy_is_not_replaced_with_an_empty_store(crashed, tmp_path):
         keys_in(tmp_path / "store", must_exist=True)
 
     assert keys_in(crashed("closed"), must_exist=True) == [b"a", b"b", b"c"]
+
+
+def test_a_damaged_watermark_does_not_hide_the_loss_of_a_synced_write(crashed):
+    folder = crashed("logged")
+    os.truncate(min(folder.glob("*.log")), 0)
+
+    with (folder / "WATERMARK").open("r+b") as watermark:
+        watermark.write(bytes(16))
+
+    assert_refused_and_unchanged(folder)

@@ -161,3 +161,38 @@ def test_a_second_salvage_keeps_reporting_exactly_the_lost_keys(tmp_path):
     ((start, end),) = damage.gaps
     assert records == {key: value for key, value in LIVE.items() if not start <= key < end}
     assert len(records) > len(LIVE) - 25
+
+
+def test_while_a_peer_is_down_a_salvage_keeps_a_block_that_a_second_reading_finds_intact(tmp_path, monkeypatch):
+    monkeypatch.setattr("zdynamo.storage.salvage.PROGRESS_BYTES", 60_000)  # One step follows both damaged blocks.
+    folder = damaged(tmp_path)
+    table = sorted(folder.glob("*.sst"))[1]
+    invert_byte(table, 20_000)
+    steps = Salvage(folder, MEMORY_BYTES_MIN, is_replicated=True, ask_peers=lambda: {"b": False}).steps()
+    assert list(itertools.islice(steps, 3)) == ["verifying", "started", "copied 0 MiB"]
+
+    invert_byte(table, 20_000)
+
+    with pytest.raises(StoreDamaged, match="other owners are down"):
+        list(steps)
+
+
+def test_a_salvage_that_was_interrupted_before_its_last_rename_keeps_its_copy(tmp_path):
+    folder = damaged(tmp_path)
+    steps = Salvage(folder, MEMORY_BYTES_MIN, is_replicated=True).steps()
+    while folder.exists():
+        next(steps)
+
+    records, _ = read(folder)
+
+    assert len(records) > len(LIVE) - 25
+
+
+def test_no_kind_of_read_mistakes_a_damaged_block_for_absent_keys(tmp_path):
+    folder = filled(tmp_path / "store")
+    invert_byte(sorted(folder.glob("*.sst"))[1], 40_000)
+
+    with opened(folder) as store:
+        for find in (store.get, store.seeker(), lambda key: list(store.scan_page(key, key + b"\0", reverse=False))):
+            with pytest.raises(StoreDamaged, match="cannot be read"):
+                list(map(find, LIVE))

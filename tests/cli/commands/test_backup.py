@@ -12,12 +12,14 @@ from harness.sample_data import address, wait_until
 from msgspec.structs import replace
 from support.cli import Typed, as_text, zdynamo
 from support.old_data import files_in, membership_in, open_node, unpack
+from support.scripted_members import ANY_ID, with_topology
 from support.snapshots import description, snapshot, voting_snapshot
 
 from zdynamo import Client
 from zdynamo.backup.manifest import UNFINISHED, digest_of
 from zdynamo.core.membership.restored import backed_up
-from zdynamo.protocol.client import Checkpoint
+from zdynamo.core.ring.layout import amended
+from zdynamo.protocol.client import Checkpoint, CheckpointFile, CheckpointPart, CheckpointStepped, ReadCheckpoint
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 CONFIG = """
@@ -293,3 +295,44 @@ def test_two_backups_cannot_write_to_one_directory(scripted):
         done = scripted(snapshot(description("a"))).run("backup backups")
 
     assert done.stderr == "zdynamo: another backup is in progress in backups: wait for it to finish\n"
+
+
+@pytest.mark.parametrize(
+    ("changes", "cause"),
+    [({"term": -1}, "its term is out of range"), ({"members": []}, "is not a member")],
+)
+def test_a_manifest_that_cannot_restore_a_cluster_is_refused(backup, changes, cause):
+    manifest = json.loads((backup / "manifest.json").read_text())
+    manifest["cluster"] |= changes
+    (backup / "manifest.json").write_text(json.dumps(manifest))
+
+    refused = run("restore", str(backup), "--check")
+
+    assert (refused.returncode, cause in refused.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(("name", "cause"), [("../CURRENT", "unsafe file name"), ("CURRENT", "truncated copy")])
+def test_a_backup_fails_if_a_node_misnames_or_truncates_a_file(scripted, monkeypatch, name, cause):
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    cluster = scripted(snapshot(description("a")))
+    file = CheckpointFile(name, size=1, modified_ns=0)
+    cluster.responses[Checkpoint] = lambda *_: CheckpointStepped(ANY_ID, (file,))
+    cluster.responses[ReadCheckpoint] = lambda *_: CheckpointPart(ANY_ID, b"")
+
+    done = cluster.run("backup backups")
+
+    assert (done.returncode, cause in done.stderr) == (1, True)
+
+
+def test_a_backup_fails_if_the_layout_changes_during_every_attempt(scripted, monkeypatch):
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    cluster = scripted(snapshot(description("a")))
+
+    def change_layout(*_):
+        cluster.snapshot = with_topology(cluster.snapshot, layout=amended(cluster.snapshot.topology.layout, (), ()))
+        return CheckpointStepped(ANY_ID)
+
+    cluster.responses[Checkpoint] = change_layout
+    done = cluster.run("backup backups")
+
+    assert (done.returncode, "changed during every attempt" in done.stderr) == (1, True)

@@ -19,7 +19,9 @@ from zdynamo.client import BucketInfo
 from zdynamo.client.api.fairness import RESERVATION_PREFIX
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import Value, encode_value
-from zdynamo.protocol.client import Found, SiblingValue
+from zdynamo.errors import Refused
+from zdynamo.protocol.client import Delete, Found, SiblingValue
+from zdynamo.testkit import simulate
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
@@ -120,6 +122,8 @@ def test_ttl_ms_sets_the_expiry_of_a_line(ttl, ttl_ms) -> None:
     [
         ('{"key": "k", "value": 1, "ttl_ms": "soon"}', "ttl_ms is 'soon'"),
         ('{"key": "k", "value": 1, "ttl_ms": -5}', "ttl_ms is -5"),
+        ('{"key": "k", "value": 1, "siblings": [{"value": "x"}]}', 'both "value" and "siblings"'),
+        ('{"key": "k"}', 'no "value"'),
         ('{"bucket": "b", "settings": {"expiry": 5}}', "unknown field `expiry`"),
         ('{"bucket": "b", "value": {"settings": 1}}', "missing required field `key`"),
     ],
@@ -213,3 +217,19 @@ def test_an_interrupted_dump_is_complete_only_with_its_resumed_part(
     assert marks_of(first).ends_early and not marks_of(rest).is_complete
     assert marks_of(first + rest).is_complete
     assert first + rest == written(cluster, "parts", b"", capfdbinary)
+
+
+def test_a_line_whose_expiry_times_do_not_match_its_elements_is_refused() -> None:
+    with pytest.raises(Refused, match="2 times for 3 elements"):
+        replacing_updates(Stored("b", b"k", []), "set", ["x", "y", "z"], [0, 1_000], Value([], b""), now_ms=0)
+
+
+def test_a_counter_that_may_expire_during_its_load_is_created_again_with_its_whole_total() -> None:
+    db = simulate(nodes=1, partitions=1).client()
+    db.create_bucket("b", conflict="counter")
+    db.counter_add("k", 5, bucket="b", ttl_ms=1_000)
+    current = db.get("k", bucket="b")
+
+    first, second = replacing_updates(Stored("b", b"k", []), "counter", 7, [0], current, now_ms=current.expires_ms - 1)
+
+    assert (type(first), second.amount) == (Delete, 7)

@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import LoneNode, layout_of, request_id, responses, view
+from support.nodes import LoneNode, layout_changing, layout_of, request_id, responses, sent, view
 
 from zdynamo.core.admin.bucket_changes import CHANGES_MAX
 from zdynamo.core.coordinator.admission import LATE
@@ -11,6 +11,7 @@ from zdynamo.core.ring.layout import amended
 from zdynamo.protocol.client import WRITE_WAIT_MS_MAX, ChangeBucket, OutcomeUnknown, Overloaded
 from zdynamo.protocol.cluster import Bucket, BucketDrop, ClusterBucket
 from zdynamo.protocol.internal import AmendLayout
+from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
 
 CARTS = ClusterBucket(Bucket("carts"), revision=2)
 DROPS = (BucketDrop("old", 2),)
@@ -67,3 +68,15 @@ def test_changes_beyond_the_limit_are_shed_until_earlier_ones_end():
     assert [type(each) for each in responses(node.submit(extra))] == [Overloaded]
     assert len(responses(tick(node, after_ms=SET.deadline_ms))) == CHANGES_MAX
     assert responses(node.submit(extra)) == []
+
+
+def test_a_bucket_does_not_count_as_empty_while_its_records_may_move_between_members():
+    node = LoneNode(view(layout=layout_changing("ab", "abc")))
+    effects = node.submit(replace(CREATE, grouped=True)) + tick(node)
+
+    for peer, request in sent(effects, BucketStatusRequest):
+        effects += node.receive(peer, BucketStatusResponse(request.request, request.number, 1, "none"))
+    effects += tick(node, after_ms=100) + tick(node, after_ms=CREATE.deadline_ms)
+
+    assert amendments(effects) == []
+    assert "partitions are being rebalanced" in responses(effects)[0].reason

@@ -2,13 +2,14 @@
 
 from hypothesis import given
 from hypothesis import strategies as st
-from support.nodes import LoneNode, request_id, sent, view
+from support.nodes import LoneNode, put, request_id, sent, view
 
 from zdynamo.core.admin.bucket_surveys import RESULT_MS, SEEKS_MAX, BucketScan
 from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.ring.layout import amended
 from zdynamo.keyspace import storage_key
+from zdynamo.protocol.background import ReapAsk
 from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
 from zdynamo.storage.memory import MemoryStore
 
@@ -107,3 +108,22 @@ def test_a_bucket_beyond_the_limit_is_scanned_when_its_request_is_repeated(monke
         scanned(node)
 
     assert reports == [("unknown", "unknown"), ("none", "unknown"), ("none", "none")]
+
+
+def test_a_bucket_is_not_reported_before_the_last_slice_of_its_scan(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.admin.bucket_surveys.SEEKS_MAX", 1)
+    node = LoneNode()
+    node.submit(*(put(number, b"%d" % number) for number in range(16)), put(16, bucket="locks"))
+    ask(node, "locks")
+
+    assert scanned(node) == []
+    assert [report for _ in range(32) for report in scanned(node)] == ["some"]
+
+
+def test_a_scan_is_abandoned_when_records_enter_quarantine():
+    node = LoneNode()
+    ask(node, "locks")
+
+    node.receive("b", ReapAsk(7, 0, 1, 2, ()))
+
+    assert scanned(node) == []

@@ -231,3 +231,20 @@ def test_a_read_that_the_store_cannot_serve_is_refused_with_its_reason() -> None
     effects = node.submit(ReadCheckpoint(request_id(1), "", "first", "records", 0))
 
     assert responses(effects) == [Refused(request_id(1), "this node has no checkpoint")]
+
+
+def test_a_backup_without_a_name_cannot_skip_its_hold() -> None:
+    node = LoneNode(store=SimulatedStore())
+
+    assert type(checkpoint_response(node, "make", backup="")) is Refused
+
+
+def test_a_file_outside_the_checkpoint_cannot_be_read(tmp_path: Path) -> None:
+    (tmp_path / "other").write_text("not part of the store")
+    with closing(open_store(StorageSettings(), tmp_path / "store")) as store:
+        node = LoneNode(store=store)
+        checkpoint_response(node, "hold")
+
+        effects = node.submit(ReadCheckpoint(request_id(1), "", "first", str(tmp_path / "other"), 0))
+
+    assert responses(effects) == [Refused(request_id(1), "a checkpoint file name must not contain a directory")]

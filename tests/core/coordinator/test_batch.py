@@ -533,3 +533,11 @@ class TestReplica:
         assert sent(waits, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (0, 1)))]
         assert sent(waits, ReplicaStored) == []
         assert not replica.record(message.group[0].key)
+
+
+def test_a_replica_that_agrees_twice_with_a_batch_of_gets_is_one_copy() -> None:
+    node = LoneNode()
+    (replica, fetch), _ = sent(node.submit(get(1, b"x", r=3), get(2, b"y", r=3)), FetchReplicas)
+    agreed = ReplicasAgreed(fetch.request, ())
+
+    assert responses(node.receive(replica, agreed, agreed)) == []

@@ -11,6 +11,7 @@ from support.nodes import LoneNode, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.convergent import ACTORS_WARN, RETRIED_MAX
 from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
+from zdynamo.core.coordinator.retries import STALE_READ
 from zdynamo.core.events import Effect, FromClients, LogEvent, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.convergent import SLOT
 from zdynamo.core.records.dots import BLOCK
@@ -18,6 +19,8 @@ from zdynamo.core.records.markers import MARKER, SEALED_AT, retried_count
 from zdynamo.core.records.receipts import SPREAD_MS
 from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_record, encode_record
 from zdynamo.core.settings import NodeLimits
+from zdynamo.keyspace import partition_of_storage_key
+from zdynamo.protocol.background import BeginRound, ReapAsk
 from zdynamo.protocol.client import (
     COLLECTION_BYTES_MAX,
     KEEP_TTL,
@@ -412,3 +415,13 @@ def test_an_update_is_refused_while_the_disk_is_nearly_full() -> None:
 
     assert refused == [Refused(request_id(1), NEARLY_FULL, retry=True)]
     assert type(accepted) is Modified
+
+
+def test_a_write_whose_read_spans_two_reaping_rounds_is_refused() -> None:
+    node = node_with()
+    partition = partition_of_storage_key(node.key(b"k", "set"))
+    effects = node.submit(add(attempt=2))
+
+    node.receive("b", ReapAsk(7, partition, 1, 0, ()), BeginRound(7, partition, 1, 1), BeginRound(7, partition, 1, 2))
+
+    assert responses(node.answer_reads(effects)) == [Refused(request_id(1), STALE_READ, retry=True)]

@@ -419,3 +419,23 @@ def test_puts_without_a_context_are_all_forwarded_to_the_first_owner() -> None:
     targets = {to for number in range(3) for to, _ in forwards(node.submit(put(number, key)))}
 
     assert targets == {owners(node, key)[0]}
+
+
+def test_a_write_that_an_owner_refuses_is_not_coordinated_by_the_forwarding_node() -> None:
+    node, key = one_of_five()
+    ((owner, forward),) = forwards(node.submit(put(key=key)))
+    refusal = Refused(request_id(1), "the key has too many siblings")
+
+    effects = node.receive(owner, Forwarded(forward.request, refusal))
+
+    assert effects == [Reply(b"client", refusal)]
+
+
+def test_the_forwarding_node_does_not_coordinate_a_write_after_its_deadline() -> None:
+    node, key = one_of_five()
+    ((owner, forward),) = forwards(node.submit(put(key=key)))
+    node.monotonic_ms += 5000
+
+    effects = node.receive(owner, Forwarded(forward.request, OutcomeUnknown(request_id(1), 2, 1)))
+
+    assert effects == [Reply(b"client", OutcomeUnknown(request_id(1), 1, 0))]

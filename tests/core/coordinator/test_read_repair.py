@@ -393,3 +393,13 @@ def test_late_replicas_are_repaired_again_after_a_limit_was_reached(limit, monke
         node.step(Tick())
 
         assert repairs == [{"c": NEW}, {}]
+
+
+def test_a_repair_carries_the_layout_of_its_read_so_that_replicas_can_fence_it() -> None:
+    reading = ScriptedRead(owner_with(NEW))
+    reading.receive("b", NEW)
+    reading.node.step(ViewChanged(view(number=2, layout=layout_owned_by(*["bc"] * PARTITIONS, number=2))))
+
+    late = reading.receive("c", OLD)
+
+    assert [(to, message.layout) for to, message in sent(late, StoreReplica)] == [("c", 1)]

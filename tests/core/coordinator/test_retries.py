@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
+from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, touch, view
 
 from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.admission import LATE
@@ -12,7 +12,7 @@ from zdynamo.core.records.record import decode_record
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import KEEP_TTL, RETRY_MS_MIN, WRITE_WAIT_MS_MAX, Absent, Done, OutcomeUnknown, Refused
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
-from zdynamo.protocol.peer import StoreReplica
+from zdynamo.protocol.peer import FetchReplica, StoreReplica
 
 OTHER_CLIENT = 1 << 64
 HOUR_MS = 3_600_000
@@ -189,3 +189,30 @@ def test_a_retry_replaces_an_earlier_value_from_a_node_whose_clock_is_ahead():
     replicate(a.submit(retry(b.wall_ms - 48, elapsed_ms=48)), a, b)
 
     assert values(b) == {b"retried"}
+
+
+def test_a_retry_whose_pw_is_half_of_the_owners_still_reads_w_nodes():
+    a = LoneNode(replace(view(me="a", others="b", layout="ab", n=2), level=NEWEST))
+    b = LoneNode(replace(view(me="b", others="a", layout="ab", n=2), level=NEWEST))
+    b.submit(put(OTHER_CLIENT, value=b"earlier", w=1))
+    advance(100, a, b)
+
+    effects = a.submit(retry(elapsed_ms=100, w=2, pw=1))
+
+    assert sent(effects, StoreReplica) == []
+    assert replicate(effects, a, b) is Done
+    assert values(b) == {b"retried"}
+
+
+def test_a_put_that_learns_of_an_extended_ttl_after_its_deadline_does_not_write_again():
+    a, b = pair()
+    replicate(a.submit(put(1, ttl_ms=HOUR_MS)), a, b)
+    (fetched,) = b.receive("a", dict(sent(a.submit(put(2, ttl_ms=KEEP_TTL)), FetchReplica))["b"])
+    b.submit(touch(OTHER_CLIENT, ttl_ms=2 * HOUR_MS, r=1, w=1))
+    (stored,) = b.receive("a", dict(sent(a.receive("b", fetched.message), StoreReplica))["b"])
+    advance(1_000, a)
+
+    effects = a.receive("b", stored.message)
+
+    assert [type(each) for each in responses(effects)] == [OutcomeUnknown]
+    assert sent(effects, StoreReplica) == []

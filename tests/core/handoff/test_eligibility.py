@@ -11,7 +11,7 @@ from zdynamo.core.events import Effect, Now, Send, ViewChanged
 from zdynamo.core.replica.startup_check import OLD_DIRECTORY, POWER_CUT
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.client import Refused
-from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint
+from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
 
 NOTICE = "cannot store hints for"
 
@@ -219,3 +219,13 @@ def test_the_verification_of_rounds_continues_after_a_view_change() -> None:
 
     assert retried == list("bcd")
     assert verify()
+
+
+def test_an_owner_does_not_adopt_a_reported_round_as_a_fallback_does() -> None:
+    """Advancing one round at a time would hide that its records have missed a whole pass."""
+    node = NodeOfFive(took_over=True)
+    node.receive(node.others[0], StoreReplica(7, 1000, 1, 0, node.key, RECORD))
+
+    node.receive(node.others[0], rounds_response(node, round=1))
+
+    assert node.node.replica.partitions[node.partition].round == 0

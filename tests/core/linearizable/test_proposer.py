@@ -5,8 +5,9 @@ from support.owners import BUCKET, Owners
 
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, LARGE_BYTES
 from zdynamo.core.events import PeerUnreachable
+from zdynamo.core.linearizable.proposer import NO_SPACE
 from zdynamo.core.pending import SCAN_MS
-from zdynamo.protocol.client import Found, Get, Mutated, OutcomeUnknown, Overloaded, QuorumNotMet
+from zdynamo.protocol.client import Found, Get, Mutated, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, Accept, Prepare, RegisterVote
 
 
@@ -324,3 +325,13 @@ def test_failed_claims_back_off_so_that_terms_do_not_race_ahead_of_the_clock():
         owners.run(owners.put("a", b"x"), "abc")
 
     assert owners.nodes["a"].counters["linearizable.claims"] == 2
+
+
+def test_a_proposer_that_cannot_store_its_promise_claims_no_term():
+    owners = Owners()
+    owners.stores["a"].disk_space = "none"
+
+    read = owners.get("a")
+
+    assert owners.response(read) == Refused(read.request, NO_SPACE, retry=True)
+    assert owners.take("abc") == []

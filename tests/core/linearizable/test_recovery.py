@@ -1,16 +1,20 @@
 """Restoring a majority after data loss: `zdynamo bucket recover`, and a full restore from a backup."""
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import CLUSTER, WALL_MS
-from support.owners import Owners
+from support.owners import BUCKET, Owners
 
 from zdynamo.core.admin.checkpoints import prepare_new_cluster
 from zdynamo.core.membership.restored import BackedUpCluster, lacks_voters, with_checkpoints
 from zdynamo.core.records.terms import LEAP_TERMS, term_after_loss
+from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
 from zdynamo.protocol.client import MIN_TOKEN_MAX, Checkpoint, RecoverPartitions, Refused
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.linearizable import TERM_MAX
 
 DAY_MS = 86_400_000
+LARGE = b"x" * 1_000  # A nearly full disk refuses this value.
 
 
 def request_recovery(owners, name, *, layout=None, partitions=(0,), min_token=0):
@@ -190,3 +194,52 @@ def test_a_backup_needs_a_majority_of_complete_owners():
 
     assert not lacks_voters(owners.layout, {name: reports[name] for name in "ab"})
     assert lacks_voters(owners.layout, {name: reports[name] for name in "ac"})
+
+
+def last_copy_in_quarantine():
+    """Return owners of which only a has the key, in a copy that is two reaping rounds behind."""
+    owners = Owners()
+    owners.run(owners.put("a", LARGE), "abc")
+    lose_disks(owners, "bc")
+    for sender, receiver in ("ba", "cb", "bc"):
+        owners.deliver([(sender, receiver, ReapAsk(1, 0, owners.layout.number, 2, ()))])
+    for _ in range(10):
+        owners.advance(1_000, "abc")
+        owners.flow("abc", (FetchPartition, PartitionPage))
+    owners.decide("abc")
+    assert owners.nodes["a"].replica.partitions[0].has_stale_registers
+    return owners
+
+
+def test_recovery_waits_for_the_disk_space_to_merge_a_quarantined_register():
+    owners = last_copy_in_quarantine()
+    owners.stores["a"].disk_space = "little"
+    recover(owners, "abc")
+    assert not any(map(owners.can_vote, "abc"))
+
+    owners.stores["a"].disk_space = "enough"
+    recover(owners, "abc")
+
+    assert owners.read("bc") == LARGE
+
+
+def test_a_recovering_owner_merges_its_own_quarantined_register_before_it_votes():
+    owners = last_copy_in_quarantine()
+
+    request_recovery(owners, "a")
+    owners.catch_up("a", "bc")
+
+    assert (owners.can_vote("a"), owners.register("a").value) == (True, LARGE)
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_recovery_discards_a_quarantined_register_of_a_dropped_bucket(is_created_again):
+    owners = last_copy_in_quarantine()
+    settings = Bucket(BUCKET if is_created_again else "other")
+    bucket = ClusterBucket(settings, "linearizable", earlier_term=owners.nodes["a"].replica.votes.promised(0))
+    owners.layout = replace(owners.layout, number=owners.layout.number + 1, buckets=(bucket,))
+    owners.adopt("abc")
+
+    recover(owners, "abc")
+
+    assert (owners.can_vote("a"), owners.register("a").stamp) == (True, 0)

@@ -1,11 +1,19 @@
 """The key range that a listing request selects, and the pages that a coordinator accepts for it."""
 
+from contextlib import closing
+from itertools import count
+
 import pytest
-from support.nodes import request_id
+from msgspec.structs import replace
+from support.nodes import LoneNode, layout_of, put, request_id, responses, view
 
 from zdynamo.core.listing.pages import KeyRange, is_valid_page, range_of, requested_range
-from zdynamo.protocol.client import ListKeys
+from zdynamo.core.ring.layout import amended
+from zdynamo.protocol.client import GROUP, ListKeys
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.peer import ReplicaListed
+from zdynamo.storage.reads.paging import PAGE_S
+from zdynamo.storage.rocksdb import RocksStore
 
 KEYS = [b"a", b"b", b"b1", b"b2", b"b\xff", b"b\xff1", b"c"]
 
@@ -54,3 +62,20 @@ def test_a_page_must_be_ordered_and_within_its_range_and_limit(keys, reached, re
     page = ReplicaListed(1, settled=True, round=0, entries=entries, reached=reached.encode(), last=False)
 
     assert is_valid_page(page, KeyRange(b"b", b"e", reverse), limit=2) == is_valid
+
+
+def test_a_listing_continues_after_its_scan_pauses(tmp_path):
+    clock = count(step=PAGE_S / 2).__next__
+    layout = amended(layout_of("a"), (ClusterBucket(Bucket("x"), grouped=True),), ())
+    keys = [b"g/%d" % number for number in range(6)]
+    request = ListKeys(request_id(9), "", 1_000, "x", GROUP, b"g/")
+    with closing(RocksStore(tmp_path / "store", durability="never", disk_free_min=0, clock=clock)) as store:
+        node = LoneNode(view(others="", layout=layout), store=store)
+        node.submit(*(put(number, key, bucket="x") for number, key in enumerate(keys)))
+
+        pages = responses(node.submit(request))
+        while pages[-1].more:
+            pages += responses(node.submit(replace(request, after=pages[-1].last)))
+
+    assert [key for page in pages for key in page.keys] == keys
+    assert len(pages) > 1

@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 from support.owners import BUCKET, VOTING, Owners
 
-from zdynamo.protocol.client import GROUP, KeysListed, ListKeys, QuorumNotMet, Refused
+from zdynamo.protocol.client import GROUP, KeysListed, ListKeys, OutcomeUnknown, QuorumNotMet, Refused
 from zdynamo.protocol.linearizable import Accept
-from zdynamo.protocol.peer import ListReplica, Ping, Pong, ReplicaListed, ReplicaRefused
+from zdynamo.protocol.peer import Forward, Forwarded, ListReplica, Ping, Pong, ReplicaListed, ReplicaRefused
 
 LISTING = (*VOTING, ListReplica, ReplicaListed, ReplicaRefused, Ping, Pong)
 
@@ -160,3 +160,16 @@ def test_a_range_reads_even_the_registers_on_which_a_majority_agrees():
 
     assert after_the_lists is None
     assert [found.siblings[0].value for found in owners.response(request).values] == [b"v"]
+
+
+def test_a_listing_fails_if_the_read_of_a_key_has_an_unknown_outcome():
+    owners = Owners("abc", "abcd")
+    owners.run(owners.put("a", b"v"), "ab")
+    request = begin(owners, "d")
+    owners.flow("bcd", (ListReplica, ReplicaListed))
+
+    while forwards := owners.take("abcd", Forward):
+        ((_, owner, forward),) = forwards
+        owners.deliver([(owner, "d", Forwarded(forward.request, OutcomeUnknown(request.request, 2, 1)))])
+
+    assert type(owners.response(request)) is QuorumNotMet

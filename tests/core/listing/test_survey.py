@@ -1,12 +1,14 @@
 """A survey lists a small bucket with one request, and omits every partition that it cannot vouch for."""
 
 import pytest
+from support.nodes import LoneNode, sent
 
 from zdynamo import errors
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.calls import Call
 from zdynamo.core.listing.pages import SCAN_BYTES
 from zdynamo.protocol.client import SurveyKeys
+from zdynamo.protocol.peer import ReplicaSurveyed, SurveyReplica
 from zdynamo.testkit import simulate
 
 PARTITIONS = 4
@@ -83,3 +85,9 @@ def test_a_survey_scans_no_more_than_one_page():
 
     assert omitted_partitions(db) == set(range(cluster.partition("large"), PARTITIONS))
     assert list(db.keys()) == [b"large"]
+
+
+def test_a_node_with_another_layout_vouches_for_no_partition():
+    effects = LoneNode().receive("b", SurveyReplica(7, layout=2, bucket="default", partition=0, prefix=b""))
+
+    assert sent(effects, ReplicaSurveyed) == [("b", ReplicaSurveyed(7, ()))]

@@ -380,3 +380,19 @@ def test_joining_a_full_cluster_does_not_stop_the_node() -> None:
     a.step(SeedResponded("s:1", cluster_with_data(*(f"x{number}" for number in range(MEMBERS_MAX)))))
 
     assert a.me in a.records
+
+
+def test_the_topology_of_a_removed_seed_does_not_stop_a_member() -> None:
+    a = LoneMembership()
+    a.rumor(member("s", version=2, status="removed"))
+    topology = replace(cluster_with_data("s"), cluster=a.cluster, removed=(a.id,))
+
+    assert a.step(SeedResponded("s:1", topology)) == []
+
+
+def test_a_node_does_not_join_with_an_invalid_layout() -> None:
+    a = LoneMembership(seeds=("s:1",))
+
+    effects = a.step(SeedResponded("s:1", replace(cluster_with_data("s"), layout=layout_of("s", partitions=2))))
+
+    assert (a.cluster, logged_events(effects)) == ("", ["seed.refused"])

@@ -232,3 +232,13 @@ def test_a_report_replaces_all_earlier_obstacles_of_its_member() -> None:
     obstacles.on_report("b", LayoutStatusResponse(1, 1, 0, 0, keeps_replicas=True), now_ms=1)
 
     assert obstacles.stuck == obstacles.stalled == obstacles.may_reduce_replicas == {"c"}
+
+
+def test_a_delayed_report_from_before_a_change_does_not_move_reads() -> None:
+    a = BootstrapNode()
+    a.rumor(member("b"))
+    a.run(3 * STABLE_MS, "b", lacking=1)
+
+    a.receive("b", LayoutStatusResponse(a.view.layout.number - 1, 0, 0, 0))
+
+    assert a.decided == ["taking"]

@@ -157,3 +157,12 @@ def test_removal_of_expired_values_lags_a_step_forward_of_all_clocks():
 
     assert at_first == (WALL_MS + HOUR_MS, pytest.approx(WALL_MS - clock.skew_ms, abs=1))
     assert clock.safe_wall_ms == node.wall_ms - clock.skew_ms
+
+
+def test_the_time_for_checking_tokens_advances_between_steps():
+    node = LoneNode()
+    node.confirm_clock()
+
+    pass_time(node, HOUR_MS)
+
+    assert node.node.clock_monitor.wall_ms(node.now) == pytest.approx(WALL_MS + HOUR_MS, abs=1)

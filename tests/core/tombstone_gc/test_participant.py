@@ -444,3 +444,12 @@ def test_a_node_confirms_an_expiry_only_once_it_has_compared_its_clock() -> None
     node.confirm_clock()
 
     assert (before.differs, response_to(node, ask).differs) == ((0,), ())
+
+
+def test_a_confirmed_record_is_kept_if_the_layout_changes_before_its_removal() -> None:
+    node = in_round(2, node_with((KEY, TOMBSTONE)))
+
+    node.step(ViewChanged(view(number=2, others="bcd", layout=nodes.layout_changing("abc", "abcd"))))
+
+    assert response_to(node, Reap(7, PARTITION, 1, 2, (ITEM,))) == Reaped(7, PARTITION, (0,))
+    assert node.record(KEY) == TOMBSTONE

@@ -2,11 +2,15 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import LoneNode, get, put, responses, view
+from support.nodes import PARTITIONS, LoneNode, get, layout_owned_by, put, responses, sent, view
 
 from zdynamo.core.background import slices
 from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.ring.layout import amended
+from zdynamo.core.settings import NodeLimits
+from zdynamo.core.tombstone_gc.participant import RELOCATING
+from zdynamo.keyspace import partition_of, partition_of_storage_key
+from zdynamo.protocol.background import BeginRound, ReapAsk, RoundBegun, RoundsResponse
 from zdynamo.protocol.client import Found
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
 
@@ -75,3 +79,41 @@ def test_a_full_disk_postpones_the_move_with_a_notice():
 
     assert notice not in node.describe().notices
     assert readable(node, "x") == KEYS
+
+
+def test_a_node_begins_no_reaping_round_while_it_may_have_misplaced_records():
+    node = LoneNode()
+    node.submit(put(key=KEYS[0], bucket="x", w=1))
+    group(node, "x")
+    layout = node.view.layout.number
+
+    effects = node.receive("b", ReapAsk(7, 0, layout, 0, ()), BeginRound(7, 0, layout, 1))
+
+    assert sent(effects, RoundBegun) == [("b", RoundBegun(7, 0, 0, RELOCATING))]
+
+
+def test_the_check_does_not_end_while_misplaced_records_may_return_from_quarantine():
+    node = LoneNode()
+    node.submit(put(key=KEYS[0], bucket="x", w=1))
+    node.receive("b", ReapAsk(7, partition_of_storage_key(node.key(KEYS[0], "x")), 1, 2, ()))
+    tick(node, times=2)
+
+    group(node, "x")
+    tick(node, times=20)
+
+    assert any(notice.endswith("waits for stale partitions to recover") for notice in node.describe().notices)
+
+
+def test_a_misplaced_record_stays_while_no_hint_can_be_stored_for_its_new_owner():
+    new_partition = partition_of(b"x", KEYS[0], PARTITIONS, grouped={b"x"})
+    layout = layout_owned_by(*("b" if number == new_partition else "a" for number in range(PARTITIONS)))
+    node = LoneNode(view(others="b", n=1, layout=layout), limits=NodeLimits(hint_count_max=1))
+    node.submit(*(put(number, key, bucket="x") for number, key in enumerate(KEYS[:2])))
+    group(node, "x")
+    tick(node, times=5)
+
+    node.receive("b", RoundsResponse((0,) * PARTITIONS))
+    tick(node, times=20)
+
+    assert sum(bool(node.record(node.key(key, "x"))) for key in KEYS[:2]) == 1
+    assert any(notice.endswith("waits for the delivery of hints to b") for notice in node.describe().notices)

@@ -3,10 +3,14 @@
 from random import Random
 
 import pytest
-from support.nodes import LoneNode, layout_owned_by, view
+from support.nodes import PARTITIONS, LoneNode, layout_owned_by, sent, view
+from support.tombstones import KEY, TOMBSTONE, node_with, until_next_pass
 
+from zdynamo.core.events import ViewChanged
+from zdynamo.core.ring.layout import build_layout
 from zdynamo.core.timers import NEVER
 from zdynamo.core.tombstone_gc.schedule import OUTDATED_MAX, SWEEP_INTERVAL_MS_MAX, Sweep, TombstoneSchedule
+from zdynamo.protocol.background import ReapAsk
 
 
 def empty_schedule() -> TombstoneSchedule:
@@ -130,3 +134,13 @@ def test_sweeps_start_together_four_times_per_interval() -> None:
 
     assert len({due_ms % 1_000 for due_ms in due.values()}) == 4
     assert all(1_000 <= due_ms - now_ms < 1_250 for now_ms, due_ms in due.items())
+
+
+def test_no_pass_begins_while_its_partition_is_being_rebalanced():
+    node = node_with((KEY, TOMBSTONE))
+    layout = build_layout(2, "taking", node.view.layout.members, ((0, 1),) * PARTITIONS, ((0, 2),) * PARTITIONS)
+
+    node.step(ViewChanged(view(number=2, layout=layout)))
+
+    assert sent(until_next_pass(node), ReapAsk) == []
+    assert node.counter("reap.blocked")

@@ -7,10 +7,11 @@ from support.records import record
 
 from zdynamo.core.background.timing import RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.core.events import Effect, PeerUnreachable, Send, Tick, ViewChanged
+from zdynamo.core.records.record import digest_of
 from zdynamo.core.ring.layout import at_rest, with_reads_moved
 from zdynamo.core.transfer.cleanup import PAGE_RECORDS
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
-from zdynamo.protocol.background import CompareRecords, RecordsCompared
+from zdynamo.protocol.background import CompareRecords, ReapAsk, RecordsCompared
 from zdynamo.protocol.client import Checkpoint
 from zdynamo.protocol.cluster import Layout
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
@@ -262,3 +263,22 @@ def test_each_record_is_compared_once_for_all_small_sizes(count: int, page_recor
             node.receive(owner, RecordsCompared(message.request, 4, ()))
 
     assert (compared, node.partitions_left) == (keys, 0)
+
+
+def test_a_former_owner_does_not_confirm_the_copy_that_it_will_drop() -> None:
+    node = FormerOwner()
+    items = ((node.left, digest_of(RECORD)),)
+
+    request = CompareRecords(request=1, partition=partition_of_storage_key(node.left), layout=REST.number, items=items)
+
+    assert node.receive("b", request) == []
+
+
+def test_leftovers_that_prove_stale_are_not_handed_off() -> None:
+    node = FormerOwner()
+    node.store.disk_space = "little"  # The record cannot move into quarantine yet.
+
+    node.receive("b", ReapAsk(7, partition_of_storage_key(node.left), REST.number, 2, ()))
+
+    assert sent(node.advance(RETRY_MS), CompareRecords) == []
+    assert node.store.get(node.left).endswith(RECORD)

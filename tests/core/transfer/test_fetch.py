@@ -16,14 +16,14 @@ from support.nodes import (
     sent,
     view,
 )
-from support.records import record
+from support.records import record, sibling
 
 from zdynamo.core.background.slices import SLICE_RECORDS
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS, TIMEOUT_MS
 from zdynamo.core.events import Effect, FromPeer, LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.records.context import encode_context
-from zdynamo.core.records.record import NOTHING_SEEN, decode_record
+from zdynamo.core.records.record import NOTHING_SEEN, decode_record, encode_record, write
 from zdynamo.core.replica.partitions import Transfer
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.ring.layout import build_layout
@@ -1151,3 +1151,16 @@ def test_a_transfer_waits_for_an_owner_that_is_down_but_not_for_a_removed_one() 
     [status] = responses(node.submit(DescribeNode(bytes(16), "")))
 
     assert any(notice.endswith("; waiting for b") for notice in status.notices)
+
+
+def test_a_stale_value_that_replaced_a_write_of_this_process_enters_quarantine() -> None:
+    node = RecoveringNode(view())
+    key = node.key(b"k")
+    node.submit(put(w=1))
+    own = decode_record(node.record(key))
+    node.receive("b", StoreReplica(1, 1000, 1, 0, key, encode_record(write(own, own.clock, sibling()))))
+
+    node.receive("b", ReapAsk(7, partition_of_storage_key(key), 1, 5, ()))
+
+    assert node.fetched(key).record == b""
+    assert quarantined(node) == [QUARANTINE + key]
