@@ -49,8 +49,8 @@ import sys
 from harness.runner import dispatch
 
 MODULES = [
-    "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "bookkeeping", "memory",
-    "work.counts", "work.calls",
+    "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "work.counts", "work.calls",
+    "bookkeeping", "memory",
     "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.sessions", "volume.overload", "balance",
     "scale", "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
     "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow", "rebalance.refill",
