@@ -80,6 +80,14 @@ def test_run_without_enough_successes_or_final_reads_fails() -> None:
     assert broken(LinearizableHeader([], must_not_fail=True), *calls, failures[0], final(10)) == {"progress"}
 
 
+@pytest.mark.parametrize(("count", "expected"), [(0, {"progress"}), (9, {"progress"}), (10, set())])
+def test_a_plan_can_require_direct_reads(count: int, expected: set[str]) -> None:
+    get = Operation("counter", "get", 2, 3, result=1)
+    gets = [LinearizableCall(get, is_direct=number < count) for number in range(10)]
+
+    assert broken(LinearizableHeader([], must_read_directly=True), increment(0, 1), *gets, final(1)) == expected
+
+
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [

@@ -127,6 +127,7 @@ class LinearizableHeader(Struct, tag="linearizable-header"):
 
     kinds: list[str]  # The kinds of operation in the mix.
     must_not_fail: bool = False
+    must_read_directly: bool = False
 
 
 class LinearizableCall(Struct, tag="linearizable-call", omit_defaults=True):
@@ -135,6 +136,7 @@ class LinearizableCall(Struct, tag="linearizable-call", omit_defaults=True):
     operation: RegisterOperation
     error: str = ""  # Name of the error class.
     is_final: bool = False  # A read after the end of the load.
+    is_direct: bool = False  # A get that two equal votes completed.
 
 
 class LockCall(Struct, tag="lock", omit_defaults=True, kw_only=True):

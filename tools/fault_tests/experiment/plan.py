@@ -109,6 +109,7 @@ class LinearizablePlan(Struct, forbid_unknown_fields=True):
     sentinel_workers: Annotated[int, Meta(ge=0, le=200)] = 0
     redis_rate: Positive = 20  # Target commands per second, over all Redis clients.
     must_not_fail: bool = False  # Every call must succeed, so the counters must be exact.
+    must_read_directly: bool = False  # Some gets must complete as direct reads.
     consistency: Consistency = "linearizable"  # Set by --linearizable eventual.
     mix: LinearizableMix = field(default_factory=LinearizableMix)
 

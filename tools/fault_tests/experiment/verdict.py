@@ -303,6 +303,7 @@ def _linearizable_summary(summary: LinearizableSummary) -> dict[str, object]:
         "calls": summary.calls,
         **{f"succeeded: {kind}": count for kind, count in summary.succeeded.items()},
         **{f"failed: {name}": count for name, count in summary.failed.items()},
+        "direct reads": summary.direct_reads,
         "longest time without a write, s": summary.longest_without_write_s,
         **{
             f"{key}: acknowledged / unknown / final": " / ".join(map(format_cell, astuple(totals)))

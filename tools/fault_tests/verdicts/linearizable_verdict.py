@@ -42,6 +42,7 @@ class LinearizableSummary(Struct):
     failed: dict[str, int]  # By kind of operation and exception class.
     counters: dict[str, CounterTotals]
     longest_without_write_s: float
+    direct_reads: int  # Excludes the final reads and those of Redis gateways.
 
 
 def operations_in(lines: Sequence[Line]) -> list[Operation]:
@@ -100,6 +101,7 @@ def _summarize(calls: Sequence[LinearizableCall], locks: Sequence[LockCall]) -> 
         failed=dict(sorted(failed.items())),
         counters=dict(sorted(counters.items())),
         longest_without_write_s=round(max((b - a for a, b in pairwise(written)), default=0) / 1000, 3),
+        direct_reads=sum(call.is_direct and not call.is_final for call in calls),
     )
 
 
@@ -139,6 +141,8 @@ def _progress(header: LinearizableHeader, summary: LinearizableSummary) -> Itera
     for kind in header.kinds:
         if (count := summary.succeeded.get(kind, 0)) < SUCCESSES_MIN:
             yield Violation("progress", f"only {count} {kind} calls succeeded, but a verdict needs {SUCCESSES_MIN}")
+    if header.must_read_directly and summary.direct_reads < SUCCESSES_MIN:
+        yield Violation("progress", f"only {summary.direct_reads} direct reads, but a verdict needs {SUCCESSES_MIN}")
     failed = sum(summary.failed.values())
     if failed > (0 if header.must_not_fail else FAILED_SHARE_MAX * summary.calls):
         yield Violation("progress", f"{failed} of {summary.calls} calls failed: {', '.join(summary.failed)}")

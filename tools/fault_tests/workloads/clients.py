@@ -1,5 +1,7 @@
-"""Experiment clients, which connect from separate addresses and track retried writes."""
+"""Experiment clients, which connect from separate addresses and track retried writes and direct reads."""
 
+from collections import deque
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -7,8 +9,8 @@ import zmq
 
 from zdynamo.client import Client
 from zdynamo.errors import Malformed
-from zdynamo.protocol.client import Delete, Put
-from zdynamo.protocol.codec import decode_requests
+from zdynamo.protocol.client import Delete, Get, Put
+from zdynamo.protocol.codec import decode_answers, decode_requests
 
 if TYPE_CHECKING:  # An earlier release imports this module too; see `old_client.py`.
     from fault_tests.faults.cluster import ChaosCluster
@@ -36,6 +38,13 @@ class LoadClient:
         self._context.retried.discard(write)
         return retried
 
+    def was_direct(self) -> bool:
+        """Return True if the last get was sent once and answered by a vote. No other thread may use the client."""
+        match list(self._context.reads):
+            case [Get() as get, vote]:
+                return bool(get.layout) and not isinstance(vote, Get) and vote.request == get.request
+        return False
+
     def close(self) -> None:
         self.client.close()
         self._context.destroy(0)
@@ -52,25 +61,29 @@ def client_at(cluster: "ChaosCluster", name: str, deadline_ms: int) -> LoadClien
 
 
 class RetryTracker(zmq.Context[Any]):
-    """A ZeroMQ context whose sockets record retried writes."""
+    """A ZeroMQ context whose sockets record retried writes, and the latest gets and votes."""
 
     retried: set[tuple[bytes, bytes]] = set()  # (key, value). pyzmq allows only attributes declared on the class.
+    reads: deque[Any] = deque()  # The last two messages that are a get, or a vote with a result.
     _source = ""
 
     def __init__(self, source: str) -> None:
         super().__init__()
         self.retried = set()
+        self.reads = deque(maxlen=2)
         self._source = source
 
     def socket(self, socket_type: int, socket_class: Any = None, **options: Any) -> Any:
         socket = super().socket(socket_type, socket_class or _TrackedSocket, **options)
         if isinstance(socket, _TrackedSocket):
             socket.retried, socket.source = self.retried, self._source
+            socket.reads = self.reads
         return socket
 
 
 class _TrackedSocket(zmq.Socket[bytes]):
     retried: set[tuple[bytes, bytes]] = set()
+    reads: deque[Any] = deque()
     source = ""
 
     def connect(self, addr: str) -> Any:
@@ -87,4 +100,15 @@ class _TrackedSocket(zmq.Socket[bytes]):
             for request in requests
             if isinstance(request, Put | Delete) and request.attempt > 1
         )
+        self.reads.extend(request for request in requests if isinstance(request, Get))
         return super().send(data, flags, *arguments, **options)
+
+    def recv(self, *arguments: Any, **options: Any) -> Any:
+        frame = super().recv(*arguments, **options)
+        with suppress(Malformed):
+            self.reads.extend(filter(_is_vote_with_result, decode_answers(frame)))
+        return frame
+
+
+def _is_vote_with_result(response: Any) -> bool:
+    return type(response).__name__ == "Vote" and response.result is not None  # Release 0.2 has no such class.

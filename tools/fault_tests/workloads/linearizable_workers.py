@@ -40,6 +40,7 @@ class LinearizableWorker(PacedWorker):
     ) -> None:
         rng = random.Random(f"{seed}/linearizable/{number}")
         super().__init__(f"linearizable-{number}", rng, plan.workers / plan.rate, LOCK_CALLS * deadline_ms)
+        self._client = client
         self._db = client.client
         self._recorder = recorder
         self._plan = plan
@@ -153,7 +154,8 @@ class LinearizableWorker(PacedWorker):
             arguments["outcome"] = "unknown" if error.may_be_applied and action != "get" else "not_applied"
             error_name = type(error).__name__
         operation = Operation(key, action, called_ms, self._recorder.now_ms(), client=self.name, **arguments)
-        self._recorder.add(LinearizableCall(operation, error_name, is_final))
+        is_direct = action == "get" and not error_name and self._client.was_direct()
+        self._recorder.add(LinearizableCall(operation, error_name, is_final, is_direct))
         if operation.version is not None:
             self._versions[key] = operation.version
         return operation
@@ -173,7 +175,7 @@ def linearizable_load(
         else:
             admin.create_bucket(BUCKET, conflict="lww")  # The checker's model has no siblings.
     kinds = [name for name, weight in msgspec.structs.asdict(plan.mix).items() if weight]
-    recorder.add(LinearizableHeader(kinds, plan.must_not_fail))
+    recorder.add(LinearizableHeader(kinds, plan.must_not_fail, plan.must_read_directly))
     with ExitStack() as stack:
         names = cluster.network.clients
         clients = (client_at(cluster, names[number % len(names)], deadline_ms) for number in range(plan.workers))
