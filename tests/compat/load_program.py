@@ -58,7 +58,8 @@ class Load:
     def use_created_buckets(self, number, key, numbers):
         db = self.db
         self.check("increment", db.increment(key, bucket="exact"), len(numbers))
-        self.expect("exact", key, len(numbers))
+        self.check("get", db.get(key, bucket="exact").value, len(numbers))
+        self.expect("exact", key, len(numbers), requests=2)
         db.compare_and_set(f"{key}/swap", number, version=db.get(f"{key}/swap", bucket="exact").version, bucket="exact")
         self.expect("exact", f"{key}/swap", number, requests=2)
         began = time.monotonic()
@@ -85,6 +86,7 @@ class Load:
         ]:
             self.check(kind, redis.call(kind, f"{key}/{kind}", *arguments), reply)
             self.expect("redis0", f"{key}/{kind}", value)
+        self.check("GET", redis.call("GET", f"{key}/SET"), texts[-1])
         self.check("EVAL", redis.call("EVAL", SCRIPT, 1, f"{key}/EVAL"), 2 * len(numbers))
         self.expect("redis0", f"{key}/EVAL", 2 * len(numbers))
 

@@ -10,6 +10,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
+from fault_tests.workloads.clients import LoadClient
 from harness.cluster import wait_until
 from harness.releases import ROOT, build_release
 from harness.sample_data import DATA_TYPES, text_of
@@ -149,9 +150,14 @@ def cluster(request, tmp_path):
 
 
 @pytest.mark.parametrize(("release", "level"), [("0.3", 2), ("0.4", 3), ("0.5", 4), ("0.6", 5)])
-def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_under_load(release, level, tmp_path):
+def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_under_load(
+    release, level, tmp_path, monkeypatch
+):
     with cluster_under_load(release, tmp_path, with_key=True) as cluster:
+        monkeypatch.setenv("ZDYNAMO_TOKEN", cluster.environment["ZDYNAMO_TOKEN"])
+        reader = cluster.stack.enter_context(closing(LoadClient("reader", cluster.seeds, deadline_ms=WAIT_S * 1_000)))
         cluster.restart("db1", CURRENT)
+        assert count_direct_reads(cluster, reader) == 0
         assert f"db2 runs zdynamo {release}.0: upgrade it to 0.7" in cluster.command("upgrade", "finalize").stderr
         for name in NAMES[1:3]:
             cluster.restart(name, CURRENT)
@@ -162,8 +168,10 @@ def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_unde
             for name in NAMES[:3]:
                 cluster.restart(name, python)
             assert cluster.members("version") == [version] * 3
+            assert count_direct_reads(cluster, reader) == 0
 
         finalize(cluster)
+        wait_until(lambda: count_direct_reads(cluster, reader) > 0, WAIT_S)
         check_that_the_old_release_is_refused(cluster, f"use zdynamo {__version__} or later")
         check_load(cluster)
 
@@ -251,6 +259,16 @@ def has_recovered(cluster, name):
         status = cluster.db.node_status(f"127.0.0.1:{cluster.ports[name]}")
         return status.counters.get("partitions.recovering") == 0 and not status.not_voting
     return False
+
+
+def count_direct_reads(cluster, reader):
+    """Check that linearizable gets return the write of another client, and return how many were direct reads."""
+    value = cluster.db.increment("probe", bucket="exact")
+    count = 0
+    for _ in range(10):
+        assert reader.client.get("probe", bucket="exact").value == value
+        count += reader.was_direct()
+    return count
 
 
 def finalize(cluster):
