@@ -214,7 +214,7 @@ class Node:
         self.asked_by = context.pending.asked_by  # Lets the driver trace requests.
         self._admission = Admission(context)
         self._proposer = Proposer(context, random)
-        direct_reads = DirectReads(context)
+        direct_reads = self._direct_reads = DirectReads(context)
         linearizable = LinearizableRequests(context, self._proposer, direct_reads)
         dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round, linearizable.begin, direct_reads)
         catch_up = CatchUp(context, on_peer_round, self._stale_registers)
@@ -397,6 +397,7 @@ class Node:
         effects: list[Effect] = []
         count, lane = sum([len(batch) for _, batch in frames]), self._dispatcher.lane
         self._dispatcher.start_batching(count, event.waited_ms)
+        self._direct_reads.observe_load(len(frames))
         for client, batch in frames:
             for request in batch:
                 if not (lane.leaders and lane.take(client, request, placement, now)):

@@ -6,7 +6,7 @@ from support.nodes import PARTITIONS, LoneNode, get, layout_changing, member, pu
 
 from zdynamo.core.admin.request_metrics import RequestStatistics
 from zdynamo.core.congestion import SMALL_BYTES
-from zdynamo.core.coordinator.direct_reads import BUSY_MS, TURN_REQUESTS_MAX
+from zdynamo.core.coordinator.direct_reads import BUSY_MS, TURN_FRAMES_MAX
 from zdynamo.core.events import FromClients, Send, ViewChanged
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import Absent, GetDigest, Overloaded, QuorumNotMet, Refused, Vote
@@ -104,14 +104,20 @@ def test_a_larger_quorum_is_coordinated():
 
 
 def test_a_node_coordinates_during_and_shortly_after_a_busy_turn():
-    node, many = new_node(), [get(number, layout=1) for number in range(TURN_REQUESTS_MAX + 1)]
+    node, many = new_node(), [get(number, layout=1) for number in range(TURN_FRAMES_MAX + 1)]
 
-    assert is_coordinated(node.step(FromClients([(b"client", many)], 0)))
+    assert is_coordinated(node.step(FromClients([(b"client", [each]) for each in many], 0)))
     node.monotonic_ms += BUSY_MS - 1
     assert is_coordinated(node.submit(get(100, layout=1)))
     assert responses(node.submit(DIGEST)) == [Overloaded(DIGEST.request, BUSY_MS)]
     node.monotonic_ms += 1
     assert isinstance(responses(node.submit(get(101, layout=1)))[0], Vote)
+
+
+def test_requests_that_share_a_frame_do_not_make_a_node_busy():
+    many = [get(number, layout=1) for number in range(TURN_FRAMES_MAX + 1)]
+
+    assert set(map(type, responses(new_node().step(FromClients([(b"client", many)], 0))))) == {Vote}
 
 
 def test_a_node_with_a_wrong_clock_returns_no_result():

@@ -3,7 +3,7 @@
 import pytest
 from support.owners import BUCKET, KEY, Owners
 
-from zdynamo.core.coordinator.direct_reads import TURN_REQUESTS_MAX
+from zdynamo.core.coordinator.direct_reads import TURN_FRAMES_MAX
 from zdynamo.core.events import FromClients, FromPeer
 from zdynamo.protocol.client import Found, Get, GetDigest, Vote
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
@@ -181,9 +181,9 @@ def test_no_owner_votes_until_the_upgrade_is_finalized():
 
 def test_a_busy_proposer_bundles_its_gets():
     owners = written()
-    gets = [new_get(owners, b"%d" % number) for number in range(TURN_REQUESTS_MAX + 1)]
+    gets = [new_get(owners, b"%d" % number) for number in range(TURN_FRAMES_MAX + 1)]
 
-    owners.step("a", FromClients([(b"client", gets)]))
+    owners.step("a", FromClients([(b"client", [each]) for each in gets]))
 
     assert not any(map(owners.response, gets))
     assert len(owners.in_flight) == 2
