@@ -76,6 +76,17 @@ def test_two_owners_are_not_a_majority_of_five():
     assert read_directly(owners, "a", "b") == MISS
 
 
+def test_a_client_cannot_combine_the_votes_of_two_layouts():
+    owners = written()
+    first = owners.response(owners.send("a", new_get(owners)))
+    owners.decide("abc", adopted_by="")
+    owners.adopt("abc", level=NEWEST)
+
+    second = owners.response(owners.send("b", GetDigest(owners.next_id(), "", BUCKET, b"k", owners.layout.number)))
+
+    assert first.version != second.version
+
+
 def test_a_copy_that_the_witness_received_after_a_later_promise_is_not_committed():
     owners = with_uncommitted_value()
     owners.copy("a", "b")
