@@ -196,11 +196,13 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
             session = self._idle.pop()
             routes = session.routes
             policy = retry_policy(message, routes, value_bytes=0, is_bound=False)
-            link = routes.pick(message, policy.first_node, (), routes.partitions[partition])
+            owners = routes.partitions[partition]
+            link = routes.pick(message, policy.first_node, (), owners)
             assert link, "a live member is always connected"
             link.outstanding[request] = 0
             pending = self._pending[request] = session.in_flight[request] = PendingRequest(message, now, session, link)
-            if type(message) is Get and (read := begin_direct_read(routes, message, link, session.in_flight.values())):
+            in_flight = session.in_flight.values()
+            if type(message) is Get and (read := begin_direct_read(routes, message, owners, link, in_flight)):
                 pending.direct = read
                 self._outbox[link].append(read.get)
                 self._outbox[read.witness].append(read.get_digest)

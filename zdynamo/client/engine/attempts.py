@@ -270,7 +270,7 @@ class Attempts:
             return self._park(call, link, now_ms)
         send = self._send(call, link, now_ms)
         if type(send.message) is Get and call.attempts == 1 and not (call.bound_to or call.batch):
-            call.direct = begin_direct_read(self._routes, send.message, link, self.calls.values())
+            call.direct = begin_direct_read(self._routes, send.message, owners, link, self.calls.values())
         if read := call.direct:
             return [Send(link.address, read.get), Send(read.witness.address, read.get_digest)]
         return [send]

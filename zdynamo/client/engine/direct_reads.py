@@ -83,10 +83,13 @@ def paired_id(request: bytes) -> bytes:
     return b"%b%c%b" % (request[:8], request[8] ^ 0x40, request[9:])
 
 
-def begin_direct_read(routes: Routes, get: Get, primary: Link, in_flight: Collection[InFlight]) -> DirectRead | None:
+def begin_direct_read(
+    routes: Routes, get: Get, owners: tuple[Link, ...], primary: Link, in_flight: Collection[InFlight]
+) -> DirectRead | None:
     """Plan a get's first attempt as a client-coordinated read, or return None if a node must coordinate it.
 
-    `primary` is the replica that returns the value. `in_flight` includes the get itself.
+    `primary` is the replica that returns the value. `in_flight` includes the get itself. `owners` may be empty if the
+    caller has not looked them up.
     """
     is_linearizable = get.bucket in routes.linearizable
     suspension = routes.linearizable_suspension if is_linearizable else routes.ordinary_suspension
@@ -107,7 +110,7 @@ def begin_direct_read(routes: Routes, get: Get, primary: Link, in_flight: Collec
             if isinstance(other.request, WriteRequest) and other.request.key == get.key:
                 return None
     witness = _choose_witness(
-        routes.owners(get), primary, get.request, by_distance=is_linearizable and routes.has_zones
+        owners or routes.owners(get), primary, get.request, by_distance=is_linearizable and routes.has_zones
     )
     if witness is None:
         return None
