@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from zdynamo.client.engine.direct_reads import IN_FLIGHT_MAX, LINEARIZABLE_IN_FLIGHT_MAX, WITNESS_WAIT_MS, paired_id
 from zdynamo.client.engine.events import Answered, Complete, Disconnected, Tick
-from zdynamo.client.engine.routing import MISSES_MAX, SUSPENDED_GETS
+from zdynamo.client.engine.routing import MISSES_MAX, MISSES_PER_HIT, SUSPENDED_GETS
 from zdynamo.protocol.client import Absent, Get, GetDigest, Overloaded, Refused, Vote
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
@@ -100,7 +100,7 @@ def test_a_late_witness_is_abandoned(hedge_ms, deadline_ms, wait_ms):
 
 
 @pytest.mark.parametrize("get", [GET, LINEARIZABLE_GET], ids=["ordinary", "linearizable"])
-def test_misses_suspend_direct_reads_only_while_every_get_misses(get):
+def test_misses_suspend_direct_reads_only_while_most_gets_miss(get):
     core = new_core()
 
     assert not any(is_ordinary(core, get) for _ in range(MISSES_MAX))
@@ -112,7 +112,8 @@ def test_misses_suspend_direct_reads_only_while_every_get_misses(get):
     hit.primary_votes()
     hit.witness_votes()
 
-    assert not any(is_ordinary(core, get) for _ in range(3))
+    assert not any(is_ordinary(core, get) for _ in range(MISSES_PER_HIT))
+    assert is_ordinary(core, get)
 
 
 def test_linearizable_gets_stay_direct_beside_more_calls_than_ordinary_gets():

@@ -117,7 +117,7 @@ TABLES = {
         Only the *ordinary* rows are eventually consistent. *One at a time* uses `Client`, and *64 in flight*
         `AsyncClient`. With a *hot key*, a second client writes one key continuously, and every tenth get reads it. The
         2,000 *expired keys* are written again before each round. *After a restart*, one node has been killed and
-        restarted before each round, so that the first get of about a third of the keys must rewrite the key.""",
+        restarted before each round. After each change of term, the first get of a key must rewrite it.""",
         arrange=_without_baseline,
         measure=compare,
         rounds=7,

@@ -5,7 +5,7 @@ a *vote*, the version of its copy. Two equal votes are a quorum. Every other cas
 an ordinary get, which also repairs the copies. `core/coordinator/direct_reads.py` decides whether a node may vote.
 
 Most misses concern one key, and affect no other get. Direct reads are suspended only if the client or the witness is
-busy, if the witness is late, or if every get misses.
+busy, if the witness is late, or while over three quarters of the gets miss.
 """
 
 from collections.abc import Collection
@@ -72,7 +72,7 @@ class DirectRead(Struct):
         if first is None or second is None:
             self.suspension.begin()
         elif type(second) is Vote and first.node != second.node and first.version == second.version and first.result:
-            self.suspension.misses = 0
+            self.suspension.on_hit()
             return first.result
         self.suspension.on_miss()
         return replace(self.get, layout=0, follows_vote=first is not None)

@@ -29,7 +29,8 @@ PIPELINING_CALLS_MIN = 64  # A client with this many calls in flight is pipelini
 PIPELINING_MS = 100  # It remains so for this long, because its calls complete in batches.
 SMALL_BYTES_MAX = 2**14  # The transfer time of a larger value makes its latency unpredictable.
 SUSPENDED_GETS = 128  # The number of ordinary gets after direct reads have proved too slow or impossible.
-MISSES_MAX = 128  # After this many consecutive misses, the cause is lasting. One hot key fails all its gets in flight.
+MISSES_MAX = 128  # At this many, the cause is lasting. One hot key can make all gets in flight miss together.
+MISSES_PER_HIT = 3  # A direct read that succeeds saves about as much work as this many misses waste.
 
 # The healthy owner that a request prefers.
 FirstNode = Literal[
@@ -66,14 +67,18 @@ class Suspension(Struct):
 
     length: int = SUSPENDED_GETS
     gets_left: int = 0
-    misses: int = 0  # Consecutive direct reads that needed a coordinator.
+    misses: int = 0  # Recent direct reads that needed a coordinator, less those that hits have paid for.
 
     def begin(self) -> None:
         self.gets_left = self.length
 
+    def on_hit(self) -> None:
+        if self.misses:
+            self.misses = max(0, self.misses - MISSES_PER_HIT)
+
     def on_miss(self) -> None:
-        self.misses += 1
-        if self.misses >= MISSES_MAX:
+        self.misses = min(MISSES_MAX, self.misses + 1)
+        if self.misses == MISSES_MAX:
             self.begin()
 
 
