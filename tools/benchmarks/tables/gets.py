@@ -112,7 +112,7 @@ TABLES = {
         title="Gets",
         description="""The clusters of the [comparison](#comparison-with-etcd-and-redis) serve only gets, in
         alternating rounds. *Direct* is the share of gets that needed no message between nodes. *Terms* counts the
-        attempts to claim a partition's term, over all rounds.
+        attempts to claim a partition's term, over all rounds and the bursts of puts that prepare them.
 
         Only the *ordinary* rows are eventually consistent. *One at a time* uses `Client`, and *64 in flight*
         `AsyncClient`. With a *hot key*, a second client writes one key continuously, and every tenth get reads it. The
