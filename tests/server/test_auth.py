@@ -4,8 +4,10 @@ import typing
 
 import pytest
 from msgspec.structs import replace
-from support.secured import KEY, token
+from support.secured import KEY, secured_node, token
 
+from zdynamo import Client
+from zdynamo.admin.rpc import send_request
 from zdynamo.protocol.client import (
     ChangeBucket,
     ChangeMember,
@@ -196,6 +198,21 @@ def test_a_token_with_an_expiry_is_retried_until_the_node_knows_the_time(until_s
     served, (refusal,) = Authorizer((KEY,), ()).authorize([expiring, permanent], NOW_S, is_time_known=False)
 
     assert (served, refusal.retry, refusal.denied) == ([permanent], True, "")
+
+
+def test_both_requests_of_a_direct_read_are_denied_and_count_as_one(tmp_path):
+    other = token(reads=("other",))
+
+    def send(kind):
+        return send_request(address, lambda id: replace(REQUESTS[kind], request=id), 30_000, credentials_of(other))
+
+    with secured_node(tmp_path) as address, Client(address, token=other, deadline_ms=30_000) as client:
+        client.topology()
+        responses = [send(Get), send(GetDigest)]
+        status = client.node_status(address)
+
+    assert [each.denied for each in responses] == ["rights", "rights"]
+    assert status.counters["requests.denied"] == 1
 
 
 def test_traffic_is_attributed_to_a_revoked_token_but_not_to_an_unsigned_one():

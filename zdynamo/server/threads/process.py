@@ -20,7 +20,7 @@ from zdynamo.core.timers import NEVER
 from zdynamo.core.turn import Incoming, Outgoing, Turn
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster, GetDigest
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import PeerMessage
@@ -318,7 +318,8 @@ class Processor:
             requests, clock.wall_ms(now()) // 1_000, is_time_known=clock.state != "measuring"
         )
         if refused:
-            self._node.counters["requests.denied"] += len(refused)
+            digests = {each.request for each in requests if type(each) is GetDigest}  # Another node counts their gets.
+            self._node.counters["requests.denied"] += sum(each.request not in digests for each in refused)
             fields: dict[str, object] = {"client": client.hex(), "reason": refused[-1].reason}
             self._log.throttled("warning", "request.denied", fields)
             self._respond({client: [*refused]})
