@@ -81,7 +81,7 @@ METRICS: dict[str, Metric] = {
     "reads.with_siblings": Metric("reads_with_siblings_total", "Reads that found more than one value."),
     "requests.plain_lane": Metric("plain_lane_total", "Gets and puts that reused the checks of a similar request."),
     "reads.direct": Metric("reads_direct_total", "Gets answered with a vote, without contacting a peer."),
-    "reads.direct_fallbacks": Metric("reads_direct_fallbacks_total", "Direct reads that then needed a coordinator."),
+    "reads.direct_fallbacks": Metric("reads_direct_fallbacks_total", "Votes that a second owner did not confirm."),
     "reads.old_copies": Metric("reads_old_copies_total", "Responses that reads ignored as stale copies."),
     "repairs.sent": Metric(*REPAIRS, {"outcome": "sent"}),
     "repairs.skipped": Metric(*REPAIRS, {"outcome": "skipped"}),
