@@ -42,6 +42,15 @@ def test_a_read_is_complete_when_one_peer_agrees(count: int) -> None:
     assert (list(map(type, responses(effects))), queries(effects), node.busy) == ([Absent] * count, [], {})
 
 
+def test_a_peer_that_is_one_reaping_round_ahead_also_agrees() -> None:
+    node = LoneNode(limits=BUSY)
+    ((peer, number),) = start_gets(node)
+
+    effects = node.receive(peer, replace(empty(number), round=1))
+
+    assert (list(map(type, responses(effects))), queries(effects), node.busy) == ([Absent], [], {})
+
+
 @batch_sizes
 def test_a_difference_is_also_repaired_on_the_third_owner(count: int) -> None:
     node = LoneNode(limits=BUSY)
